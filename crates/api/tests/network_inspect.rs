@@ -223,6 +223,7 @@ async fn worker_shows_networks_in_use() {
         shutdown_delay: None,
         has_routes: false,
         stack: None,
+        copy_of: None,
     };
     *world.swarm.networks.lock() = vec![NetworkView {
         network: state.network(&id).expect("the network").clone(),

@@ -114,6 +114,7 @@ async fn copy_starts_with_a_backup_and_expires() {
     let run = swarm.ok(&format!("{DEPLOY} --data-from shop --fresh --ttl 3d pr"), SHOP).await;
     assert!(run.stdout.contains("Volume pr_rows started with the backup of shop_rows"), "{run:?}");
     assert!(run.stderr.contains("the copy publishes no ports"), "{run:?}");
+    assert!(run.stderr.contains("volume shop_rows was backed up while its tasks ran"), "{run:?}");
     assert_eq!(swarm.stdout(LIST).await, "pr:shop:ready\n");
     assert_eq!(swarm.stdout("stack services --format {{.Replicas}}{{.Ports}} pr").await, "1/1\n");
 
@@ -127,6 +128,11 @@ async fn copy_starts_with_a_backup_and_expires() {
     tokio::time::timeout(Duration::from_secs(120), removal).await.expect("the copy is removed");
     assert_eq!(swarm.stdout("stack ls --format {{.Name}}").await, "shop\n");
     assert_eq!(swarm.stdout("volume ls -q").await, "shop_rows\n");
+
+    swarm.fails(&format!("{DEPLOY} pr"), SHOP, "the copy has expired").await;
+    assert_eq!(swarm.stdout("network ls -q --filter name=pr_").await, "");
+    swarm.ok("stack rm --volumes pr", "").await;
+    swarm.ok(&format!("{DEPLOY} pr"), SITE).await;
 }
 
 // Promise: copy-deploy

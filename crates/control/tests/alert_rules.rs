@@ -66,6 +66,23 @@ fn failed_job_fires_once_until_a_run_succeeds() {
 
 // Promise: alert-quiet
 #[test]
+fn broken_copy_is_no_problem() {
+    let mut world = world(2);
+    for (name, mode) in [("pr_web", Mode::Replicated { replicas: 1 }), ("pr_migrate", JOB)] {
+        world.create_service_with(name, 1, once("crash/2s"), |spec| {
+            spec.mode = mode;
+            spec.labels.insert(STACK_LABEL.into(), "pr".into());
+        });
+    }
+    world.run_for(120 * SECOND);
+    let ordinary = listed(&world, &AlertInputs::default());
+    assert!(ordinary.contains("service-degraded") && ordinary.contains("job-failed"), "{ordinary}");
+    world.change_cluster(|cluster| _ = cluster.stack_copies.insert("pr".into(), StackCopy::default()));
+    assert_eq!(listed(&world, &AlertInputs::default()), "");
+}
+
+// Promise: alert-quiet
+#[test]
 fn healthy_jobs_send_nothing() {
     let mut world = world(2);
     world.create_service_with("long", 0, image("done/1500s"), |spec| spec.mode = JOB);

@@ -154,6 +154,28 @@ fn damaged_missing_and_empty_backups_fail() {
     }
 }
 
+// Promise: drill-result
+#[test]
+fn backup_command_needs_a_verify_command() {
+    const DUMP: (&str, &str) = ("swarmlite.backup.command", "dump");
+    let (mut world, _) = database(&["rows"], &[DUMP, (VERIFY_LABEL, "0 * * * *")]);
+    let error = drills::request(&world.snapshot(), &volume(&world, "rows"), world.now).unwrap_err();
+    assert!(error.to_string().contains("nothing would test the dump"), "{error}");
+    lead(&mut world);
+    world.pass(HOUR);
+    lead(&mut world);
+    assert_failed(&world, "nothing would test the dump");
+
+    let (mut world, _) = database(&["rows"], &[DUMP, COMMAND]);
+    request(&mut world, "rows");
+    world.change_cluster(|cluster| {
+        let volumes = cluster.stack_copies.values_mut().flat_map(|copy| copy.volumes.values_mut());
+        volumes.for_each(|volume| volume.is_live = true);
+    });
+    restore(&mut world, &[backup(7)]);
+    assert!(volume(&world, "rows").drill.last_success.as_ref().unwrap().is_live);
+}
+
 #[test]
 fn container_that_does_not_pass_fails_the_drill_without_a_service_alert() {
     for (behavior, expected) in [

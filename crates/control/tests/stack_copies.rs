@@ -1,5 +1,6 @@
 //! Tests stack copies with the leader's real drivers: their requests, the filling of their volumes, and their removal.
 
+use crate::common::World;
 use crate::volume_operations_swarm::{Swarm, name, node};
 use model::*;
 use std::sync::Arc;
@@ -118,7 +119,7 @@ async fn copy_starts_with_a_fresh_backup_and_leaves_nothing() {
         let later_writes = state.writes.get(&name(own)).copied().unwrap_or(0);
         assert_eq!(state.data[&(place.clone(), name(own))], data + later_writes);
     }
-    assert_eq!(copy.volumes[&name("pr_cache")], CopiedVolume { from: None, data: CopiedData::Ready(None) });
+    assert_eq!(copy.volumes[&name("pr_cache")], CopiedVolume { data: CopiedData::Ready(None), ..Default::default() });
 
     // A second deployment keeps the data.
     prepare(&swarm, &CopyRequest::default()).await;
@@ -134,6 +135,60 @@ async fn copy_starts_with_a_fresh_backup_and_leaves_nothing() {
     assert!(nodes_with(&swarm, "pr_").is_empty());
     assert_eq!(swarm.state().retention, Some(BackupRetention::default()));
     swarm.assert_intact("shop_db", "shop_rows", &home);
+}
+
+// Promise: copy-data
+#[tokio::test(start_paused = true)]
+async fn fresh_backup_stops_a_source_with_a_backup_command_and_live_files_are_reported() {
+    const COMMAND: (&str, &str) = ("swarmlite.backup.command", "dump");
+    for ((label, value), is_fresh, is_live) in
+        [(COMMAND, true, false), (COMMAND, false, true), (("swarmlite.backup.method", "live"), true, true)]
+    {
+        let swarm = shop(1, &["rows"]).await;
+        let mut source = swarm.service("shop_db");
+        source.spec.labels.insert(label.into(), value.into());
+        swarm.update(source).await;
+        let backup = swarm.begin(|snapshot, id, now| start_backup(snapshot, &name("shop_rows"), id, now)).await;
+        swarm.finish(&backup).await;
+        prepare(&swarm, &request("shop")).await;
+        create(&swarm, spec("pr_db", 1, &["rows"])).await;
+        start(&swarm, is_fresh).await.unwrap();
+        until(&swarm, || running(&swarm, "pr_db") == 1).await;
+        assert_eq!(record(&swarm).unwrap().volumes[&name("pr_rows")].is_live, is_live, "{label} {is_fresh}");
+        assert_eq!(swarm.state().calls.contains(&"backup-stopped"), !is_live, "{label} {is_fresh}");
+    }
+}
+
+// Promise: copy-deploy
+#[tokio::test(start_paused = true)]
+async fn expired_copy_keeps_its_name_until_a_user_removes_it() {
+    let swarm = shop(1, &["rows"]).await;
+    let ordinary = || service::create(&swarm.snapshot(), testing::id(9), spec("pr_db", 1, &[]), swarm.now());
+    prepare(&swarm, &request("")).await;
+    start(&swarm, false).await.unwrap();
+    until(&swarm, || record(&swarm).is_none()).await;
+    assert!(format!("{:?}", ordinary().unwrap_err()).contains("the copy has expired"));
+
+    // The client removes a copy whose first deployment has failed.
+    prepare(&swarm, &request("")).await;
+    expire(&swarm).await;
+    until(&swarm, || record(&swarm).is_none()).await;
+    assert!(ordinary().is_err());
+    expire(&swarm).await;
+    assert!(ordinary().is_ok());
+}
+
+// Promise: copy-isolation
+#[tokio::test(start_paused = true)]
+async fn copy_does_not_replace_the_image_of_another_stack() {
+    let swarm = shop(1, &["rows"]).await;
+    let mut other = swarm.service("shop_db");
+    let container = Arc::make_mut(&mut other.spec.task).container_mut().unwrap();
+    (container.image, container.is_image_pushed) = ("pr-web:latest".into(), true);
+    swarm.update(other).await;
+    let request = CopyRequest { images: ["pr-web".to_owned()].into(), ..request("") };
+    let error = stack_copies::prepare(&swarm.snapshot(), "pr", &request, None, swarm.now()).unwrap_err();
+    assert!(error.to_string().contains("would replace image pr-web"), "{error}");
 }
 
 // Promise: copy-data
@@ -292,6 +347,44 @@ async fn sleeping_service_wakes_with_its_data() {
     until(&swarm, || swarm.state().writes.contains_key(&name("pr_rows"))).await;
     let (place, state) = (swarm.running_on("pr_db").unwrap(), swarm.state());
     assert_eq!(state.data[&(place, name("pr_rows"))], state.backups[0].2 + state.writes[&name("pr_rows")]);
+}
+
+// Promise: copy-isolation
+#[test]
+fn shared_network_needs_upgraded_nodes_and_all_services_of_the_copy() {
+    let mut world = World::with_nodes(1);
+    let (subnet, gateway) = ("10.1.0.0/24".parse().unwrap(), "10.1.0.1".parse().unwrap());
+    let subnets = vec![Subnet { subnet, range: None, gateway, reserved: Vec::new() }];
+    let back = Network { subnets, ..testing::network("back") };
+    world.commit(|transaction| _ = transaction.create(back.clone()));
+    let copy = StackCopy { shared: ["back".to_owned()].into(), ..StackCopy::default() };
+    world.change_cluster(|cluster| _ = cluster.stack_copies.insert("pr".into(), copy));
+    let create = |world: &mut World, name: &str, aliases: Vec<String>| {
+        let (mut spec, network) = (spec(name, 1, &[]), NetworkTarget::Swarm(back.id.clone()));
+        Arc::make_mut(&mut spec.task).networks.push(NetworkRequest { network, aliases, options: Default::default() });
+        let id: ServiceId = world.id().parse().unwrap();
+        let transaction =
+            service::create(&world.snapshot(), id.clone(), spec, world.now).map_err(|e| format!("{e:?}"))?;
+        world.apply(&transaction).unwrap();
+        Ok::<_, String>(id)
+    };
+    let set_format = |world: &mut World, format: u32| {
+        for id in world.node_ids() {
+            world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = format);
+        }
+    };
+    set_format(&mut world, 4);
+    create(&mut world, "shop_db", vec!["db".into()]).unwrap();
+    let app = create(&mut world, "pr_app", Vec::new()).unwrap();
+    assert!(create(&mut world, "pr_db", Vec::new()).unwrap_err().contains("would lead outside the copy"));
+    set_format(&mut world, persisted::FORMAT);
+    world.run();
+    assert!(world.running(&app).is_empty());
+
+    create(&mut world, "pr_db", Vec::new()).unwrap();
+    world.change_cluster(|cluster| cluster.stack_copies.get_mut("pr").unwrap().phase = CopyPhase::Deployed);
+    world.run();
+    assert_eq!(world.running(&app).len(), 1);
 }
 
 /// Reads a certificate whose data is its host.

@@ -48,5 +48,6 @@ fn copied_volume(copy: &StackCopy, name: &VolumeName, volume: &CopiedVolume) -> 
         CopiedData::Failed(error) => ("failed", None, error.as_str()),
     };
     let from = volume.from.as_ref().map(ToString::to_string).unwrap_or_default();
-    docker_api::CopiedVolume { name: name.to_string(), from, state: state.to_owned(), backup, error: error.to_owned() }
+    let (name, state, error) = (name.to_string(), state.to_owned(), error.to_owned());
+    docker_api::CopiedVolume { name, from, state, backup, live: volume.is_live, error }
 }

@@ -109,6 +109,7 @@ pub fn drill_summary(state: &Snapshot, volume: &Volume, now: Timestamp) -> Drill
             duration: passed.duration.into(),
             backup: volume_backup(&passed.backup),
             check: passed.check.as_str().into(),
+            live: passed.is_live,
         }),
     }
 }

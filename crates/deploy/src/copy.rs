@@ -11,10 +11,13 @@ pub use urls::copy_urls;
 
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::grant::hidden_object_advice;
+use crate::lookup::find_secret_or_config;
 use docker_api::client::{ClientError, escape, filters_query};
 use docker_api::{GoDuration, Service, StackCopy, StackCopyRequest, StackCopyStart, Swarm};
 use stack::{FileSource, LoadOptions, LoadedProject, STACK_LABEL, Source, Stack};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -125,6 +128,11 @@ fn rejection(name: &str, reason: &str) -> CommandError {
     CommandError::text(format!("cannot deploy stack {name} as a copy: {reason}\nNothing was changed."))
 }
 
+fn rejection_for(name: &str, reasons: &[String]) -> CommandError {
+    let separator = if reasons.len() > 1 { "\n  " } else { "" };
+    rejection(name, &format!("{separator}{}", reasons.join(separator)))
+}
+
 /// Like [`find_copy`], but never returns a copy that is being removed. With `waits`, waits for the removal.
 async fn find_live_copy(ctx: &dyn Context, name: &str, waits: bool) -> Result<Option<StackCopy>, CommandError> {
     let (started, mut is_reported) = (Instant::now(), false);
@@ -208,15 +216,49 @@ impl CopyDeployment {
     }
 
     /// Changes the stack so that it cannot affect another one, and reports the changes.
-    pub(crate) fn adapt(&mut self, ctx: &dyn Context, stack: &mut Stack) -> Result<(), CommandError> {
+    pub(crate) async fn adapt(&mut self, ctx: &dyn Context, stack: &mut Stack) -> Result<(), CommandError> {
         let (shared, cron) = (self.request.shared.as_slice(), self.request.cron);
         let settings = rewrite::Settings { name: &self.name, domain: &self.domain, shared, cron };
-        let done = rewrite::rewrite(stack, settings).map_err(|errors| {
-            let separator = if errors.len() > 1 { "\n  " } else { "" };
-            rejection(&self.name, &format!("{separator}{}", errors.join(separator)))
-        })?;
+        let done = rewrite::rewrite(stack, settings).map_err(|errors| rejection_for(&self.name, &errors))?;
         done.notes.iter().for_each(|note| ctx.warn(&format!("Note: {note}")));
         self.request.images = done.images;
+        self.check_external_data(ctx, stack).await
+    }
+
+    /// Names the external secrets, whose values the copy shares with the original. Fails if the user sees no such
+    /// secret or config, because the usual advice would give the copy the original's value.
+    async fn check_external_data(&self, ctx: &dyn Context, stack: &Stack) -> Result<(), CommandError> {
+        let mut external: BTreeSet<(&str, &str)> = BTreeSet::new();
+        for container in stack.services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref())
+        {
+            external.extend(container.secrets.iter().map(|secret| ("secret", secret.secret_name.as_str())));
+            external.extend(container.configs.iter().map(|config| ("config", config.config_name.as_str())));
+        }
+        for (kind, own) in [("secret", &stack.secrets), ("config", &stack.configs)] {
+            own.iter().for_each(|own| _ = external.remove(&(kind, own.name.as_str())));
+        }
+        let mut errors = Vec::new();
+        for &(kind, name) in &external {
+            if find_secret_or_config(ctx, kind, name).await?.is_none() {
+                let advice = hidden_object_advice(ctx, kind, name).await;
+                let advice = advice.map(|advice| format!(". To let the copy read the real value instead, {advice}"));
+                errors.push(format!(
+                    "the external {kind} {name} was not found: give the copy its own value, by defining the {kind} \
+                     with `environment` or `file` in a second Compose file{}",
+                    advice.unwrap_or_default()
+                ));
+            }
+        }
+        if !errors.is_empty() {
+            return Err(rejection_for(&self.name, &errors));
+        }
+        let secrets = Vec::from_iter(external.iter().filter(|(kind, _)| *kind == "secret").map(|(_, name)| *name));
+        if !secrets.is_empty() {
+            ctx.warn(&format!(
+                "Note: the copy reads these external secrets, unless a second Compose file gives it its own values: {}",
+                secrets.join(", ")
+            ));
+        }
         Ok(())
     }
 

@@ -158,7 +158,7 @@ pub async fn deploy(
     }
     let mut copy = CopyDeployment::find(ctx, stack_name, copy_flags).await?;
     if let Some(copy) = &mut copy {
-        copy.adapt(ctx, &mut stack)?;
+        copy.adapt(ctx, &mut stack).await?;
     }
     for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
         let why = match find_network(ctx, name).await? {

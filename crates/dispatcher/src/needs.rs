@@ -150,9 +150,11 @@ pub(crate) fn needs_resend(sent: &Arc<Task>, now: &Arc<Task>) -> bool {
 
 // === Network records ===
 
-/// Builds a service's record, or `None` if the service is not on the network.
-pub(crate) fn service_record(service: &Service, network: &Network) -> Option<ServiceRecord> {
+/// Builds a service's record, or `None` if the service is not on the network. A stack neither becomes a copy nor stops
+/// being one while it has services, so the record changes only with the service.
+pub(crate) fn service_record(snapshot: &Snapshot, service: &Service, network: &Network) -> Option<ServiceRecord> {
     let spec = service.effective_spec();
+    let copy = snapshot.cluster().and_then(|cluster| cluster.stack_copy_of(&service.spec));
     let requested = spec.task.networks.iter().find(|n| n.network == NetworkTarget::Swarm(network.id.clone()));
     let addresses = service.endpoint.addresses.iter().filter(|a| a.network == network.id);
     let record = ServiceRecord {
@@ -170,6 +172,7 @@ pub(crate) fn service_record(service: &Service, network: &Network) -> Option<Ser
         shutdown_delay: spec.shutdown_delay,
         has_routes: network.spec.ingress && spec.has_routes(),
         stack: service.spec.labels.get(STACK_LABEL).filter(|_| !network.spec.ingress).cloned(),
+        copy_of: copy.filter(|_| !network.spec.ingress).map(|copy| copy.source.clone()),
     };
     let is_present = !record.addresses.is_empty() || !record.ports.is_empty() || record.has_routes;
     (requested.is_some() || is_present).then_some(record)

@@ -315,7 +315,7 @@ impl MemberRecord {
         let (bytes, node) = match snapshot.get(id)? {
             Object::Network(network) => (encode(&*network), None),
             Object::Cluster(cluster) => (encode(&keys_record(&cluster, network)?), None),
-            Object::Service(service) => (encode(&service_record(&service, network)?), None),
+            Object::Service(service) => (encode(&service_record(snapshot, &service, network)?), None),
             Object::Task(task) => {
                 let mut endpoint = endpoint_record(&task, snapshot.node(task.node_id.as_ref()?)?, network)?;
                 endpoint.is_ready |= injected_bugs.offer_early.is_on();

@@ -40,5 +40,7 @@ bodies! {
         /// The test: `command`, `health-check`, or `start` if the container only had to keep running and to pass its
         /// image's health check, if any.
         "Check" check: String;
+        /// Whether the backup was taken while tasks ran, so that each file is from a different time.
+        "Live" live: bool, "omit";
     }
 }

@@ -9,7 +9,8 @@
 //! | `DELETE /swarmlite/stack-copies/{stack}` | deploy | | [`StackCopy`] |
 //!
 //! A client calls `prepare`, deploys the stack, and calls `start`. The leader then fills the new volumes while their
-//! tasks wait. `DELETE` makes the copy expire at once. The record disappears when nothing of the copy remains.
+//! tasks wait. `DELETE` makes the copy expire at once. The record disappears when nothing of the copy remains. If
+//! the copy expired on its own, its name stays taken until `DELETE`, and `GET` with `?expired=1` finds it.
 
 use crate::go::omit;
 use crate::{GoDuration, GoTime, VolumeBackup};
@@ -45,7 +46,7 @@ bodies! {
         "DataFrom" data_from: String;
         /// Whether the copy belongs to a restore drill.
         "Drill" drill: bool, "omit";
-        /// `deploying`, `deployed` or `removing`.
+        /// `deploying`, `deployed`, `removing` or `expired`.
         "Phase" phase: String;
         /// The time of the first deployment.
         "CreatedAt" created_at: GoTime;
@@ -71,6 +72,8 @@ bodies! {
         "State" state: String;
         /// The backup that was restored, or `null`.
         "Backup" backup: Option<VolumeBackup>;
+        /// Whether that backup was taken while tasks ran, so that each file is from a different time.
+        "Live" live: bool, "omit";
         /// The reason, if the state is `failed`.
         "Error" error: String, "omit";
     }

@@ -57,6 +57,9 @@ pub struct Cluster {
     /// The stacks that are copies.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stack_copies: crate::StackCopies,
+    /// The names of the copies that expired and that no user has removed since, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expired_copies: Vec<String>,
     /// The results of the scheduled checks of the backup repository. `last_success` has only a time.
     #[serde(default, skip_serializing_if = "crate::BackupStatus::is_empty")]
     pub repository_check: crate::BackupStatus,

@@ -34,17 +34,51 @@ pub struct Resolution<T> {
     pub targets: Vec<T>,
 }
 
-/// Resolves a lowercase name for a client container that belongs to `stack`. `networks` lists the client's networks in
-/// the order in which its spec names them.
+/// The stack of the container that looks up a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct NameScope<'a> {
+    /// The stack of the container's service.
+    pub stack: Option<&'a str>,
+    /// The [`crate::StackCopy::source`] of that stack, if it is a copy.
+    pub copy_of: Option<&'a str>,
+    /// Whether only names in that stack resolve.
+    pub is_confined: bool,
+}
+
+impl NameScope<'_> {
+    /// Returns the form that a name has in a copy. On a network that it shares, a copy has only names that start with
+    /// its own, so that no other stack finds it by accident.
+    fn name_in_copy(&self, name: &str) -> Option<String> {
+        let (stack, source) = self.stack.zip(self.copy_of)?;
+        let short = name.strip_prefix(&format!("{}_", source.to_ascii_lowercase())).unwrap_or(name);
+        Some(format!("{stack}_{short}"))
+    }
+
+    fn is_own(&self, stack: Option<&str>) -> bool {
+        self.stack.is_none() || stack == self.stack
+    }
+
+    fn hides(&self, stack: Option<&str>) -> bool {
+        !self.is_own(stack) && (self.is_confined || stack.is_some() && stack == self.copy_of)
+    }
+}
+
+/// Resolves a lowercase name for a client container. `networks` lists the client's networks in the order in which its
+/// spec names them.
 ///
 /// The first match in the client's own stack wins, even if an earlier network has a match outside that stack. If the
-/// client's stack has no match, the first network that has the name wins.
-pub fn resolve_name<N: NameTable>(name: &str, stack: Option<&str>, networks: &[N]) -> Option<Resolution<N::Target>> {
-    let is_own = |other: Option<&str>| stack.is_none() || other == stack;
+/// client's stack has no match, the first network that has the name wins. In a copy, `db` and `SOURCE_db` also match
+/// the copy's `STACK_db`, and no name matches the source.
+pub fn resolve_name<N: NameTable>(name: &str, scope: NameScope<'_>, networks: &[N]) -> Option<Resolution<N::Target>> {
+    let is_own = |other: Option<&str>| scope.is_own(other);
     let mut foreign = None;
     for (network, table) in networks.iter().enumerate() {
         for (kind, key) in lookup_keys(name, table.network_name()) {
             let mut found = table.lookup(kind, key);
+            found.retain(|(other, _)| !scope.hides(*other));
+            if let Some(in_copy) = scope.name_in_copy(key).filter(|_| !found.iter().any(|(other, _)| is_own(*other))) {
+                found.extend(table.lookup(kind, &in_copy).into_iter().filter(|(other, _)| is_own(*other)));
+            }
             let has_own = found.iter().any(|(other, _)| is_own(*other));
             if has_own {
                 found.retain(|(other, _)| is_own(*other));

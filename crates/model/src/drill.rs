@@ -62,6 +62,9 @@ pub struct DrillSuccess {
     pub backup: BackupInfo,
     /// The test that the container passed.
     pub check: DrillCheck,
+    /// Whether the backup was taken while tasks ran.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_live: bool,
 }
 
 /// A drill that failed.

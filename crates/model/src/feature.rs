@@ -73,6 +73,7 @@ features! {
     VolumeReverts: 4, "reverting a volume to a stale copy";
     // Release 0.4.0.
     NewerProtectedFields: 5, "the newer stored fields that protect data";
+    CopyNames: 5, "keeping the names of a stack copy inside the copy";
 }
 
 /// The error for a request that needs a feature that a node lacks.

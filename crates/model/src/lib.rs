@@ -95,7 +95,7 @@ pub use container::{
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision};
 pub use disk::{DiskPolicy, ImageCleanup};
-pub use dns::{NameKind, NameTable, Resolution, resolve_name};
+pub use dns::{NameKind, NameScope, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDrill};
 pub use encryption::{EncryptionStage, is_internet_address, is_private_address};

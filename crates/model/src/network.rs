@@ -188,6 +188,9 @@ pub struct ServiceRecord {
     /// The service's stack. When resolving a name, containers prefer targets in their own stack.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// The [`StackCopy::source`](crate::StackCopy::source) of that stack, if it is a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
 }
 
 /// Describes a container to the nodes that are on one of its networks.

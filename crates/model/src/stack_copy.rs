@@ -1,6 +1,6 @@
 //! Stack copies: temporary stacks that start with the data of another stack and cannot affect it.
 
-use crate::{BackupInfo, Cluster, Digest, NodeId, Timestamp, VolumeName, VolumeOperationId};
+use crate::{BackupInfo, Cluster, Digest, NodeId, STACK_LABEL, ServiceSpec, Timestamp, VolumeName, VolumeOperationId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -68,6 +68,9 @@ pub struct CopiedVolume {
     pub from: Option<VolumeName>,
     /// Whether it has that data yet.
     pub data: CopiedData,
+    /// Whether its backup was taken while tasks ran, so that each file is from a different time.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_live: bool,
 }
 
 /// The progress of filling a [`CopiedVolume`]. Tasks that mount the volume wait until it is ready.
@@ -82,6 +85,13 @@ pub enum CopiedData {
     Ready(Option<BackupInfo>),
     /// The backup or the restore failed for this reason. The next deployment tries again.
     Failed(String),
+}
+
+impl Cluster {
+    /// Returns the copy or the restore drill that a service belongs to.
+    pub fn stack_copy_of(&self, spec: &ServiceSpec) -> Option<&StackCopy> {
+        self.stack_copies.get(spec.labels.get(STACK_LABEL)?)
+    }
 }
 
 // === impl StackCopy ===
@@ -102,6 +112,16 @@ impl StackCopy {
     /// Returns true if `name` has the form `STACK_…`.
     pub fn is_own_name(stack: &str, name: &str) -> bool {
         name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'))
+    }
+
+    /// Returns true if a container's host name, which may be a template, cannot be that of another stack's container.
+    pub fn is_own_hostname(stack: &str, hostname: &str) -> bool {
+        Self::is_own_name(stack, hostname) || Self::is_unique_hostname(hostname)
+    }
+
+    /// Returns true if a template gives the containers of each service other host names.
+    pub fn is_unique_hostname(hostname: &str) -> bool {
+        [".Service.Name", ".Service.ID", ".Task.Name", ".Task.ID"].iter().any(|part| hostname.contains(*part))
     }
 
     /// Returns true if `host` is one that the copy `stack` may use: `STACK.DOMAIN` or `STACK-NAME.DOMAIN`.

@@ -41,6 +41,7 @@ pub fn cluster() -> Cluster {
         state_backup: Default::default(),
         backup_damage: None,
         stack_copies: Default::default(),
+        expired_copies: Vec::new(),
         repository_check: Default::default(),
         encryption: Default::default(),
         encryption_since: Default::default(),

@@ -90,6 +90,7 @@ pub fn put_service(desired: &mut DesiredNetworks, network: &NetworkId, number: u
         shutdown_delay: None,
         has_routes: false,
         stack: None,
+        copy_of: None,
     };
     desired.services.insert((network.clone(), service), Arc::new(record));
 }

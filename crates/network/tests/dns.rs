@@ -429,6 +429,47 @@ fn names_prefer_the_own_stack_then_the_network_order() {
 
 // Promise: network-names
 #[test]
+fn names_of_a_copy_stay_in_the_copy() {
+    let mut desired = no_networks();
+    let shared = put_network(&mut desired, 1, "back", "10.1.0.0/24");
+    let names = ["shop_db db pg", "shop_search search", "mail_smtp smtp", "pr_db pr_pg", "pr_web", "shop_web web"];
+    for (number, names) in (2..).zip(names) {
+        put_stack_service(&mut desired, 1, number, names, &format!("10.1.0.{number}"));
+        put_container(&mut desired, &shared, (number, number + 10), "task", &format!("10.1.0.1{number}"), true);
+    }
+    for number in [5, 6] {
+        Arc::make_mut(desired.services.get_mut(&(shared.clone(), id(number))).unwrap()).copy_of = Some("shop".into());
+    }
+    let (copy, original, third) = ("10.1.0.16", "10.1.0.17", "10.1.0.14");
+    let state = dns_state(desired.clone());
+    let found = |from: &str, name: &str| respond_to(&state, &shared, from, Transport::Udp, &query(name, TYPE::A));
+    for (from, name, expected) in [
+        (copy, "db", "10.1.0.5"),
+        (copy, "pg", "10.1.0.5"),
+        (copy, "db.back", "10.1.0.5"),
+        (copy, "shop_db", "10.1.0.5"),
+        (copy, "tasks.db", "10.1.0.15"),
+        (copy, "smtp", "10.1.0.4"),
+        (original, "db", "10.1.0.2"),
+        (third, "db", "10.1.0.2"),
+        (third, "pg", "10.1.0.2"),
+    ] {
+        assert_eq!(records(&found(from, name)), set(expected), "{name} from {from}");
+    }
+    for name in ["search", "shop_search", "tasks.search"] {
+        assert_eq!(found(copy, name), QueryOutcome::Forward, "{name}");
+    }
+
+    // The tasks of a removed copy run until they have stopped.
+    desired.services.retain(|_, record| record.copy_of.is_none());
+    state.update(Arc::new(desired));
+    for name in ["db", "smtp"] {
+        assert_eq!(found(copy, name), QueryOutcome::Forward, "{name}");
+    }
+}
+
+// Promise: network-names
+#[test]
 fn the_ingress_network_resolves_no_names() {
     let (mut desired, client) = two_stacks();
     let ingress = put_network(&mut desired, 0, "ingress", "10.0.0.0/24");

@@ -47,6 +47,7 @@ fn service(network: &Network) -> ServiceRecord {
         shutdown_delay: None,
         has_routes: false,
         stack: None,
+        copy_of: None,
     }
 }
 

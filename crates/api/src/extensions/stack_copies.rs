@@ -21,9 +21,12 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
 
 /// `GET /swarmlite/stack-copies/{stack}`
 pub(crate) async fn inspect(api: &Api, request: &Request, stack: &str) -> Result<Reply, Failure> {
-    let state = api.read(request).await?;
+    let (state, grant) = (api.read(request).await?, api.grant().map(|grant| &**grant));
     match state.cluster().and_then(|cluster| cluster.stack_copies.get(stack)) {
         Some(copy) => Ok(json(&convert::stack_copy(stack, copy))),
+        None if request.query.is_on("expired") && stack_copies::is_expired(&state, stack, grant) => {
+            Ok(json(&expired_copy(stack)))
+        }
         None => Err(failure(api, CopyError::NotFound(stack.to_owned()))),
     }
 }
@@ -75,7 +78,7 @@ async fn change(
     api.change(|state, now| {
         let built = build(state, api.grant().map(|grant| &**grant), now);
         outcome = match &built {
-            Ok(transaction) => Ok(stored_copy(transaction, stack).unwrap_or_default()),
+            Ok(transaction) => Ok(stored_copy(transaction, stack).unwrap_or_else(|| expired_copy(stack))),
             Err(error) => Err(error.clone()),
         };
         Ok(built.unwrap_or_else(|_| Transaction::new(now)))
@@ -89,6 +92,10 @@ fn stored_copy(transaction: &Transaction, stack: &str) -> Option<docker_api::Sta
         Change::Put(Object::Cluster(cluster)) => Some(convert::stack_copy(stack, cluster.stack_copies.get(stack)?)),
         _ => None,
     })
+}
+
+fn expired_copy(stack: &str) -> docker_api::StackCopy {
+    docker_api::StackCopy { name: stack.to_owned(), phase: "expired".to_owned(), ..Default::default() }
 }
 
 fn failure(api: &Api, error: CopyError) -> Failure {

@@ -224,6 +224,7 @@ async fn service_of_a_copy_cannot_reach_another_stack() {
         (bind_mount(), "host path /etc"),
         (network("shop_default", "shop-pr-1_a"), "network shop_default"),
         (network("proxy", "web"), "its alias web"),
+        (merged(network("proxy", "shop-pr-1_a"), container(json!({"Hostname": "db"}))), "its hostname db"),
         (port(9000, "ingress"), "publishes port 9000"),
         (label("swarmlite.route", "www.shop.example.org=80"), "use shop-pr-1.p.test"),
         (label("swarmlite.route", "shop-pr-1-api.p.test=80"), "a service outside the copy has a route"),
@@ -248,6 +249,37 @@ async fn service_of_a_copy_cannot_reach_another_stack() {
     assert!(copy.get("Shared").is_none(), "{copy}");
     let message = root.update("services", &member("web", json!({})), "rollback=previous").await.ok(400).message();
     assert!(message.contains("network proxy"), "{message}");
+}
+
+// Promise: copy-access
+#[tokio::test]
+async fn limited_user_frees_only_the_granted_names_of_expired_copies() {
+    let team = Team::new().await;
+    let mut cluster = Cluster::clone(team.world.store.local().cluster().unwrap());
+    cluster.expired_copies = vec![COPY.to_owned(), OTHER.to_owned()];
+    replace(&team, cluster).await;
+    let ci = team.user("ci");
+    let message = ci.post("/services/create", &member("web", json!({}))).await.ok(400).message();
+    assert!(message.contains("the copy has expired"), "{message}");
+    ci.get(&format!("{COPIES}/{COPY}")).await.ok(404);
+    assert_eq!(ci.get(&format!("{COPIES}/{COPY}?expired=1")).await.ok(200).json()["Phase"], "expired");
+    ci.get(&format!("{COPIES}/{OTHER}?expired=1")).await.ok(404);
+    ci.delete(&format!("{COPIES}/{OTHER}")).await.ok(404);
+    ci.delete(&format!("{COPIES}/{COPY}")).await.ok(200);
+    ci.post("/services/create", &member("web", json!({}))).await.ok(201);
+    assert_eq!(team.world.store.local().cluster().unwrap().expired_copies, [OTHER]);
+}
+
+// Promise: copy-access
+#[tokio::test]
+async fn preview_without_the_external_secret_is_advised_to_use_its_own_value() {
+    let team = Team::new().await;
+    let ci = team.user("ci");
+    post(&ci, COPY, "prepare", json!({"TTL": HOUR})).await.ok(200);
+    let web = json!({"image": "nginx:1.25", "secrets": ["key"]});
+    let file = json!({"services": {"web": web}, "secrets": {"key": {"external": true}}});
+    let error = ci.deploy(COPY, &file, false).await.error;
+    assert!(error.contains("give the copy its own value") && error.contains("--secret key"), "{error}");
 }
 
 // Promise: copy-isolation

@@ -55,6 +55,9 @@ impl Scope<'_> {
         if old.is_some_and(|old| old.keys().any(|stack| !new.stack_copies.contains_key(stack))) {
             return Err(Denial::needs_admin("delete the record of a stack copy"));
         }
+        let expired = self.state.cluster().into_iter().flat_map(|cluster| &cluster.expired_copies);
+        let (before, after) = (BTreeSet::from_iter(expired), BTreeSet::from_iter(&new.expired_copies));
+        before.symmetric_difference(&after).try_for_each(|stack| self.check_copy(stack, ""))?;
         for (stack, copy) in &new.stack_copies {
             let before = old.and_then(|old| old.get(stack));
             if before != Some(copy) {

@@ -179,6 +179,7 @@ impl Scope<'_> {
             (expected.newest_vni, expected.ingress_made) = (new.newest_vni, new.ingress_made);
             expected.acme.orders.clone_from(&new.acme.orders);
             expected.stack_copies.clone_from(&new.stack_copies);
+            expected.expired_copies.clone_from(&new.expired_copies);
             expected == *new
         })
     }

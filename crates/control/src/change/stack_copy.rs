@@ -4,8 +4,8 @@
 use super::Rejection;
 use crate::access::check_copy_routes;
 use model::{
-    Cluster, CopyPhase, LocalMount, Mount, MountKind, NetworkRequest, NetworkTarget, STACK_LABEL, Service, ServiceSpec,
-    StackCopy, VolumeName,
+    Cluster, CopyPhase, Feature, LocalMount, Mount, MountKind, NetworkRequest, NetworkTarget, STACK_LABEL, Service,
+    ServiceSpec, StackCopy, VolumeName,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,13 +34,28 @@ pub(super) fn check_service(
     if joins || copy.is_some() {
         tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version });
     }
-    let Some(copy) = copy else { return Ok(()) };
-    let checked = if joins && old.is_some() {
-        Err("an existing service cannot join a copy, because it would be removed with it; create a new one".to_owned())
-    } else {
-        Member { state, cluster, stack, copy, service }.check()
+    let checked = match copy {
+        None if has_expired(state, stack) => Err(format!(
+            "the copy has expired; create it again with `swarmlite stack deploy` and --data-from or --ttl, or free its \
+             name with `swarmlite stack rm --volumes {stack}`"
+        )),
+        None => Ok(()),
+        Some(_) if joins && old.is_some() => {
+            Err("an existing service cannot join a copy, because it would be removed with it; create a new one".into())
+        }
+        Some(copy) => Member { state, cluster, stack, copy, service }.check(),
     };
     checked.map_err(|reason| Rejection::StackCopy { service: service.spec.name.clone(), stack: stack.clone(), reason })
+}
+
+/// Returns true if only the name of the copy `stack` remains. The same deployment would now create an ordinary stack,
+/// with the volumes, aliases and hosts of the original.
+pub(crate) fn has_expired(state: &Snapshot, stack: &str) -> bool {
+    let is_listed = |cluster: &Arc<Cluster>| {
+        cluster.expired_copies.iter().any(|name| name == stack) && !cluster.stack_copies.contains_key(stack)
+    };
+    // A manager of an earlier release accepts services under that name.
+    state.cluster().is_some_and(is_listed) && !state.services().any(|other| is_in_stack(&other.spec.labels, stack))
 }
 
 /// Returns true if an object with these labels belongs to the stack.
@@ -173,15 +188,29 @@ impl Member<'_> {
                  another stack; remove the alias, or start it with {stack}_"
             ));
         }
+        let hostname = self.service.spec.task.container().map_or("", |container| &container.hostname);
+        if !hostname.is_empty() && !StackCopy::is_own_hostname(stack, hostname) {
+            return Err(format!(
+                "its hostname {hostname:.255} on the shared network {name} could receive connections that are meant \
+                 for another stack; remove the hostname, or start it with {stack}_"
+            ));
+        }
         let own = dns_names(&self.service.spec, request);
+        let old_node = self.state.nodes().find(|node| node.is_known_to_lack(Feature::CopyNames));
         let others = self.state.services().filter(|other| !is_in_stack(&other.spec.labels, stack));
         for spec in others.flat_map(|other| other.specs()) {
             let joined = spec.task.networks.iter().filter(|other| other.network == request.network);
-            if let Some(taken) = joined.flat_map(|other| dns_names(spec, other)).find(|taken| own.contains(taken)) {
-                return Err(format!(
-                    "it would receive the connections to {taken} on network {name}, which are meant for a service \
-                     outside the copy; remove that alias or hostname"
-                ));
+            for taken in joined.flat_map(|other| dns_names(spec, other)) {
+                if own.contains(&taken) {
+                    return Err(format!(
+                        "it would receive the connections to {taken} on network {name}, which are meant for a service \
+                         outside the copy; remove that alias or hostname"
+                    ));
+                }
+                if let Some(node) = old_node.filter(|_| own.contains(&format!("{stack}_{taken}"))) {
+                    let reason = Feature::CopyNames.missing_on(node);
+                    return Err(format!("the name {taken} on network {name} would lead outside the copy: {reason}"));
+                }
             }
         }
         Ok(())
@@ -191,9 +220,7 @@ impl Member<'_> {
 /// Returns the lowercase names that lead to a service's tasks on a network.
 fn dns_names(spec: &ServiceSpec, request: &NetworkRequest) -> Vec<String> {
     let hostname = spec.task.container().map(|container| container.hostname.as_str());
-    // These placeholders give each stack other names.
-    let is_unique = |name: &str| [".Service.", ".Task.Name", ".Task.ID"].iter().any(|part| name.contains(*part));
-    let hostname = hostname.filter(|name| !name.is_empty() && !is_unique(name));
+    let hostname = hostname.filter(|name| !name.is_empty() && !StackCopy::is_unique_hostname(name));
     let names = request.aliases.iter().map(String::as_str).chain([spec.name.as_str()]).chain(hostname);
     names.map(str::to_ascii_lowercase).collect()
 }

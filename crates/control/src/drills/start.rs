@@ -27,7 +27,8 @@ const NAME_CHARS: usize = 8;
 /// Requests a drill of the volume. The leader starts it when no other drill runs.
 ///
 /// # Errors
-/// Fails if a manager runs an earlier release, if the backup settings are missing, or if no service uses the volume.
+/// Fails if a manager runs an earlier release, if the backup settings are missing, if no service uses the volume, or if
+/// the drill would prove nothing.
 pub fn request(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> Result<Transaction, OperationError> {
     if let Some(old) = snapshot.manager_without(Feature::BackupChecks) {
         return Err(OperationError::Conflict(Feature::BackupChecks.missing_on(old).to_string()));
@@ -42,7 +43,8 @@ pub fn request(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> Result<T
             volume.id
         )));
     }
-    Subject::of(snapshot, volume).ok_or_else(|| OperationError::Invalid(no_service(&volume.id)))?;
+    let subject = Subject::of(snapshot, volume).ok_or_else(|| no_service(&volume.id));
+    subject.and_then(|subject| subject.check_test(snapshot)).map_err(OperationError::Invalid)?;
     let mut transaction = Transaction::new(now);
     let requested_at = volume.drill.requested_at.or(Some(now));
     put(snapshot, &mut transaction, &volume.id, DrillStatus { requested_at, ..volume.drill.clone() });
@@ -144,6 +146,7 @@ fn begin(
     bugs: InjectedBugs,
 ) -> Result<Step, String> {
     credentials(snapshot)?;
+    subject.check_test(snapshot)?;
     let suffix: String = id.as_str().chars().rev().take(NAME_CHARS).collect();
     let name = format!("{}{suffix}", StackCopy::DRILL_PREFIX);
     let unused = snapshot.cluster().filter(|cluster| !cluster.stack_copies.contains_key(&name));

@@ -1,9 +1,9 @@
 //! Selects the service that a volume's drill starts, and tells whether the drills are succeeding on schedule.
 
 use crate::backup_health::BackupHealth;
-use crate::backup_settings::{BackupSchedule, DrillSettings, ServiceBackup};
+use crate::backup_settings::{BackupSchedule, DrillSettings, ServiceBackup, VERIFY_COMMAND_LABEL};
 use crate::volume_operations::group::{User, current_copies, users};
-use model::{NodeId, STACK_LABEL, Service, Timestamp, Volume, VolumeName};
+use model::{NodeId, Service, Timestamp, Volume, VolumeName};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
@@ -21,8 +21,8 @@ pub(super) struct Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// Selects one of the replicas that the volume pins. It prefers a service with drill labels, then one that writes
-    /// to the volume, and then one with a health check.
+    /// Selects one of the replicas that the volume pins. It prefers a service outside stack copies, then one with
+    /// drill labels, then one that writes to the volume, and then one with a health check.
     pub(super) fn of(snapshot: &'a Snapshot, volume: &Volume) -> Option<Subject<'a>> {
         let mut candidates = Vec::new();
         for copy in current_copies(volume) {
@@ -36,11 +36,30 @@ impl<'a> Subject<'a> {
                     let is_unchecked = container.healthcheck.is_none();
                     let rank = (settings.schedule.is_none(), settings.command.is_none(), mount.read_only, is_unchecked);
                     let service: &'a Service = service;
-                    candidates.push((rank, Subject { service, slot, node: copy.node.clone(), settings }));
+                    let is_in_copy = snapshot.cluster().and_then(|all| all.stack_copy_of(&service.spec)).is_some();
+                    candidates.push(((is_in_copy, rank), Subject { service, slot, node: copy.node.clone(), settings }));
                 }
             }
         }
         candidates.into_iter().min_by_key(|(rank, _)| *rank).map(|(_, subject)| subject)
+    }
+
+    /// Fails if a drill would prove nothing. With a backup command, the backup is what the command wrote, and a
+    /// database can be healthy on the corrupt files next to it.
+    pub(super) fn check_test(&self, snapshot: &Snapshot) -> Result<(), String> {
+        let has_command = |name: &VolumeName| {
+            let mut users =
+                snapshot.volume(name).into_iter().flat_map(|volume| users(snapshot, volume, Some(&self.node)));
+            users.any(|user| ServiceBackup::of(&user.service.spec).is_some_and(|backup| backup.command.is_some()))
+        };
+        match self.volumes(snapshot).into_iter().find(has_command).filter(|_| self.settings.command.is_none()) {
+            Some(name) => Err(format!(
+                "volume {name} has the backup method command, and nothing would test the dump; give service {} the \
+                 label {VERIFY_COMMAND_LABEL}, with a command that loads the dump",
+                self.service.spec.name
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Returns the volumes to restore: those that a backup of the replica covers.
@@ -55,8 +74,7 @@ impl<'a> Subject<'a> {
 
 /// Returns true if the service is the temporary service of a drill.
 pub fn is_drill(snapshot: &Snapshot, service: &Service) -> bool {
-    let copy = service.spec.labels.get(STACK_LABEL).and_then(|stack| snapshot.cluster()?.stack_copies.get(stack));
-    copy.is_some_and(|copy| copy.is_drill)
+    snapshot.cluster().and_then(|cluster| cluster.stack_copy_of(&service.spec)).is_some_and(|copy| copy.is_drill)
 }
 
 /// Returns the schedule that the volume's drills must follow.

@@ -24,8 +24,8 @@ const RUN_TIME_MIN: Duration = Duration::from_secs(10);
 /// The maximum length of a stored reason, in characters.
 const ERROR_CHARS_MAX: usize = 1000;
 
-/// The restored backups, by the volume that each was taken from.
-type Backups<'a> = BTreeMap<&'a VolumeName, &'a BackupInfo>;
+/// The restored backups, by the volume that each was taken from, and whether tasks ran meanwhile.
+type Backups<'a> = BTreeMap<&'a VolumeName, (&'a BackupInfo, bool)>;
 
 /// A change in the state of a drill.
 enum Verdict<'a> {
@@ -49,9 +49,10 @@ pub(super) fn advance(snapshot: &Snapshot, drill: &RunningDrill, now: Timestamp)
         match &verdict {
             Verdict::Restored => status.running = Some(RunningDrill { restored_at: Some(now), ..drill.clone() }),
             Verdict::Passed(backups) => {
-                if let Some(&backup) = backups.get(&volume.id) {
+                if let Some(&(backup, is_live)) = backups.get(&volume.id) {
                     let (duration, backup) = (now.since(drill.started_at), backup.clone());
-                    status.last_success = Some(DrillSuccess { time: now, duration, backup, check: drill.check });
+                    status.last_success =
+                        Some(DrillSuccess { time: now, duration, backup, check: drill.check, is_live });
                     status.last_failure = None;
                 }
             }
@@ -132,7 +133,7 @@ fn restored(copy: &StackCopy) -> Result<Option<Backups<'_>>, String> {
     for volume in copy.volumes.values() {
         let Some(source) = &volume.from else { continue };
         match &volume.data {
-            CopiedData::Ready(Some(backup)) => _ = backups.insert(source, backup),
+            CopiedData::Ready(Some(backup)) => _ = backups.insert(source, (backup, volume.is_live)),
             CopiedData::Ready(None) => {
                 return Err(format!("volume {source} has no backup; run `swarmlite volume backup {source}`"));
             }
@@ -144,7 +145,7 @@ fn restored(copy: &StackCopy) -> Result<Option<Backups<'_>>, String> {
         return Ok(None);
     }
     // An image initializes an empty volume, and is then healthy. One of several volumes may rightly be empty.
-    if backups.values().all(|backup| backup.bytes == Some(0)) {
+    if backups.values().all(|(backup, _)| backup.bytes == Some(0)) {
         let names: Vec<&str> = backups.keys().map(|name| name.as_str()).collect();
         return Err(format!(
             "the newest backup of {} is empty; check that the service keeps its data at the path where the volume is \

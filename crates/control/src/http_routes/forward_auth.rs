@@ -52,7 +52,13 @@ impl<'a> AuthenticatorResolver<'a> {
     /// container name, and it finds some services that share no network with the client.
     fn resolve(&self, client: &Service, host: &str) -> Option<&'a Arc<Service>> {
         let names = self.names.get_or_init(|| names(self.snapshot));
-        let on_network = |network: &NetworkId| names.get(&(network, host.to_ascii_lowercase())).cloned();
+        // On a shared network, the aliases of a stack copy start with the copy's name.
+        let copy = self.snapshot.cluster().and_then(|cluster| cluster.stack_copy_of(&client.spec));
+        let in_copy = copy.and(stack(client)).map(|own| format!("{own}_{host}"));
+        let on_network = |network: &NetworkId| {
+            let mut forms = in_copy.as_deref().into_iter().chain([host]);
+            forms.find_map(|name| names.get(&(network, name.to_ascii_lowercase()))).cloned()
+        };
         let found: Vec<Vec<&Arc<Service>>> =
             client.effective_spec().task.swarm_networks().filter_map(on_network).collect();
         let only = |services: &[&'a Arc<Service>]| if let [one] = services { Some(*one) } else { None };

@@ -3,13 +3,14 @@
 
 use super::pass::{Pass, Step, is_connecting, shortened, store_copy};
 use super::{mounts, search};
+use crate::backup_settings::ServiceBackup;
 use crate::change::stack_copy::{is_in_stack, require_new_volume};
 use crate::orchestrator::eligibility::is_down;
-use crate::volume_operations::group::{current_copies, locate};
-use crate::volume_operations::{OperationError, RestoreOptions, Started, start_backup, start_restore_with};
+use crate::volume_operations::group::{current_copies, locate, users};
+use crate::volume_operations::{OperationError, RestoreOptions, Started, start_backup_for_copy, start_restore_with};
 use model::{
-    CopiedData, CopiedVolume, CopyPhase, NodeId, OperationKind, OperationOutcome, OperationTrigger, StackCopy,
-    VolumeName,
+    BackupInfo, BackupMethod, CopiedData, CopiedVolume, CopyPhase, NodeId, OperationKind, OperationOutcome,
+    OperationTrigger, StackCopy, VolumeName,
 };
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -60,8 +61,26 @@ fn record_results(snapshot: &Snapshot, copy: &mut StackCopy) {
             Some(OperationOutcome::Failed(error)) => failed(&format!("the {kind} failed: {error}")),
             Some(OperationOutcome::Canceled) => failed(&format!("the {kind} was canceled")),
         };
+        if let (Some(from), CopiedData::Ready(Some(backup))) = (&volume.from, &volume.data) {
+            volume.is_live = is_live(snapshot, from, backup);
+        }
         false
     });
+}
+
+/// Returns true if tasks ran during a backup of the volume. Once its operation has left the history, the present
+/// settings decide.
+fn is_live(snapshot: &Snapshot, name: &VolumeName, backup: &BackupInfo) -> bool {
+    let recorded = snapshot.operations_of(name).find_map(|operation| {
+        let OperationKind::Backup(method) = &operation.kind else { return None };
+        (operation.volumes.get(name)?.backup.as_ref()?.time == backup.time).then(|| *method != BackupMethod::Stop)
+    });
+    recorded.unwrap_or_else(|| {
+        let volume = locate(snapshot, name);
+        let users = current_copies(&volume).flat_map(|copy| users(snapshot, &volume, Some(&copy.node)));
+        let mut settings = users.filter_map(|user| ServiceBackup::of(&user.service.spec));
+        settings.any(|settings| settings.live || settings.command.is_some())
+    })
 }
 
 /// Lists the volumes that have appeared since the deployment, for example in a new slot. They start empty. Fails with
@@ -83,7 +102,7 @@ fn list_new_volumes(pass: &Pass<'_>, copy: &mut StackCopy) -> Result<(), String>
             match require_new_volume(snapshot, stack, &name) {
                 Ok(()) => {
                     copy.unchecked.insert(name.clone());
-                    copy.volumes.insert(name, CopiedVolume { from: None, data: CopiedData::Ready(None) });
+                    copy.volumes.insert(name, CopiedVolume { data: CopiedData::Ready(None), ..Default::default() });
                 }
                 Err(reason) => result = Err(reason),
             }
@@ -96,8 +115,8 @@ fn list_new_volumes(pass: &Pass<'_>, copy: &mut StackCopy) -> Result<(), String>
 fn back_up(pass: &Pass<'_>, name: &VolumeName, from: &VolumeName) -> Result<Step, String> {
     let snapshot = pass.snapshot;
     let is_up = || nodes_of(snapshot, from).iter().all(|node| !is_down(snapshot.node(node)));
-    let started = match start_backup(snapshot, from, (pass.inputs.new_id)(), pass.inputs.now) {
-        Ok(started) => started.with_trigger(OperationTrigger::Copy),
+    let started = match start_backup_for_copy(snapshot, from, (pass.inputs.new_id)(), pass.inputs.now) {
+        Ok(started) => started,
         Err(OperationError::Conflict(_)) if is_up() => {
             return Err(format!("the backup of volume {from} waits for another operation or for its node"));
         }

@@ -15,13 +15,16 @@ mod tracking;
 
 pub use pass::{Inputs, Search, Step};
 pub use removal::record_sweep;
-pub use request::{CopyError, CopyRequest, prepare, remove, start};
+pub use request::{CopyError, CopyRequest, is_expired, prepare, remove, start};
 pub use search::record_search;
 pub use timer::{Deadlines, Timer};
 
-use model::{CopyPhase, StackCopy};
-use pass::Pass;
+use model::{Cluster, CopyPhase, StackCopy};
+use pass::{Pass, store_copy};
 use store::Snapshot;
+
+/// The maximum number of expired copies whose names are kept.
+const EXPIRED_MAX: usize = 500;
 
 /// Decides what the leader does next for the copy `stack`.
 pub fn next_step(snapshot: &Snapshot, stack: &str, inputs: &Inputs<'_>) -> Step {
@@ -35,9 +38,19 @@ pub fn next_step(snapshot: &Snapshot, stack: &str, inputs: &Inputs<'_>) -> Step 
     }
     if new != *copy {
         let waiting = if new.phase == copy.phase { new.waiting.clone() } else { String::new() };
-        return pass.store(StackCopy { waiting, ..new });
+        let mut cluster = Cluster::clone(cluster);
+        if new.phase == CopyPhase::Removing && copy.phase != new.phase && !copy.is_drill {
+            remember_expiry(&mut cluster.expired_copies, stack);
+        }
+        return Step::Commit(store_copy(&cluster, stack, StackCopy { waiting, ..new }, inputs.now));
     }
     if copy.phase == CopyPhase::Removing { removal::next_step(&pass) } else { fill::next_step(&pass) }
+}
+
+fn remember_expiry(names: &mut Vec<String>, stack: &str) {
+    names.retain(|name| name != stack);
+    names.push(stack.to_owned());
+    names.drain(..names.len().saturating_sub(EXPIRED_MAX));
 }
 
 fn next_phase(pass: &Pass<'_>) -> CopyPhase {

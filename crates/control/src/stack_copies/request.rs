@@ -6,7 +6,7 @@
 use super::mounts;
 use super::pass::store_copy;
 use crate::access::{Denial, Scope, image_name};
-use crate::change::stack_copy::require_new_volume;
+use crate::change::stack_copy::{has_expired, is_in_stack, require_new_volume};
 use crate::volume_operations::group::current_copies;
 use model::{Cluster, CopiedData, CopiedVolume, CopyPhase, Feature, Grant, StackCopy, Timestamp, VolumeName};
 use std::collections::BTreeSet;
@@ -97,6 +97,7 @@ pub fn prepare(
         }),
     }
     .map_err(conflict)?;
+    check_images(state, stack, request).map_err(conflict)?;
     // The removal of the copy deletes the listed images, so it lists only those that it creates.
     let pushed: BTreeSet<String> = state.images().flat_map(|image| &image.tags).map(|tag| image_name(tag)).collect();
     copy.images.extend(request.images.iter().map(|image| image_name(image)).filter(|name| !pushed.contains(name)));
@@ -152,11 +153,11 @@ pub fn start(
             scope.check_origin(source, &name, from).map_err(CopyError::Denied)?;
         }
         let volume = match origin.as_ref().and_then(|from| first_step(state, from, is_fresh, now)) {
-            Some(data) => CopiedVolume { from: origin, data },
+            Some(data) => CopiedVolume { from: origin, data, is_live: false },
             None => {
                 without_backup = without_backup.or(origin);
                 // The leader creates an empty volume together with the restored ones that the same tasks mount.
-                CopiedVolume { from: None, data: CopiedData::Pending }
+                CopiedVolume::default()
             }
         };
         copy.volumes.insert(name, volume);
@@ -173,13 +174,30 @@ pub fn start(
     Ok(store_copy(cluster, stack, renewed(copy, CopyPhase::Deployed, now), now))
 }
 
-/// Makes a copy expire at once.
+/// Lets the leader remove a copy, and frees its name for an ordinary stack.
 ///
 /// # Errors
 /// Fails if the stack is not a copy.
 pub fn remove(state: &Snapshot, stack: &str, grant: Option<&Grant>, now: Timestamp) -> Result<Transaction, CopyError> {
+    let without_name = |cluster: &Cluster| {
+        let mut cluster = cluster.clone();
+        cluster.expired_copies.retain(|name| name != stack);
+        cluster
+    };
+    if let Some(cluster) = state.cluster().filter(|_| is_expired(state, stack, grant)) {
+        let mut transaction = Transaction::new(now);
+        transaction.update(without_name(cluster));
+        return Ok(transaction);
+    }
     let (cluster, copy) = find(state, stack, grant)?;
-    Ok(store_copy(cluster, stack, StackCopy { phase: CopyPhase::Removing, ..copy.clone() }, now))
+    // A client undoes a failed first deployment this way. If the name was that of an expired copy, it still is.
+    let cluster = if copy.phase == CopyPhase::Deploying { cluster.clone() } else { without_name(cluster) };
+    Ok(store_copy(&cluster, stack, StackCopy { phase: CopyPhase::Removing, ..copy.clone() }, now))
+}
+
+/// Returns true if only the name of the copy `stack` remains, and the user sees it.
+pub fn is_expired(state: &Snapshot, stack: &str, grant: Option<&Grant>) -> bool {
+    grant.is_none_or(|grant| Scope::new(state, grant).has_stack(stack)) && has_expired(state, stack)
 }
 
 fn check_grant(scope: &Scope<'_>, stack: &str, source: &str, is_fresh: bool) -> Result<(), CopyError> {
@@ -280,6 +298,20 @@ fn check_redeployment(stack: &str, old: &StackCopy, source: &str) -> Result<(), 
         ));
     }
     Ok(())
+}
+
+/// Fails if the copy would replace another stack's image: service `web` of the copy `shop-admin` has the same image
+/// name as service `admin-web` of the stack `shop`. Other names are not compared, because the error would reveal them.
+fn check_images(state: &Snapshot, stack: &str, request: &CopyRequest) -> Result<(), String> {
+    let prefix = format!("{stack}-");
+    let own: BTreeSet<String> =
+        request.images.iter().map(|image| image_name(image)).filter(|name| name.starts_with(&prefix)).collect();
+    let others = state.services().filter(|other| !own.is_empty() && !is_in_stack(&other.spec.labels, stack));
+    let pushed = others.filter_map(|other| other.spec.task.container()).filter(|container| container.is_image_pushed);
+    match pushed.map(|container| image_name(&container.image)).find(|name| own.contains(name)) {
+        Some(name) => Err(format!("it would replace image {name}, which a service outside it uses; use another name")),
+        None => Ok(()),
+    }
 }
 
 fn check_size(cluster: &Cluster, stack: &str, copy: &StackCopy) -> Result<(), String> {

@@ -33,12 +33,23 @@ pub(crate) fn hold_reason(snapshot: &Snapshot, task: &Task) -> Option<String> {
     Some(format!("{}; the task starts afterward", describe_operation(snapshot, &volume, operation)))
 }
 
-/// Returns the status of a task of a stack copy, if one of its volumes does not have its data yet.
+/// Returns the status of a task of a stack copy, if its data or the other services may be missing.
 fn missing_data(snapshot: &Snapshot, task: &Task) -> Option<String> {
     let copies = snapshot.cluster().map(|cluster| &cluster.stack_copies).filter(|copies| !copies.is_empty())?;
     let stack = snapshot.service(&task.service_id)?.spec.labels.get(STACK_LABEL)?;
     let copy = copies.get(stack)?;
-    task.local_mounts().find_map(|mount| describe_missing_data(stack, copy, &mount.name))
+    task.local_mounts().find_map(|mount| describe_missing_data(stack, copy, &mount.name)).or_else(|| {
+        // Until all services of the copy exist, their names may lead to the original.
+        let mut networks = task.spec.swarm_networks().filter_map(|id| snapshot.network(id));
+        let shared = networks.find(|network| copy.shared.contains(network.spec.name.as_str()))?;
+        (copy.phase == CopyPhase::Deploying).then(|| {
+            format!(
+                "a task on the shared network {} waits until stack copy {stack} is deployed; if the deployment has \
+                 failed, run it again",
+                shared.spec.name
+            )
+        })
+    })
 }
 
 fn describe_missing_data(stack: &str, copy: &StackCopy, name: &VolumeName) -> Option<String> {

@@ -30,6 +30,7 @@ pub use error::OperationError;
 pub use records::RESTORED_WITHOUT_SERVICE;
 pub use remove::{Removal, start_remove};
 pub use revert::start_revert;
+pub(crate) use start::start_backup_for_copy;
 pub use start::{
     RestoreOptions, Started, estimate_downtime, start_backup, start_move, start_restore, start_restore_from,
     start_restore_with, start_state_backup, state_key,

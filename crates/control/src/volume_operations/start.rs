@@ -124,6 +124,21 @@ pub fn start_backup(
     create(snapshot, plan_backup(snapshot, name, id, now)?, now)
 }
 
+/// Like [`start_backup`], for a stack copy. The copy starts on the files and not on the dump that a backup command
+/// writes, so the tasks are stopped instead of running that command.
+pub(crate) fn start_backup_for_copy(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    let mut operation = VolumeOperation { trigger: OperationTrigger::Copy, ..plan_backup(snapshot, name, id, now)? };
+    if let OperationKind::Backup(method @ BackupMethod::Command { .. }) = &mut operation.kind {
+        *method = BackupMethod::Stop;
+    }
+    create(snapshot, operation, now)
+}
+
 pub(super) fn plan_backup(
     snapshot: &Snapshot,
     name: &VolumeName,

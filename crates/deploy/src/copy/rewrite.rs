@@ -15,6 +15,8 @@ const DEVICES_LABEL: &str = "swarmlite.devices";
 const BACKUP_LABELS: &str = "swarmlite.backup.";
 const RESTORE_AFTER_LABEL: &str = "swarmlite.volume.restore-after";
 const VXLAN_ID_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+/// The engine's own networks, on which services have no names.
+const PREDEFINED: [&str; 3] = ["host", "bridge", "none"];
 /// The start of the target of a secret that a service receives only as a variable.
 const VARIABLE_TARGET_PREFIX: &str = ".swarmlite-env.";
 
@@ -145,9 +147,13 @@ impl Rewriter<'_> {
         }
     }
 
+    fn prefixed(&self, name: &str) -> String {
+        if name.starts_with(&self.prefix) { name.to_owned() } else { format!("{}{name}", self.prefix) }
+    }
+
     /// Returns the name that an object of the stack has in the copy.
     fn own_name(&mut self, kind: &'static str, name: &str) -> String {
-        let new = if name.starts_with(&self.prefix) { name.to_owned() } else { format!("{}{name}", self.prefix) };
+        let new = self.prefixed(name);
         let first = self.originals.entry((kind, new.clone())).or_insert_with(|| name.to_owned()).clone();
         if first != name {
             self.errors.insert(format!("the {kind}s {first} and {name} would both be named {new}: rename one of them"));
@@ -307,25 +313,39 @@ impl Rewriter<'_> {
         }
     }
 
+    /// On a shared network, the name `db` would receive a part of the connections to the original, so it becomes
+    /// `STACK_db`. Inside the copy, `db` resolves to that name.
     fn isolate_attachments(&mut self, spec: &mut ServiceSpec, networks: &Names) {
-        let mut is_on_shared_network = false;
-        for attachment in &mut spec.task_template.networks {
+        let task = &mut spec.task_template;
+        let is_shared = |target: &String| !networks.contains_key(target) && !PREDEFINED.contains(&target.as_str());
+        let mut former_hostname = None;
+        // A container's host name resolves on all its networks.
+        if let Some(container) = task.container_spec.as_mut().filter(|container| !container.hostname.is_empty())
+            && task.networks.iter().any(|attachment| is_shared(&attachment.target))
+            && !StackCopy::is_own_hostname(self.settings.name, &container.hostname)
+        {
+            self.note("on a shared network, the copy's containers do not keep their `hostname`", &spec.name);
+            if container.hostname.contains("{{") {
+                container.hostname.insert_str(0, &self.prefix);
+            } else {
+                // Some programs reject a host name with an underscore.
+                former_hostname = Some(take(&mut container.hostname));
+            }
+        }
+        for attachment in &mut task.networks {
+            let lacks =
+                |name: &String| !attachment.aliases.contains(name) && !PREDEFINED.contains(&&*attachment.target);
+            let hostname = former_hostname.clone().filter(lacks);
+            attachment.aliases.extend(hostname);
+            if is_shared(&attachment.target) {
+                let prefixed = attachment.aliases.iter().map(|alias| self.prefixed(alias));
+                attachment.aliases = prefixed.filter(|alias| *alias != spec.name).collect();
+            }
             if let Some(own) = networks.get(&attachment.target) {
                 attachment.target.clone_from(own);
             } else if attachment.target != "none" {
                 self.require_shared(&spec.name, "network", &attachment.target);
-                // An alias would receive a part of the requests for the original service.
-                is_on_shared_network |= !take(&mut attachment.aliases).is_empty();
             }
-        }
-        if is_on_shared_network {
-            // A container's host name resolves on its networks too.
-            if let Some(container) = &mut spec.task_template.container_spec {
-                container.hostname.clear();
-            }
-            let text = "on a shared network, short names may lead to another stack, and these services have no aliases \
-                        and no `hostname`";
-            self.note(text, &spec.name);
         }
     }
 

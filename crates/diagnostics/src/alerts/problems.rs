@@ -6,7 +6,7 @@ use control::RaftGroup;
 use control::autoscale::saturated_services;
 use control::certificate_use::ParseCertificate;
 use control::load::SharedLoad;
-use model::Timestamp;
+use model::{AlertKey, StackCopy, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -41,10 +41,32 @@ pub fn problems(snapshot: &Snapshot, inputs: &AlertInputs, delay: Duration, now:
         );
         all.push(Condition::new(AlertKind::AutoscaleAtMax.key(name), summary, delay));
     }
+    all.retain(|condition| !is_of_copy(snapshot, &condition.key));
     // If problems share a key, one that is not due yet must not hide one that is.
     let rank = |c: &Condition| (!c.is_due(now), !c.is_critical, c.wait);
     all.sort_by(|a, b| (&a.key, rank(a)).cmp(&(&b.key, rank(b))));
     all.dedup_by(|a, b| a.key == b.key);
     all.sort_by_key(|condition| !condition.is_critical);
     all
+}
+
+/// Returns true if the subject is a service or a host of a stack copy. A copy is where things may break.
+fn is_of_copy(snapshot: &Snapshot, key: &AlertKey) -> bool {
+    use AlertKind::{
+        AutoscaleAtMax, CanaryWaiting, CertificateFailing, JobFailed, JobStuck, RouteFailing, ServiceDegraded,
+        UpdateFailed, UpdateStuck,
+    };
+    let Some(cluster) = snapshot.cluster().filter(|cluster| !cluster.stack_copies.is_empty()) else { return false };
+    match AlertKind::parse(&key.kind) {
+        Some(UpdateFailed | UpdateStuck | CanaryWaiting | ServiceDegraded | JobFailed | JobStuck)
+        | Some(AutoscaleAtMax | RouteFailing) => {
+            let service = key.subject.parse().ok().and_then(|name| snapshot.service_named(&name));
+            service.is_some_and(|service| cluster.stack_copy_of(&service.spec).is_some())
+        }
+        Some(CertificateFailing) => {
+            let domain = StackCopy::domain(cluster);
+            cluster.stack_copies.keys().any(|stack| StackCopy::may_use_host(stack, domain, &key.subject))
+        }
+        _ => false,
+    }
 }

@@ -114,7 +114,8 @@ fn routes(case: &Case<'_>, conditions: &[Condition], settings: &AlertSettings) -
         let key = AlertKind::RouteFailing.key(name);
         if !reported.contains(&key) && !reported.contains(&AlertKind::ServiceDegraded.key(name)) {
             let message = format!("route {} of service {name}: {}", route.name, route.problems.join("; "));
-            let severity = Severity::problem_if(!settings.mutes(&key));
+            let copy = case.snapshot.cluster().and_then(|cluster| cluster.stack_copy_of(&route.service.spec));
+            let severity = Severity::problem_if(!settings.mutes(&key) && copy.is_none());
             all.push(severity.finding(&key.kind, name, &message, &remedy(Some(AlertKind::RouteFailing), name)));
         }
     }

@@ -1,7 +1,7 @@
 //! Resolves service and container names from the replicated state, for `network why`. It follows the same rules as the
 //! nodes' DNS servers.
 
-use model::{NameKind, NameTable, Network, NetworkAttachment, STACK_LABEL, Service, Task, resolve_name};
+use model::{NameKind, NameScope, NameTable, Network, NetworkAttachment, STACK_LABEL, Service, Task, resolve_name};
 use std::sync::Arc;
 use store::{ObjectId, Snapshot};
 
@@ -32,7 +32,9 @@ pub(super) fn resolve<'a>(state: &'a Snapshot, client: &Service, name: &str) -> 
     let networks = client.effective_spec().task.swarm_networks().filter_map(|id| state.network(id));
     let tables: Vec<_> = networks.map(|network| NetworkNames { state, network }).collect();
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
-    let found = resolve_name(&name, stack_of(client), &tables)?;
+    let copy = state.cluster().and_then(|cluster| cluster.stack_copy_of(&client.spec));
+    let scope = NameScope { stack: stack_of(client), copy_of: copy.map(|copy| &*copy.source), is_confined: false };
+    let found = resolve_name(&name, scope, &tables)?;
     Some(Resolved { network: tables[found.network].network, kind: found.kind, targets: found.targets })
 }
 

@@ -186,7 +186,14 @@ fn records_carry_the_stack_and_the_network_order() {
     let mut service = testing::service("shop_web");
     service.spec.task = task.spec;
     service.spec.labels.insert(model::STACK_LABEL.into(), "shop".into());
-    assert_eq!(service_record(&service, &network()).unwrap().stack.as_deref(), Some("shop"));
+    let store = store::Store::new();
+    let record = service_record(&store.snapshot(), &service, &network()).unwrap();
+    assert_eq!((record.stack.as_deref(), record.copy_of), (Some("shop"), None));
+
+    let mut cluster = testing::cluster();
+    cluster.stack_copies.insert("shop".into(), model::StackCopy { source: "main".into(), ..Default::default() });
+    store.apply(1, store::Transaction::new(model::Timestamp(1)).create(cluster)).unwrap();
+    assert_eq!(service_record(&store.snapshot(), &service, &network()).unwrap().copy_of.as_deref(), Some("main"));
 }
 
 #[test]

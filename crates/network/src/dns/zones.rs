@@ -5,7 +5,8 @@ use crate::desired::{Difference, differences};
 use crate::endpoints::TaskEntry;
 use crate::{DesiredNetworks, PagedMap};
 use model::{
-    EndpointMode, NameKind, NameTable, Network, NetworkId, PackedEndpoint, ServiceId, ServiceRecord, resolve_name,
+    EndpointMode, NameKind, NameScope, NameTable, Network, NetworkId, PackedEndpoint, ServiceId, ServiceRecord,
+    resolve_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -44,6 +45,8 @@ struct ContainerIndex(PagedMap<(u64, TaskEntry), ()>);
 #[derive(Debug, Default)]
 struct Service {
     record: Option<Arc<ServiceRecord>>,
+    /// The last record of a removed service of a stack copy, for as long as its containers are stopping.
+    removed_from_copy: Option<Arc<ServiceRecord>>,
     endpoints: PagedMap<TaskEntry, ()>,
     /// The container addresses that lookups return.
     task_addresses: Vec<IpAddr>,
@@ -71,8 +74,7 @@ pub(super) struct DnsClient<'a> {
     zones: Vec<&'a Zone>,
     /// The ingress network, if the container is on it.
     ingress: Option<&'a Zone>,
-    /// The stack of the container's service.
-    stack: Option<&'a str>,
+    scope: NameScope<'a>,
     /// Whether the container is on a network with external connectivity.
     has_egress: bool,
 }
@@ -180,7 +182,7 @@ impl Zones {
     pub(super) fn client(&self, network: &NetworkId, from: IpAddr) -> Option<DnsClient<'_>> {
         let queried = self.zones.get(network)?;
         let mut zones = vec![queried];
-        let mut stack = None;
+        let mut scope = NameScope::default();
         if let Some(client) = queried.container_at(from) {
             zones.extend(
                 self.zones.iter().filter(|(id, zone)| *id != network && zone.has(client)).map(|(_, zone)| zone),
@@ -193,12 +195,19 @@ impl Zones {
                 // equal, so the queried network stays first.
                 zones.sort_by_key(|zone| zone.order_for(client));
             }
-            stack = zones.iter().find_map(|zone| zone.stack_of(&client.service));
+            let services = || zones.iter().filter_map(|zone| zone.services.get(&client.service));
+            let current = services().filter_map(|service| service.record.as_ref()).find(|own| own.stack.is_some());
+            if let Some(record) = current.or_else(|| services().find_map(|service| service.removed_from_copy.as_ref()))
+            {
+                // The other services of the copy are usually gone too, and their names may lead to the original now.
+                let is_confined = current.is_none();
+                scope = NameScope { stack: record.stack.as_deref(), copy_of: record.copy_of.as_deref(), is_confined };
+            }
         }
         let is_external = |zone: &&Zone| !zone.network.spec.internal;
         let has_egress = zones.iter().any(is_external) || self.has_egress.contains(&(network.clone(), from));
         let ingress = zones.iter().position(|zone| zone.network.spec.ingress).map(|at| zones.remove(at));
-        Some(DnsClient { zones, ingress, stack, has_egress })
+        Some(DnsClient { zones, ingress, scope, has_egress })
     }
 }
 
@@ -221,7 +230,8 @@ impl Zone {
         for address in &record.addresses {
             self.by_vip.insert(*address, record.clone());
         }
-        self.services.entry(record.service.clone()).or_default().record = Some(record.clone());
+        let service = self.services.entry(record.service.clone()).or_default();
+        (service.record, service.removed_from_copy) = (Some(record.clone()), None);
     }
 
     fn remove_service(&mut self, record: &ServiceRecord) {
@@ -240,7 +250,7 @@ impl Zone {
             }
         }
         if let Some(service) = self.services.get_mut(&record.service) {
-            service.record = None;
+            service.removed_from_copy = service.record.take().filter(|record| record.copy_of.is_some());
         }
     }
 
@@ -365,7 +375,7 @@ impl Service {
 impl<'a> DnsClient<'a> {
     /// Resolves a lowercase name with [`resolve_name`]. The list is empty if the name exists but has no address yet.
     pub(super) fn addresses(&self, name: &str) -> LookupResult<Vec<&'a [IpAddr]>> {
-        let Some(found) = resolve_name(name, self.stack, &self.zones) else { return self.not_in_swarm() };
+        let Some(found) = resolve_name(name, self.scope, &self.zones) else { return self.not_in_swarm() };
         let (mut addresses, mut containers) = (Vec::new(), Vec::new());
         for target in found.targets {
             match target {

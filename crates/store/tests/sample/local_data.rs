@@ -30,7 +30,7 @@ fn failing_node() -> Node {
 
 fn stack_copy() -> StackCopy {
     let name = |text: &str| text.parse::<VolumeName>().expect("a volume name");
-    let volume = |own: &str, data| (name(own), CopiedVolume { from: Some(name("shop_data")), data });
+    let volume = |own: &str, data| (name(own), CopiedVolume { from: Some(name("shop_data")), data, is_live: false });
     StackCopy {
         source: "shop".into(),
         is_drill: true,
@@ -85,7 +85,13 @@ fn drill() -> model::DrillStatus {
             timeout: duration,
             omitted: vec!["/etc/app".into()],
         }),
-        last_success: Some(model::DrillSuccess { time, duration, backup, check: model::DrillCheck::Start }),
+        last_success: Some(model::DrillSuccess {
+            time,
+            duration,
+            backup,
+            check: model::DrillCheck::Start,
+            is_live: false,
+        }),
         last_failure: Some(model::DrillFailure { time, error: "a pack is missing".into(), last_lines }),
         schedule: "0 4 * * * UTC".into(),
         scheduled_until: time,

@@ -162,5 +162,10 @@ pub(super) fn drill_caveats(volume: &str, passed: &PassedDrill) -> Vec<String> {
     let empty = (passed.backup.size == Some(0)).then(|| {
         format!("Warning: the backup of volume {volume} is empty. Only the service's other volumes had data.")
     });
-    unchecked.into_iter().chain(empty).collect()
+    let live = passed.live.then(|| {
+        "The backup was taken while tasks ran, so the files of a database can be corrupt even if it starts. Only a \
+         verify command that loads a dump proves that such a backup is usable."
+            .to_owned()
+    });
+    unchecked.into_iter().chain(empty).chain(live).collect()
 }

@@ -106,7 +106,7 @@ fn outside_objects_must_be_shared() {
 }
 
 #[test]
-fn shared_definitions_keep_their_names_and_lose_their_aliases() {
+fn shared_definitions_keep_their_names() {
     let text = "services: {web: {image: a, hostname: web, volumes: ['a:/a'], networks: [default, edge]}}
 volumes: {a: {name: media}}
 networks: {edge: {name: edge}}";
@@ -119,6 +119,22 @@ networks: {edge: {name: edge}}";
     let web = container(&stack, "pr_web");
     assert_eq!((web.hostname.as_str(), web.mounts[0].source.as_str()), ("", "media"));
     assert!(!web.mounts[0].volume_options.as_ref().unwrap().labels.contains_key(STACK_LABEL));
+}
+
+// Promise: copy-rewrite
+#[test]
+fn names_on_a_shared_network_start_with_the_copy() {
+    for (hostname, own, expected) in [
+        ("main", "", "pr_pg pr_main"),
+        ("db-{{.Task.Slot}}", "pr_db-{{.Task.Slot}}", "pr_pg"),
+        ("{{.Service.Name}}-{{.Task.Slot}}", "{{.Service.Name}}-{{.Task.Slot}}", "pr_pg"),
+    ] {
+        let service = format!("{{image: a, hostname: '{hostname}', networks: {{back: {{aliases: [pg]}}}}}}");
+        let text = format!("services: {{db: {service}}}\nnetworks: {{back: {{external: true}}}}");
+        let (stack, _) = try_copy(&text, Settings { shared: &["back".to_owned()], ..PR }).unwrap();
+        assert_eq!(spec(&stack, "pr_db").task_template.networks[0].aliases.join(" "), expected);
+        assert_eq!(container(&stack, "pr_db").hostname, own);
+    }
 }
 
 // Promise: copy-rewrite

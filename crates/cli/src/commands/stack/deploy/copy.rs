@@ -22,7 +22,7 @@ pub(super) struct CopyArgs {
     /// Deploy an isolated copy whose volumes start with the newest backups of this stack
     #[arg(long, value_parser = stack_name, value_name = "stack")]
     data_from: Option<String>,
-    /// For a copy, back up the source first instead of using its newest backups
+    /// For a copy, back up the source first, which briefly stops its tasks unless its backup method is live
     #[arg(long)]
     fresh: bool,
     /// Deploy an isolated copy that is removed with its data after this time, such as 12h or 3d
@@ -136,6 +136,13 @@ impl DataWatcher<'_> {
             ("restoring", _) if !from.is_empty() => format!("Restoring volume {name} from a backup of {from}"),
             ("ready", Some(backup)) => {
                 let age = duration::lowercase_first(&duration::ago(backup.time, self.ctx.now()));
+                if volume.live {
+                    self.ctx.note(format_args!(
+                        "Warning: volume {from} was backed up while its tasks ran, so a database in volume {name} can \
+                         be corrupt. For consistent data, create the copy with --fresh, and do not use the backup \
+                         method live for a database."
+                    ));
+                }
                 format!("Volume {name} started with the backup of {from} from {age}")
             }
             ("ready", None) if !source.is_empty() => {

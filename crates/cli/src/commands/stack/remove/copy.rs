@@ -9,9 +9,9 @@ use crate::format::duration::whole_seconds;
 use docker_api::{GoDuration, StackCopy};
 use tokio::time::Instant;
 
-/// Returns the stack's record if the stack is a copy.
+/// Returns the stack's record if the stack is a copy, or the name of an expired one.
 pub(super) async fn find(ctx: &Context, stack: &str) -> Result<Option<StackCopy>, ClientError> {
-    unless_missing(ctx.client.get(&path(stack), &[]).await)
+    unless_missing(ctx.client.get(&path(stack), &[("expired", "1".to_owned())]).await)
 }
 
 /// Makes the copy expire, and waits until nothing of it remains.
@@ -43,6 +43,11 @@ pub(super) async fn remove(ctx: &Context, stack: &str, found: &StackCopy, timeou
 /// Says how long the volumes stay if the stack is a copy.
 pub(super) async fn note_remaining_volumes(ctx: &Context, stack: &str) {
     let Ok(Some(copy)) = find(ctx, stack).await else { return };
+    if copy.phase == "expired" {
+        ctx.note(format_args!(
+            "Note: stack {stack} is an expired copy. To free its name, run `swarmlite stack rm --volumes {stack}`."
+        ));
+    }
     if copy.phase == "removing" || copy.volumes.is_empty() {
         return;
     }
