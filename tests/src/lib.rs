@@ -22,6 +22,7 @@ pub mod image;
 pub mod laptop;
 pub mod network;
 pub mod node;
+pub mod panics;
 pub mod port_forward;
 pub mod ports;
 pub mod postgres;

@@ -1,7 +1,7 @@
 //! One node of a test cluster: a `swarmlite daemon` process with its socket and directory.
 
 use crate::http::ApiClient;
-use crate::{Outcome, wait};
+use crate::{Outcome, panics, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -26,7 +26,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A short timeout for polling requests, so that a stalled request is retried soon.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A node of a test cluster.
+/// A node of a test cluster. Dropping it fails the test if its daemon, data path or proxy has panicked.
 #[derive(Debug)]
 pub struct Node {
     /// The node's index in the cluster.
@@ -270,5 +270,6 @@ impl Drop for Node {
             let _ = Command::new("umount").arg("--lazy").arg(&files).stderr(Stdio::null()).status();
             let _ = std::fs::remove_dir(&files);
         }
+        panics::fail_on_drop(panics::check_file(&self.log_path()));
     }
 }

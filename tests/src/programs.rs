@@ -121,5 +121,6 @@ impl BackgroundProcess {
 impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         let _ = self.child.kill().and_then(|()| self.child.wait());
+        crate::panics::fail_on_drop(crate::panics::check_file(&self.log));
     }
 }

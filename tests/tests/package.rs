@@ -11,12 +11,14 @@ mod migrate;
 #[path = "package/node_add.rs"]
 mod node_add;
 
+use rustix::process::Pid;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::panics;
 use tempfile::TempDir;
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
@@ -35,7 +37,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 struct DebianHost {
     root: PathBuf,
     container: Child,
-    init: u32,
+    /// The init process, while the system is booted.
+    init: Option<Pid>,
 }
 
 /// Returns a directory whose `debian` subdirectory is a clean Debian system. Tests that run at the same time share it.
@@ -74,15 +77,17 @@ impl DebianHost {
         let wants = root.join("etc/systemd/system/sysinit.target.wants");
         fs::create_dir_all(&wants)?;
         std::os::unix::fs::symlink("../prepare.service", wants.join("prepare.service"))?;
-        let mut host = DebianHost { container: start_container(&root)?, root, init: 0 };
+        let mut host = DebianHost { container: start_container(&root)?, root, init: None };
         host.wait_booted()?;
         Ok(host)
     }
 
     /// Powers the system off and boots it again.
     fn reboot(&mut self) -> Outcome<()> {
+        self.check_for_panics()?;
         self.sh("systemctl poweroff")?;
         until("the host has shut down", || self.container.try_wait().ok().flatten())?;
+        self.init = None;
         self.container = start_container(&self.root)?;
         self.wait_booted()
     }
@@ -92,16 +97,28 @@ impl DebianHost {
         // Find init by name, because the first child of systemd-nspawn is a short-lived helper.
         let is_init =
             |pid: &&str| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "systemd\n");
-        self.init = until("the container has an init process", || {
-            fs::read_to_string(&children).ok().and_then(|pids| pids.split_whitespace().find(is_init)?.parse().ok())
-        })?;
+        self.init = Some(until("the container has an init process", || {
+            Pid::from_raw(fs::read_to_string(&children).ok()?.split_whitespace().find(is_init)?.parse().ok()?)
+        })?);
         self.until("systemd is up", "systemctl is-system-running | grep -E 'running|degraded'").map(drop)
+    }
+
+    /// Returns the ID of the init process.
+    fn init(&self) -> Outcome<String> {
+        Ok(self.init.ok_or("the host has not booted")?.as_raw_nonzero().to_string())
+    }
+
+    /// Fails if a Swarmlite process has panicked.
+    fn check_for_panics(&self) -> Result<(), String> {
+        // A host that is down has no journal to read.
+        let log = self.sh("journalctl --identifier=swarmlite --output=cat").unwrap_or_default();
+        panics::check(&self.root.display().to_string(), &log)
     }
 
     /// Runs a shell command on the host as root, without a terminal or standard input.
     fn sh(&self, line: &str) -> Outcome<String> {
         let mut command = Command::new("nsenter");
-        command.args(["--all", "--target", &self.init.to_string(), "--", "/bin/sh", "-ec", line]);
+        command.args(["--all", "--target", &self.init()?, "--", "/bin/sh", "-ec", line]);
         run(command.env_clear().env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"))
     }
 
@@ -136,15 +153,21 @@ impl DebianHost {
 
 impl Drop for DebianHost {
     fn drop(&mut self) {
-        // SIGRTMIN+3 makes systemd halt, which also ends the container.
-        let _gone = Command::new("kill").args(["-37", &self.init.to_string()]).status();
-        let halted = until("the host has shut down", || self.container.try_wait().ok().flatten());
+        // The ID of an init process that has ended may belong to another process.
+        self.init.take_if(|_| !matches!(self.container.try_wait(), Ok(None)));
+        let checked = self.check_for_panics();
+        let halted = self.init().and_then(|init| {
+            // SIGRTMIN+3 makes systemd halt, which also ends the container.
+            run(Command::new("kill").args(["-37", &init]))?;
+            until("the host has shut down", || self.container.try_wait().ok().flatten())
+        });
         if halted.is_err() {
             let _gone = self.container.kill();
         }
         let _gone = self.container.wait();
         remove_cgroups(&self.root);
         let _nothing_left = fs::remove_dir_all(&self.root);
+        panics::fail_on_drop(checked);
     }
 }
 

@@ -13,7 +13,7 @@ async fn daemon_raises_open_file_limit() {
     shell.current_dir(dir.path()).kill_on_drop(true);
     let daemon = start_daemon(shell).await;
     let mut limits = Command::new("grep");
-    limits.args(["Max open files", &format!("/proc/{}/limits", daemon.id().unwrap())]);
+    limits.args(["Max open files", &format!("/proc/{}/limits", daemon.process.id().unwrap())]);
     let output = finish(limits).await.stdout;
     assert_eq!(output.split_whitespace().collect::<Vec<_>>(), ["Max", "open", "files", "1000", "1000", "files"]);
 }

@@ -115,7 +115,7 @@ impl Fixture {
 impl Drop for Fixture {
     fn drop(&mut self) {
         if self.dir.path().join("dev").exists() {
-            self.run("manager1", "dev down");
+            crate::support::check_dev_logs(&self.dir.path().join("dev"), || self.run("manager1", "dev down"));
         }
     }
 }

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 /// The limit on each test.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A swarm of one node that runs the service `web`. Commands run in its directory.
 struct Swarm {
     directory: tempfile::TempDir,
-    _daemon: Child,
+    _daemon: crate::support::RealDaemon,
 }
 
 impl Swarm {

@@ -52,7 +52,7 @@ impl DevCluster {
     fn run(&self, args: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
         command.args(["dev", "--dir"]).arg(&self.dir.0).args(args).env_remove("DOCKER_HOST");
-        command.output().expect("failed to run swarmlite")
+        crate::support::check_dev_logs(&self.dir.0, || command.output().expect("failed to run swarmlite"))
     }
 
     fn ok(&self, args: &[&str]) -> String {

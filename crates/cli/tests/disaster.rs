@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods)] // starts real processes and waits for them
 
+use crate::support::{assert_no_panic, check_dev_logs, read_log};
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
@@ -62,8 +63,12 @@ impl Drop for TestCluster {
             let _ = daemon.kill();
             let _ = daemon.wait();
         }
-        let _ = self.run(&["dev", "down"]);
-        let _ = std::fs::remove_dir_all(&self.dir);
+        let log = read_log(&self.dir.join("new.log"));
+        check_dev_logs(&self.dir.join("dev"), || {
+            let _ = self.run(&["dev", "down"]);
+            let _ = std::fs::remove_dir_all(&self.dir);
+        });
+        assert_no_panic(&log);
     }
 }
 
@@ -138,7 +143,7 @@ fn restore_recovers_services_and_secrets() {
     std::fs::remove_dir_all(&running).unwrap();
     // Create the files that a daemon leaves behind if it was installed but never joined a swarm.
     std::fs::create_dir(cluster.dir.join("new")).unwrap();
-    for left in ["lock", "networks.lock", "proxy.lock"] {
+    for left in ["last-fault", "lock", "networks.lock", "proxy.lock"] {
         std::fs::write(cluster.dir.join("new").join(left), "").unwrap();
     }
     // A newly formatted disk has this directory.
@@ -148,7 +153,8 @@ fn restore_recovers_services_and_secrets() {
     assert!(output.contains("2 nodes"), "the count must include only the nodes in the backup: {output}");
     let new = cluster.dir.join("new.sock");
     let args = ["daemon", "--data-dir", "new", "--engine", "embedded", "--listen-addr", &address, "--socket"];
-    let daemon = cluster.command(&args).arg(&new).stderr(Stdio::null()).spawn().unwrap();
+    let log = std::fs::File::create(cluster.dir.join("new.log")).unwrap();
+    let daemon = cluster.command(&args).arg(&new).stderr(log).spawn().unwrap();
     cluster.daemon = Some(daemon);
     let new = format!("unix://{}", new.display());
     cluster.wait_until("the worker reconnects and all replicas run", |cluster| {

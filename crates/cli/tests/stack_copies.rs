@@ -26,7 +26,7 @@ const LIST: &str = "stack ls --copies --format {{.Name}}:{{.DataFrom}}:{{.State}
 
 struct Swarm {
     dir: tempfile::TempDir,
-    _daemon: tokio::process::Child,
+    _daemon: crate::support::RealDaemon,
 }
 
 impl Swarm {

@@ -5,7 +5,7 @@ use crate::support::{RunOutput, finish_with_input, start_daemon, swarmlite};
 
 struct Swarm {
     dir: tempfile::TempDir,
-    _daemon: tokio::process::Child,
+    _daemon: crate::support::RealDaemon,
 }
 
 impl Swarm {

@@ -11,7 +11,7 @@ const IP: &str = "127.67.29.1";
 /// A daemon with a TCP port, and certificates for its clients.
 struct Daemon {
     dir: tempfile::TempDir,
-    _process: tokio::process::Child,
+    _process: crate::support::RealDaemon,
 }
 
 async fn sign(dir: &tempfile::TempDir, issuer: &Issuer<'_, KeyPair>, name: &str, unit: &str) {

@@ -149,6 +149,10 @@ fn wait(child: &mut Child, log: &Path, timeout: Duration) -> Result<Option<ExitS
 /// Sends a signal to a process, or to a process group if `pid` is negative. Uses the shell's builtin, because a minimal
 /// Debian has no `kill` binary.
 pub(crate) fn kill(signal: &str, pid: &str) {
+    // 0 means this process's own group, and -1 means every process.
+    if !pid.parse::<i32>().is_ok_and(|pid| pid.unsigned_abs() > 1) {
+        return;
+    }
     let _ = output(Command::new("sh").args(["-c", r#"kill -s "$1" -- "$2""#, "sh", signal, pid]));
 }
 

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use swarmlite_tests::engine::Engine;
 use swarmlite_tests::node::binary;
-use swarmlite_tests::{Cli, Outcome, http, image, wait};
+use swarmlite_tests::{Cli, Outcome, http, image, panics, wait};
 
 /// How long tasks may take to start and respond.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,6 +72,7 @@ async fn dev_cluster_has_networks_and_published_ports() -> Outcome<()> {
     let responses = wait::until("the service name resolves", TIMEOUT, send_requests).await?;
     assert_eq!(responses.lines().count(), 4, "{responses}");
 
+    panics::check_dev_cluster(dev.dir.path())?;
     dev.run(&["down"]).await?;
     let left = dev.docker(&["network", "ls"]).await?;
     assert!(!left.contains("swarmlite"), "{left}");

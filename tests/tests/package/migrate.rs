@@ -46,7 +46,8 @@ fn in_parallel<T: Send>(job: impl Fn(usize) -> Outcome<T> + Sync) -> Outcome<Vec
 
 /// Installs the engine and the test's files, and connects the machine to the switch. `login` is an SSH public key.
 fn set_up(host: &DebianHost, number: usize, switch: &DebianHost, login: &Path, engine: Option<&str>) -> Outcome<()> {
-    let link = format!("ip link add lan netns {} type veth peer name port{number} netns {}", host.init, switch.init);
+    let link =
+        format!("ip link add lan netns {} type veth peer name port{number} netns {}", host.init()?, switch.init()?);
     run(Command::new("sh").args(["-c", &link]))?;
     switch.sh(&format!("ip link set port{number} master switch up"))?;
     let (files, sources) = (host.root.join("opt/test"), Path::new(env!("CARGO_MANIFEST_DIR")).join("tests"));
@@ -108,7 +109,7 @@ impl Swarm {
         first.sh("docker service scale idle=0; docker node update --availability pause slm3")?;
         let addresses = (1..=NAMES.len()).map(|number| format!("{SUBNET}.{number}:5432").parse());
         let database = Database::from_namespace(
-            format!("/proc/{}/ns/net", switch.init).into(),
+            format!("/proc/{}/ns/net", switch.init()?).into(),
             addresses.collect::<Result<_, _>>()?,
         );
         database.query("CREATE TABLE numbers (number bigint PRIMARY KEY)").await?;

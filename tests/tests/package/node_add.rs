@@ -33,7 +33,7 @@ const PAGE: &str = "built on the laptop";
 /// Connects the machines, and creates the user `laptop` on the first. On both machines, that user's SSH key is
 /// authorized for `root`, `admin` (who has sudo, and uses tcsh) and `guest` (who has no sudo), but not for `stranger`.
 fn prepare(one: &DebianHost, two: &DebianHost) -> Outcome<()> {
-    let link = format!("ip link add lan netns {} type veth peer name lan netns {}", one.init, two.init);
+    let link = format!("ip link add lan netns {} type veth peer name lan netns {}", one.init()?, two.init()?);
     run(Command::new("sh").args(["-c", &link]))?;
     one.sh(
         "useradd --create-home laptop; runuser -u laptop -- ssh-keygen -q -t ed25519 -N '' -f ~laptop/.ssh/id_ed25519",

@@ -8,11 +8,11 @@ use hyper_util::rt::TokioIo;
 use seams::Tasks;
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
 /// A response: status, content type and body.
@@ -170,25 +170,49 @@ pub(crate) fn swarmlite(args: &[&str]) -> Command {
     command
 }
 
+/// A real daemon. Dropping it kills the process, and fails the test if the daemon has panicked.
+pub(crate) struct RealDaemon {
+    pub(crate) process: Child,
+    log: tempfile::NamedTempFile,
+}
+
+impl Drop for RealDaemon {
+    fn drop(&mut self) {
+        assert_no_panic(&read_log(self.log.path()));
+    }
+}
+
+#[allow(clippy::disallowed_methods)] // reads the log of a real process
+pub(crate) fn read_log(path: &Path) -> String {
+    String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+}
+
+/// Fails if a daemon's log contains a panic, unless the test is already failing.
+pub(crate) fn assert_no_panic(log: &str) {
+    assert!(std::thread::panicking() || !log.contains("panicked at "), "a daemon has panicked:\n{log}");
+}
+
+/// Runs `down`, which removes the logs of the `dev` cluster in `dir`, and then fails if they contained a panic.
+pub(crate) fn check_dev_logs<T>(dir: &Path, down: impl FnOnce() -> T) -> T {
+    let nodes = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let logs: String = nodes.map(|node| read_log(&node.path().join("daemon.log"))).collect();
+    let output = down();
+    assert_no_panic(&logs);
+    output
+}
+
 /// Starts a real daemon, and waits until it is ready.
-pub(crate) async fn start_daemon(mut command: Command) -> Child {
-    let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-    let mut log = String::new();
+pub(crate) async fn start_daemon(mut command: Command) -> RealDaemon {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let mut process = command.stderr(log.reopen().unwrap()).spawn().unwrap();
     let ready = async {
-        while let Some(line) = lines.next_line().await.unwrap() {
-            log.push_str(&line);
-            if line.contains("the daemon is ready") {
-                return;
-            }
+        while !read_log(log.path()).contains("the daemon is ready") {
+            assert!(process.try_wait().unwrap().is_none(), "the daemon exited: {}", read_log(log.path()));
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("the daemon exited: {log}");
     };
     tokio::time::timeout(Duration::from_secs(60), ready).await.expect("the daemon becomes ready in time");
-    // Keep draining the log, so that the daemon does not block on it.
-    let tasks = Tasks::new();
-    tasks.spawn("the daemon's log", async move { while let Ok(Some(_)) = lines.next_line().await {} });
-    process
+    RealDaemon { process, log }
 }
 
 /// Runs a command to completion.

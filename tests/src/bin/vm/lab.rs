@@ -277,7 +277,14 @@ impl Lab {
     }
 
     /// Ends a test: saves the machines' journals if it has failed, and stops them unless they are to be kept.
-    pub(crate) async fn finish(&self, outcome: Outcome<()>) -> Outcome<()> {
+    pub(crate) async fn finish(&self, mut outcome: Outcome<()>) -> Outcome<()> {
+        for name in ALL.map(Machine::name) {
+            if outcome.is_ok() {
+                let log =
+                    self.laptop().run(&format!("ssh {name} journalctl --identifier=swarmlite --output=cat")).await;
+                outcome = log.and_then(|log| swarmlite_tests::panics::check(name, &log));
+            }
+        }
         if outcome.is_err() {
             for name in ALL.map(Machine::name) {
                 // A machine that does not respond has only its console.

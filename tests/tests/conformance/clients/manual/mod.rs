@@ -10,7 +10,7 @@ use std::time::Duration;
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::network::{Network, NetworkKind};
 use swarmlite_tests::node::binary;
-use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome, panics, wait};
 
 /// The commands that cannot run in a test, as (command prefix, reason) pairs. Every other command is run.
 const EXCEPTIONS: [(&str, &str); 14] = [
@@ -144,6 +144,8 @@ impl<'a> Reader<'a> {
 
     async fn follow(&mut self, steps: Vec<Step>) -> Outcome<()> {
         for step in steps {
+            // Check before every step, because one of them removes the logs.
+            panics::check_dev_cluster(&self.dir.path().join("dev"))?;
             match step {
                 Step::Save { name, text } => {
                     std::fs::write(self.dir.path().join(name), text).map_err(|error| error.to_string())?;
