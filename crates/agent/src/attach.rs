@@ -63,6 +63,8 @@ pub struct NodeNetworks {
     pub traffic: crate::traffic::TrafficInbox,
     /// The reason why this node's HTTP proxy does not start.
     pub proxy_error: watch::Sender<Option<ProxyError>>,
+    /// The last panic or hang of the daemon, the data path or the proxy, if it is recent.
+    pub last_fault: watch::Sender<Option<String>>,
     /// The access log of this node's HTTP proxy. Unset if the node cannot run a proxy.
     pub access_log: std::sync::OnceLock<proxy::process::AccessLogReader>,
     /// The HTTP port and the HTTPS port of this node's proxy. Unset if the node's engine is simulated.

@@ -64,7 +64,7 @@ impl RequestLimiter {
             // drop the request: the manager then reports that this node did not respond.
             let Some((permit, over_limit)) = limiter_for(&request).try_acquire() else { continue };
             let response = handler(request, over_limit);
-            let task = group.spawn(name, async move {
+            let task = group.isolated().spawn(name, async move {
                 response.await;
                 drop(permit);
             });

@@ -25,7 +25,7 @@ use futures::FutureExt as _;
 use interrupted::ExitTracker;
 use model::{ContainerStatus, StartFault, Task, TaskCause, TaskId, TaskState, TaskStatus, TemplateContext, Timestamp};
 use readiness::Readiness;
-use seams::RandExt as _;
+use seams::{RandExt as _, must_finish};
 use start::StartAttempts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -46,6 +46,8 @@ pub(crate) const MAX_CONCURRENT_CHANGES: usize = 16;
 const PERMIT_HOLD_LIMIT: Duration = Duration::from_secs(10);
 /// If an engine call takes this long, the task's status reports that the engine is still working.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(60);
+/// The name of a runner in the report of a hang.
+const NAME: &str = "agent task";
 
 /// The worker's instructions to a runner.
 #[derive(Debug, Clone, PartialEq)]
@@ -127,8 +129,17 @@ impl Runner {
         }
     }
 
-    /// Runs until the task is deleted.
+    /// Runs until the task is deleted. A panic restarts only this runner, so that one container cannot restart the
+    /// daemon again and again.
     pub(crate) async fn run(mut self) {
+        while seams::catch_panic(self.run_steps()).await.is_none() {
+            tracing::error!(task = %self.directives.borrow().task.id, "inspecting the task again after a panic");
+            self.observed = ObservedContainer::Unknown;
+            tokio::time::sleep(seams::RESTART_DELAY).await;
+        }
+    }
+
+    async fn run_steps(&mut self) {
         loop {
             let directive = self.directives.borrow_and_update().clone();
             // The managers may report a later state than the local one, for example if they marked the task orphaned or
@@ -136,13 +147,14 @@ impl Runner {
             if directive.task.status.state > self.status.state {
                 self.status = directive.task.status.clone();
             }
-            let pause = self.transition_delay(&directive).await;
+            let pause = must_finish(NAME, self.transition_delay(&directive)).await;
             match step::step(StepInput { pause, ..self.step_input(&directive) }, self.now()) {
                 NextStep::SetStatus(status) => {
                     let status = self.with_last_lines(status).await;
-                    self.set_status(&directive, self.with_listeners(&directive, status).await).await
+                    let status = must_finish(NAME, self.with_listeners(&directive, status)).await;
+                    self.set_status(&directive, status).await;
                 }
-                NextStep::Do(Action::Wait) => match self.refresh_mounts(&directive).await {
+                NextStep::Do(Action::Wait) => match must_finish(NAME, self.refresh_mounts(&directive)).await {
                     Ok(()) => {
                         self.call_log.succeeded(&directive.task.id, Action::Wait);
                         self.wait_and_report_listeners(&directive).await;
@@ -218,7 +230,7 @@ impl Runner {
                 // This inspection covers the events so far, such as that of the container's start.
                 let _ = self.wakeup.notified().now_or_never();
                 let losses = self.engine_losses();
-                let observed = self.inspect(&directive.task).await?;
+                let observed = must_finish(NAME, self.inspect(&directive.task)).await?;
                 self.track_exit(&observed, losses).await?;
                 self.observed = observed;
             }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rpc::proto::dispatcher as proto;
 use rpc::proto::dispatcher::dispatcher_client::DispatcherClient;
 use rpc::proto::dispatcher::session_request::Body;
-use seams::{Backoff, RetryLog, Tasks};
+use seams::{Backoff, RetryLog, Tasks, restart_on_panic};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -212,8 +212,12 @@ impl Session {
         let node = RequestContext { context, worker, channel: channel.clone() };
         let logs = keep_listening("log subscriptions", || logs::listen(&node, &session_id, &session_tasks));
         let calls = keep_listening("exec and volume requests", || exec::listen(&node, &session_id, group));
-        let cleanup = images::clean_up(&self.context, &self.worker, client(&channel), &session_id);
-        let log_cleanup = logs::saved::forget_removed_services(&self.context, client(&channel), &session_id);
+        let cleanup = restart_on_panic("image cleanup", || {
+            images::clean_up(&self.context, &self.worker, client(&channel), &session_id)
+        });
+        let log_cleanup = restart_on_panic("log cleanup", || {
+            logs::saved::forget_removed_services(&self.context, client(&channel), &session_id)
+        });
         let ended = tokio::select! {
             biased;
             () = group.stopped() => SessionEnd::Stopping,
@@ -228,7 +232,7 @@ impl Session {
             never = calls => match never {},
             never = cleanup => match never {},
             never = log_cleanup => match never {},
-            never = usage::report(&node) => match never {},
+            never = restart_on_panic("usage reports", || usage::report(&node)) => match never {},
         };
         session_tasks.stop();
         if let SessionEnd::Stopping = ended {
@@ -267,6 +271,7 @@ impl Session {
         let is_disk_full = *self.context.disk_full.borrow();
         let no_networks = self.context.networks.node.unavailable.borrow().clone();
         let start_failures = self.context.start_faults.report.borrow().clone();
+        let last_fault = self.context.networks.node.last_fault.borrow().clone();
         let described = self.context.config.describe(engine, tls);
         NodeDescription {
             routes,
@@ -276,6 +281,7 @@ impl Session {
             is_proxy_port_published,
             is_disk_full,
             start_failures,
+            last_fault,
             ..described
         }
     }
@@ -354,6 +360,7 @@ impl Session {
         let mut no_networks = self.context.networks.node.unavailable.subscribe();
         let mut disk_full = self.context.disk_full.subscribe();
         let mut start_failures = self.context.start_faults.report.subscribe();
+        let mut last_fault = self.context.networks.node.last_fault.subscribe();
         loop {
             let sent = self.description.lock().clone();
             let sent_error = sent.proxy_error.as_ref();
@@ -371,6 +378,7 @@ impl Session {
                     () = self.context.networks.node.encryption_changed(sent.encryption) => {}
                     _ = disk_full.wait_for(|is_full| *is_full != sent.is_disk_full) => {}
                     _ = start_failures.wait_for(|report| *report != sent.start_failures) => {}
+                    _ = last_fault.wait_for(|fault| *fault != sent.last_fault) => {}
                     () = wait => {}
                 }
             }

@@ -9,6 +9,7 @@ use engine::{UsageReading, UsageTarget};
 use model::{HostSample, ResourceSample, TaskId, UsageReport};
 use parking_lot::Mutex;
 use rpc::proto::usage as proto;
+use seams::must_finish;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -100,7 +101,7 @@ impl Reporter<'_> {
         if targets.is_empty() {
             return BTreeMap::new();
         }
-        let readings = self.node.context.engine.container_usage(&targets).await;
+        let readings = must_finish("usage reports", self.node.context.engine.container_usage(&targets)).await;
         let readings = ids.into_iter().zip(readings);
         readings
             .filter_map(|(id, reading)| Some((id.clone(), meters.entry(id).or_default().update(reading)?)))
@@ -108,7 +109,7 @@ impl Reporter<'_> {
     }
 
     async fn sample_host(&self, meter: &mut RateMeter) -> Option<HostSample> {
-        let resources = meter.update(self.node.context.engine.host_usage().await)?;
+        let resources = meter.update(must_finish("usage reports", self.node.context.engine.host_usage()).await)?;
         let disk = *self.node.context.fullest_disk.lock();
         let (total, free) = disk.map_or((0, 0), |disk| (disk.total_bytes, disk.free_bytes));
         Some(HostSample { resources, disk_used_bytes: total.saturating_sub(free), disk_total_bytes: total })

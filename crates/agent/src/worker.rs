@@ -111,7 +111,7 @@ impl Worker {
                 self.handle_message(more, &mut effects);
             }
             if effects.dirty {
-                self.save().await;
+                seams::must_finish("agent worker", self.save()).await;
             }
             self.apply_effects(effects);
         }

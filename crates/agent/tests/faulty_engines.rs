@@ -212,3 +212,36 @@ async fn agent_stops_without_ever_reaching_the_engine() {
     assert!(!session(&fixture).0);
     fixture.stop().await;
 }
+
+// Promise: internal-errors
+#[tokio::test(start_paused = true)]
+async fn panic_leaves_no_false_status_and_no_container() {
+    let fixture = Fixture::started(1).await;
+    let faults = fixture.engine.faults();
+    for (n, call, limit) in [(1, EngineCall::Logs, 1), (2, EngineCall::Inspect, 11)] {
+        fixture.manager().assign(1, vec![task(n, "web")]);
+        fixture.until_state(n, TaskState::Running).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let killed_at = Instant::now();
+        faults.panic_next(call, 2);
+        faults.kill(&task(n, "web").name(), 9);
+        fixture.until_state(n, TaskState::Failed).await;
+        assert!(killed_at.elapsed() < Duration::from_secs(limit), "{call:?}: {:?}", killed_at.elapsed());
+        fixture.manager().assign(1, Vec::new());
+        fixture.until("the container is removed", |w| w.engine.containers().is_empty()).await;
+    }
+}
+
+// Promise: internal-errors
+#[tokio::test(start_paused = true)]
+async fn fault_of_a_process_is_reported_at_once() {
+    let fixture = Fixture::started(1).await;
+    for fault in [Some("the daemon panicked".to_owned()), None] {
+        let since = Instant::now();
+        fixture.networks.last_fault.send_replace(fault.clone());
+        let is_reported =
+            |w: &Fixture| w.manager().state.lock().descriptions.last().is_some_and(|d| d.last_fault == fault);
+        fixture.until("the manager knows", is_reported).await;
+        assert!(since.elapsed() < Duration::from_secs(1), "{:?}", since.elapsed());
+    }
+}

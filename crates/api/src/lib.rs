@@ -102,7 +102,7 @@ impl Api {
         let event_history = handlers::events::EventHistory::default();
         deps.tasks.spawn("event history", event_history.clone().run(deps.swarm.clone()));
         let audit_queue = access::audit::AuditQueue::start(deps.swarm.clone(), &deps.tasks);
-        Api::assemble(deps, event_history, audit_queue)
+        Api::assemble(ApiDeps { tasks: deps.tasks.isolated(), ..deps }, event_history, audit_queue)
     }
 
     /// Returns an API for another listener. Its clients have their own limits, and share the events and the audit queue.

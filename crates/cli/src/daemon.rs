@@ -5,13 +5,14 @@
 //! host's swarm networks. `swarmlite proxy` is the HTTP reverse proxy.
 
 use crate::logging::{self, LogFormat};
+use crate::supervision::{self, Restart};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use docker_api::access_socket::SSH_USER;
 use listenfd::ListenFd;
 use node::{
     ApiAccess, ApiTcp, BoundProxy, DaemonConfig, DashboardTcp, DataPathConfig, DataPathExit, DataPathOptions,
-    EngineChoice, GenericResource, InvalidGenericResource, ProxyConfig, ProxyOptions,
+    EngineChoice, FaultFile, GenericResource, InvalidGenericResource, ProxyConfig, ProxyOptions,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seams::Disk as _;
@@ -435,8 +436,9 @@ fn serve_proxy(args: ProxyArgs, debug: bool) -> Result<(), Box<dyn std::error::E
     let setup_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let open = setup_runtime.block_on(open_proxy(args, debug))?;
     drop(setup_runtime);
-    let Some(open) = open else { return Ok(()) };
+    let Some((open, faults)) = open else { return Ok(()) };
     node::drop_privileges()?;
+    supervision::start(faults, Restart::Exit)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { Ok(open.serve(shutdown_signal()?).await?) })
 }
@@ -469,32 +471,52 @@ async fn start_data_path(
             false => Err("cannot stop swarm networking: stop the Swarmlite daemon and attached containers".into()),
         };
     }
+    supervision::start(FaultFile::open(&dir, FaultFile::DATA_PATH), Restart::Exit)?;
     let is_supervised = std::env::var_os("INVOCATION_ID").is_some();
     Ok(node::run_data_path(DataPathOptions { dir, driver_socket, is_supervised }, ready, shutdown_signal()?).await?)
 }
 
-async fn open_proxy(args: ProxyArgs, debug: bool) -> Result<Option<BoundProxy>, Box<dyn std::error::Error>> {
+async fn open_proxy(
+    args: ProxyArgs,
+    debug: bool,
+) -> Result<Option<(BoundProxy, FaultFile)>, Box<dyn std::error::Error>> {
     let resolved = set_up(args.daemon, debug).await?;
     if args.retire {
         node::retire_proxy(&resolved.proxy.dir).await;
         return Ok(None);
     }
-    Ok(node::open_proxy(&resolved.proxy).await?)
+    let open = node::open_proxy(&resolved.proxy).await?;
+    Ok(open.map(|open| (open, FaultFile::open(&resolved.proxy.dir, FaultFile::PROXY))))
 }
 
 async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
+    let restart = Restart::of_daemon();
     let activated = activated_socket()?;
     let resolved = set_up(args, debug).await?;
+    supervision::start(FaultFile::open(&resolved.node.data_dir, FaultFile::DAEMON), restart)?;
     // This fails only if a crypto provider is already installed, and that one works equally well.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let stop = shutdown_signal()?;
     let socket = resolved.node.socket.clone();
-    let ready = move || {
+    let mut was_ready = false;
+    let ready = || {
+        was_ready = true;
         tracing::info!(socket = %socket.display(), version = env!("CARGO_PKG_VERSION"), "the daemon is ready");
         notify_systemd(sd_notify::NotifyState::Ready);
     };
-    node::daemon::run_with_socket(activated, resolved.node, ready, stop).await?;
-    Ok(())
+    let ended = seams::catch_panic(node::daemon::run_with_socket(activated, resolved.node, ready, stop)).await;
+    let ended = ended.ok_or_else(|| "internal error: the daemon has panicked; please report this bug".into());
+    let ended: Result<(), Box<dyn std::error::Error>> = ended.and_then(|ended| Ok(ended?));
+    // Raft turns a panic into an error that stops the daemon. A daemon that cannot start exits with its error instead.
+    if let Err(error) = &ended
+        && was_ready
+        && supervision::has_faulted()
+    {
+        tracing::error!("{error}");
+        seams::report(seams::Fault::Lost("daemon"));
+        std::future::pending::<()>().await;
+    }
+    ended
 }
 
 /// The common startup of the daemon, the data path and the proxy: settings, logging and limits.
@@ -526,6 +548,7 @@ fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
             _ = terminate.recv() => "SIGTERM",
             _ = tokio::signal::ctrl_c() => "SIGINT",
         };
+        supervision::set_stopping();
         tracing::info!(signal, "received signal, shutting down");
         notify_systemd(sd_notify::NotifyState::Stopping);
     })

@@ -27,6 +27,8 @@ mod logging;
 mod opts;
 mod release;
 mod ssh;
+#[cfg(feature = "daemon")]
+mod supervision;
 mod target;
 mod terminal;
 mod tls;

@@ -22,7 +22,7 @@ pub enum AlertKind {
     ManagerUnreachable,
     /// A node's disk is nearly full.
     DiskFull,
-    /// Tasks fail to start on a node for a reason of its own.
+    /// Tasks fail to start on a node for a reason of its own, or one of its processes has panicked or hung.
     NodeFailing,
     /// The swarm's state is close to its size limit.
     StateFull,

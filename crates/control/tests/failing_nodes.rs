@@ -112,3 +112,18 @@ fn alert_and_explanation_name_the_remedy() {
     let lines = explain_service(&snapshot, snapshot.service(&id).unwrap(), world.now).lines;
     assert!(lines.iter().any(|line| line == expected), "{lines:?}");
 }
+
+// Promise: internal-errors
+#[test]
+fn internal_error_raises_an_alert_at_once_even_on_a_drained_node() {
+    let mut world = World::with_nodes(1);
+    let node = world.node_ids().remove(0);
+    world.change_node(&node, |n| {
+        n.spec.availability = Availability::Drain;
+        n.description.as_mut().unwrap().last_fault = Some("the daemon panicked at a.rs:7".into());
+    });
+    let snapshot = world.snapshot();
+    let all = problems(&snapshot, &AlertInputs::default(), 60 * SECOND, world.now);
+    let alert = all.iter().find(|c| c.key.kind == "node-failing").unwrap();
+    assert!(alert.wait.is_zero() && alert.message(&snapshot, world.now).contains("the daemon panicked at a.rs:7"));
+}

@@ -277,7 +277,7 @@ impl<P: RelayProtocol> Relay<P> {
         tasks: &Tasks,
     ) -> Relay<P> {
         let state = RelayState { listeners: BTreeMap::new(), pending: BTreeMap::new(), in_flight: 0 };
-        Relay { dispatcher, others, rand, tasks: tasks.child(), state: Arc::new(Mutex::new(state)) }
+        Relay { dispatcher, others, rand, tasks: tasks.child().isolated(), state: Arc::new(Mutex::new(state)) }
     }
 
     /// Sends a request to a node's agent, through the manager that holds the agent's session. Generates the request's

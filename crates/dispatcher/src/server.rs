@@ -116,7 +116,7 @@ impl Dispatcher {
             notifier,
             encoder,
             statuses,
-            tasks,
+            tasks: tasks.isolated(),
         };
         Dispatcher { shared: Arc::new(shared) }
     }
@@ -577,10 +577,13 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
         .map_err(|e| Status::invalid_argument(format!("protocol error: cannot decode the node description: {e}")))?;
     // Strip control characters, which an operator's terminal could interpret as commands.
     description.hostname.retain(|c| !c.is_control());
-    description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
+    for error in description.proxy_error.iter_mut().chain(&mut description.last_fault) {
+        error.retain(|c| !c.is_control());
+    }
     // A manager of an earlier release would drop these fields, and its state would then differ.
     let can_store = |feature: Feature| snapshot.manager_without(feature).is_none();
     description.start_failures.take_if(|_| !can_store(Feature::StartFailures));
+    description.last_fault.take_if(|_| !can_store(Feature::InternalErrors));
     description.is_proxy_port_published = description.is_proxy_port_published && can_store(Feature::ProxyPortConflicts);
     Ok(description)
 }

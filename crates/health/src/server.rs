@@ -72,7 +72,7 @@ pub async fn serve(listener: Box<dyn Listener>, source: Arc<dyn HealthSource>, t
         // If the client's address has reached its connection limit, close the connection immediately.
         let Some(slot) = slots.try_acquire(remote.ip()) else { continue };
         let server = server.clone();
-        tasks.spawn("health connection", async move {
+        tasks.isolated().spawn("health connection", async move {
             tokio::select! {
                 biased;
                 () = server.serve_connection(stream) => {}

@@ -258,7 +258,7 @@ impl NodeCa for CaService {
         // disconnect and must then be rolled back.
         let (response, receiver) = oneshot::channel();
         let service = self.clone();
-        self.tasks.spawn("admission", async move {
+        self.tasks.isolated().spawn("admission", async move {
             let _rolled_back_if_unsent = response.send(service.issue_with_retries(&request, remote).await);
         });
         let stopping = |_| Status::unavailable("the manager is stopping; try another manager");

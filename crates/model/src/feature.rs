@@ -72,6 +72,7 @@ features! {
     TaskChecks: 4, "checking whether tasks can start before a move";
     VolumeReverts: 4, "reverting a volume to a stale copy";
     // Release 0.4.0.
+    InternalErrors: 5, "alerts about panics and hangs";
     NewerProtectedFields: 5, "the newer stored fields that protect data";
     CopyNames: 5, "keeping the names of a stack copy inside the copy";
 }

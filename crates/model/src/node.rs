@@ -101,6 +101,9 @@ pub struct NodeDescription {
     /// Set while containers fail to start for a reason that may be the node's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_failures: Option<StartFailures>,
+    /// Describes the last panic or hang of the node's daemon, data path or proxy, if it is recent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_fault: Option<String>,
 }
 
 /// The information that a node reports about its certificate.

@@ -202,7 +202,7 @@ impl DataPath {
         loop {
             desired.mark_unchanged();
             let mut wake_at = resync_at;
-            let result = self.reconcile().await;
+            let result = seams::must_finish("data path", self.reconcile()).await;
             if let Err(error) = &result {
                 tracing::warn!(%error, "failed to configure this node's networks; retrying");
                 wake_at = resync_at.min(Instant::now() + RETRY_DELAY);

@@ -213,6 +213,6 @@ impl Drop for EncryptedTunnels {
 }
 
 /// Spawns a dedicated thread, because encryption would block the runtime's threads.
-fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
+fn spawn_thread(name: &'static str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    std::thread::Builder::new().name(name.into()).spawn(seams::essential_thread(name, work)).map(drop)
 }

@@ -13,6 +13,7 @@ pub(crate) mod host_interfaces;
 pub(crate) mod proxy;
 mod socket_mounts;
 mod ssh_keys;
+pub(crate) mod supervision;
 
 use crate::context::{NodeConfig, NodeContext, ReservingLogOpener};
 use crate::daemon::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
@@ -24,6 +25,7 @@ use crate::daemon::grants::GrantFollower;
 use crate::daemon::health_port::HealthPort;
 use crate::daemon::host_interfaces::HostInterfaces;
 use crate::daemon::proxy::ProxyConfig;
+use crate::daemon::supervision::{FaultFile, kill_when_hung, publish_faults};
 use crate::manager::threads::ManagerThreads;
 use crate::node::Node;
 use crate::storage::state::Layout;
@@ -140,8 +142,17 @@ pub async fn run_with_socket(
     }
     // Networking starts before the node, because the node's containers may need networks immediately. Networking stops
     // only after the node has stopped.
+    let mut dirs = vec![config.data_dir.clone()];
     let networks = match &config.engine {
         EngineChoice::Docker { host, data_path, proxy, .. } => {
+            let dir = &proxy.options.dir;
+            let layout = Layout::new(dir);
+            for (socket, process) in
+                [(layout.networks_socket(), FaultFile::DATA_PATH), (layout.proxy_socket(), FaultFile::PROXY)]
+            {
+                tasks.spawn("process watchdog", kill_when_hung(socket, FaultFile::open(dir, process)));
+            }
+            dirs.extend((*dir != config.data_dir).then(|| dir.clone()));
             let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
             proxy::supervise(&networks, proxy.clone(), &tasks);
             tasks.spawn(
@@ -152,6 +163,7 @@ pub async fn run_with_socket(
         }
         EngineChoice::Embedded => Arc::default(),
     };
+    tasks.spawn("faults", publish_faults(dirs, env.clone(), networks.last_fault.clone()));
     let remove_own_socket = || own_socket.as_deref().into_iter().for_each(remove_socket);
     let context = NodeContext {
         env,
@@ -181,7 +193,10 @@ pub async fn run_with_socket(
         api_tasks.spawn_graceful("gated api", async move { api.serve_authenticated(listener, gate, listening).await });
     }
     if let Some(dashboard) = dashboard {
-        api_tasks.spawn("dashboard", dashboard.serve(node.clone(), api.for_another_listener(), api_tasks.child()));
+        api_tasks.spawn(
+            "dashboard",
+            dashboard.serve(node.clone(), api.for_another_listener(), api_tasks.child().isolated()),
+        );
     }
     if let Some(path) = served_socket {
         api_tasks.spawn("grants", GrantFollower::new(&node, &api, &config.access, &path, &api_tasks).run());

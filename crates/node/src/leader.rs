@@ -13,7 +13,7 @@ use control_drivers::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
 use model::{ManagerStatus, NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
-use seams::{DedicatedRuntime, Env, RetryLog};
+use seams::{DedicatedRuntime, Env, RetryLog, restart_on_panic};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,50 +83,43 @@ async fn lead(leader: &LeaderParts, term: u64) {
     }
     let store = Arc::new(LeaderStore::new(leader.client.clone(), term));
     let settings = control_drivers::reconcile::DriverSettings { bugs: leader.injected_bug, ..Default::default() };
-    let context = task_runner::LeaderContext {
-        load: leader.load.clone(),
-        store: &*store,
-        env: &leader.env,
-        gossip: leader.gossip.clone(),
-        managers: &|| managers(&leader.raft.view(), leader.raft.config().unreachable_after),
+    let (env, bugs) = (&leader.env, leader.injected_bug);
+    let group = || managers(&leader.raft.view(), leader.raft.config().unreachable_after);
+    let duties = || {
+        let (load, gossip) = (leader.load.clone(), leader.gossip.clone());
+        task_runner::run_all(
+            LEADER_TASKS,
+            task_runner::LeaderContext { load, store: &*store, env, gossip, managers: &group },
+        )
     };
-    let loops =
-        control_drivers::reconcile::run(store.clone(), leader.env.clock.clone(), settings, std::future::pending());
-    let (clock, rand) = (leader.env.clock.clone(), leader.env.rand.clone());
-    let (executor, bugs) = (leader.volumes.clone(), leader.injected_bug);
-    let copies = control_drivers::stack_copies::run(
-        store.clone(),
-        clock.clone(),
-        rand.clone(),
-        executor.clone(),
-        api::certificate_scope,
-        bugs,
-    );
-    let operations = volume_operations::run(store.clone(), clock, rand, executor, bugs);
-    let drills = control_drivers::drills::run(store.clone(), leader.env.clock.clone(), leader.env.rand.clone(), bugs);
+    let loops = || control_drivers::reconcile::run(store.clone(), env.clock.clone(), settings, std::future::pending());
+    let operations =
+        || volume_operations::run(store.clone(), env.clock.clone(), env.rand.clone(), leader.volumes.clone(), bugs);
+    let copies = || {
+        let (clock, rand, executor) = (env.clock.clone(), env.rand.clone(), leader.volumes.clone());
+        control_drivers::stack_copies::run(store.clone(), clock, rand, executor, api::certificate_scope, bugs)
+    };
+    let alerts = || send_alerts(store.clone(), leader.raft.clone(), leader.load.clone(), env.clone());
+    let autoscaling = || {
+        let (load, wakes) = (leader.load.clone(), leader.wakes.subscribe());
+        control_drivers::autoscale::run(store.clone(), env.clock.clone(), load, wakes, bugs)
+    };
+    let drills = || control_drivers::drills::run(store.clone(), env.clock.clone(), env.rand.clone(), bugs);
+    let dns = || fail_over_dns(store.clone(), leader.raft.clone(), leader.suspects.clone(), env.clone());
+    // The parts that act on what users store restart alone. An object that makes one of them panic would otherwise
+    // restart every manager in turn, and nobody would send the alert.
     tokio::join!(
-        leader.control.run(loops),
-        leader.control.run(operations),
-        leader.control.run(copies),
-        leader.control.run(send_alerts(store.clone(), leader.raft.clone(), leader.load.clone(), leader.env.clone())),
-        leader.control.run(control_drivers::autoscale::run(
-            store.clone(),
-            leader.env.clock.clone(),
-            leader.load.clone(),
-            leader.wakes.subscribe(),
-            bugs
-        )),
-        leader.control.run(drills),
+        restart_on_panic("control loops", || leader.control.run(loops())),
+        restart_on_panic("volume operations", || leader.control.run(operations())),
+        restart_on_panic("stack copies", || leader.control.run(copies())),
+        restart_on_panic("alerts", || leader.control.run(alerts())),
+        restart_on_panic("autoscaling", || leader.control.run(autoscaling())),
+        restart_on_panic("restore drills", || leader.control.run(drills())),
         leader.reports.lead(store.clone(), leader.suspects.clone(), leader.unresponsive.clone()),
         reconcile_group(leader, &store, term),
-        task_runner::run_all(LEADER_TASKS, context),
-        acme::run(&*store, &leader.env),
-        leader.control.run(fail_over_dns(
-            store.clone(),
-            leader.raft.clone(),
-            leader.suspects.clone(),
-            leader.env.clone()
-        )),
+        restart_on_panic("leader tasks", duties),
+        restart_on_panic("certificates", || acme::run(&*store, env)),
+        restart_on_panic("DNS failover", || leader.control.run(dns())),
     );
 }
 

@@ -33,6 +33,7 @@ pub use daemon::data_path::{
 pub use daemon::error::DaemonError;
 pub use daemon::health_port::HealthPort;
 pub use daemon::proxy::{BoundProxy, ProxyConfig, ProxyOptions, drop_privileges, open_proxy, retire_proxy};
+pub use daemon::supervision::FaultFile;
 pub use daemon::{DaemonConfig, EngineChoice};
 pub use manager::threads::ManagerThreads;
 pub use manager::{ManagerError, RaftLogOpener};

@@ -166,7 +166,7 @@ impl Proxy {
         let resolver = Arc::new(CertResolver { snapshot: snapshot.subscribe(), fallback });
         let tls = WebServerConfigs::new(resolver, Arc::clone(&clock)).map_err(io::Error::other)?;
         let tls = Arc::new(TlsConfigs::new(tls));
-        let (connections, tunnels) = (Tasks::new(), Tasks::new());
+        let (connections, tunnels) = (Tasks::new().isolated(), Tasks::new().isolated());
         let (basic_auth, rate_limiter, routes) =
             (BasicAuthenticator::new(rand), RateLimiter::default(), snapshot.subscribe());
         let prober = Prober { net: Arc::clone(&net), tasks: connections.clone() };
@@ -188,7 +188,8 @@ impl Proxy {
             clock,
         };
         let forwarder = Arc::new(forwarder);
-        let connections = ConnectionContext { forwarder, tls, clients: Tasks::new(), counts: Arc::default() };
+        let connections =
+            ConnectionContext { forwarder, tls, clients: Tasks::new().isolated(), counts: Arc::default() };
         Ok(Proxy {
             snapshot,
             slots: ConnectionLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE),

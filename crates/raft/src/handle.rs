@@ -140,13 +140,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
         let inner = clock.scope(openraft::Raft::new(parts.raft_id, config, network, log, machine));
         let inner = inner.await.map_err(|e| StartError::Storage(describe_fatal::<RT>(&e)))?;
         let (config, handles) = (Arc::new(parts.config), Arc::new(()));
-        drop(RT::spawn(run_maintenance::<RT>(
+        let maintenance = run_maintenance::<RT>(
             inner.clone(),
             config.clone(),
             clock.clone(),
             check_quorum.clone(),
             Arc::downgrade(&handles),
-        )));
+        );
+        drop(RT::spawn(seams::essential("raft maintenance", maintenance)));
         Ok(Raft {
             inner,
             config,

@@ -209,6 +209,7 @@ impl<RT: AsyncRuntime> AsyncRuntime for AdaptiveRuntime<RT> {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        let future = seams::essential("raft", future);
         match CLOCK.try_get() {
             Ok(clock) => RT::spawn(CLOCK.scope(clock, future)),
             Err(_) => RT::spawn(future),

@@ -129,7 +129,7 @@ pub fn serve(listener: Box<dyn Listener>, config: ServeConfig, routes: Routes, t
         tls_acceptor: Mutex::new(None),
         validity_warnings: LogThrottle::default(),
         limit_warnings: LogThrottle::default(),
-        tasks: tasks.clone(),
+        tasks: tasks.isolated(),
         config,
     });
     tasks.spawn("rpc accept", server.accept(listener));
@@ -250,7 +250,7 @@ impl Server {
     /// new connection takes its `slot`.
     async fn serve_http2(&self, tls: TlsStream<BoxStream>, connection: Connection, slot: Option<ConnectionSlot>) {
         let limits = &self.config.limits;
-        let streams = Tasks::new();
+        let streams = Tasks::new().isolated();
         let remote = connection.remote;
         let (streams_max, window) = match connection.client_cert {
             Some(_) => (limits.streams_max, CONNECTION_WINDOW),

@@ -1,5 +1,6 @@
 //! A separate runtime for work that must not delay other tasks.
 
+use crate::supervision::watched;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::{Builder, Runtime};
@@ -32,7 +33,10 @@ impl DedicatedRuntime {
     /// Runs `work`, and all tasks that it spawns, on this runtime. Dropping the returned future cancels the work at its
     /// next await point, so the work may continue briefly after the drop.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
-        let Some(runtime) = self.0.as_ref().and_then(|pool| pool.runtime()) else { return work.await };
+        let Some((pool, runtime)) = self.0.as_ref().and_then(|pool| Some((pool, pool.runtime()?))) else {
+            return work.await;
+        };
+        let work = watched(pool.name, false, work);
         // The runtime lives as long as `self`, so it cannot shut down and cancel the task. An error therefore means
         // that the task panicked.
         AbortOnDropHandle::new(runtime.spawn(work)).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))

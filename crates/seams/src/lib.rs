@@ -1,8 +1,8 @@
 //! I/O traits: the interfaces between Swarmlite and the outside world.
 //!
 //! **Owns** the traits for the clock, randomness, sockets and the disk, their production implementations ([`real`]) and
-//! an in-memory disk ([`MemoryDisk`]). It also provides task groups, thread pools, retry backoff ([`Backoff`]) and the
-//! logging of retries ([`RetryLog`]).
+//! an in-memory disk ([`MemoryDisk`]). It also provides task groups, thread pools, the detection of panics and hangs
+//! ([`supervise`]), retry backoff ([`Backoff`]) and the logging of retries ([`RetryLog`]).
 //!
 //! **Must never** contain application logic or interpret the data that passes through it. Code that needs I/O receives
 //! an [`Env`], or one of its parts, at startup. Simulation tests can therefore run production code with a simulated
@@ -18,6 +18,7 @@ mod memory;
 mod net;
 mod rand;
 mod retry_log;
+mod supervision;
 mod tasks;
 mod threads;
 mod watch;
@@ -30,6 +31,10 @@ pub use memory::MemoryDisk;
 pub use net::{BoxStream, DatagramSocket, DetachedStream, Listener, Net, Stream, TcpOptions, accept_with_retry};
 pub use rand::{Rand, RandExt};
 pub use retry_log::RetryLog;
+pub use supervision::{
+    Fault, RESTART_DELAY, catch_panic, essential, essential_thread, must_finish, report, restart_on_panic, supervise,
+    timeout_while_running,
+};
 pub use tasks::Tasks;
 pub use threads::ThreadPerCore;
 pub use watch::send_if_changed;

@@ -1,5 +1,6 @@
 //! Groups of async tasks that are stopped together.
 
+use crate::supervision::watched;
 use std::future::Future;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -7,11 +8,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// A group of async tasks that are stopped and awaited together. Every task is spawned in a group, so none outlives its
-/// owner unnoticed.
+/// owner unnoticed. A panic in a task restarts the process, unless the task is [isolated](Tasks::isolated).
 #[derive(Clone, Default, Debug)]
 pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
+    is_isolated: bool,
 }
 
 // === impl Tasks ===
@@ -24,7 +26,14 @@ impl Tasks {
 
     /// Creates a separate group that also stops when this one does.
     pub fn child(&self) -> Tasks {
-        Tasks { tracker: TaskTracker::new(), stop: self.stop.child_token() }
+        Tasks { tracker: TaskTracker::new(), stop: self.stop.child_token(), is_isolated: self.is_isolated }
+    }
+
+    /// Returns a handle to the same group for tasks that serve one connection or request. A panic ends only such a task,
+    /// so that a client cannot restart the process. The children of the handle are isolated too.
+    #[must_use]
+    pub fn isolated(&self) -> Tasks {
+        Tasks { is_isolated: true, ..self.clone() }
     }
 
     /// Spawns a task that is dropped at its next await point when the group stops. Use [`Tasks::spawn_graceful`] for a
@@ -48,7 +57,7 @@ impl Tasks {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
         tracing::trace!(task = name, "task started");
-        tokio::spawn(self.tracker.track_future(task))
+        tokio::spawn(self.tracker.track_future(watched(name, !self.is_isolated, task)))
     }
 
     /// Resolves when the group is signaled to stop.

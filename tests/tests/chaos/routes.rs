@@ -2,11 +2,12 @@
 //! the proxy process. The proxy runs on the managers and serves one route, which maps a hostname to a service.
 
 use super::networks::{MARGIN, TIMEOUT, check_no_failures, wait_tasks};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::path::Path;
 use swarmlite_tests::cluster::{service_spec, update_image};
 use swarmlite_tests::external_client::{self, ExternalClient};
-use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, node, wait};
+use swarmlite_tests::{Cli, Cluster, ClusterOptions, Outcome, image, node, wait};
 
 const HOST: &str = "shop.example.org";
 const HTTP_PORT: u16 = 80;
@@ -19,6 +20,43 @@ const REPLICAS: u64 = 2;
 async fn route_loses_no_requests_during_maintenance() -> Outcome<()> {
     let options = ClusterOptions { managers: MANAGERS, workers: 2, private_engines: true, ..ClusterOptions::default() };
     Cluster::start(options).await?.run_scenario(scenario).await
+}
+
+// Promise: internal-errors
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root and Docker"]
+async fn hung_proxy_and_data_path_are_replaced_and_reported() -> Outcome<()> {
+    let options = ClusterOptions { managers: 1, workers: 0, private_engines: true, ..ClusterOptions::default() };
+    Cluster::start(options).await?.run_scenario(stop_processes).await
+}
+
+async fn stop_processes(cluster: &mut Cluster) -> Outcome<()> {
+    let manager = &cluster.nodes[0];
+    let mut spec = service_spec("web", image::WEB_1, 1);
+    spec["Labels"] = json!({ "swarmlite.route": HOST });
+    manager.api().post("/services/create", &spec).await?;
+    let (from, address) = (cluster.network().namespace_path(1), manager.socket_addr(HTTP_PORT));
+    let page = || external_client::fetch_with_host(from.clone(), address, Some(HOST), "/");
+    wait::until("the route responds", TIMEOUT, page).await?;
+    let listener = async |socket: &str| -> Outcome<Pid> {
+        let stream = tokio::net::UnixStream::connect(manager.data_dir().join(socket)).await;
+        let peer = stream.and_then(|stream| stream.peer_cred()).map_err(|error| format!("{socket}: {error}"))?;
+        peer.pid().and_then(Pid::from_raw).ok_or_else(|| format!("{socket}: unknown process"))
+    };
+    let hung = [("proxy.sock", listener("proxy.sock").await?), ("networks.sock", listener("networks.sock").await?)];
+    for (_, pid) in hung {
+        kill_process(pid, Signal::STOP).map_err(|error| error.to_string())?;
+    }
+    for (socket, pid) in hung {
+        let is_replaced = || async { (listener(socket).await? != pid).then_some(()).ok_or(format!("{socket} hangs")) };
+        wait::until("the process is replaced", 2 * TIMEOUT, is_replaced).await?;
+    }
+    wait::until("the route responds again", TIMEOUT, page).await?;
+    wait::until("the alert is listed", TIMEOUT, || async {
+        let alerts = Cli::swarmlite().run_at(&manager.host(), &["alert", "ls"], "").await?.stdout;
+        if alerts.contains("node-failing") { Ok(()) } else { Err(alerts) }
+    })
+    .await
 }
 
 async fn scenario(cluster: &mut Cluster) -> Outcome<()> {

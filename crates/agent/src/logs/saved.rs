@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
 
@@ -77,7 +77,25 @@ struct LogFile {
 
 impl SavedLogs {
     pub(crate) fn new(group: Tasks) -> SavedLogs {
-        SavedLogs { group, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_SAVES)), changed: Notify::new() }
+        SavedLogs {
+            group: group.isolated(),
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_SAVES)),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Reads a container's output in a separate async task, so that neither a panic nor a hang delays the caller beyond
+    /// the deadline. Returns `None` after either.
+    pub(crate) async fn read_aside<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        read: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (sender, output) = oneshot::channel();
+        let reading = self.group.spawn("agent log reader", async move { drop(sender.send(read.await)) });
+        let output = timeout_at(deadline, output).await;
+        reading.abort();
+        output.ok()?.ok()
     }
 }
 
@@ -156,16 +174,17 @@ pub(crate) async fn save(context: &Arc<AgentContext>, task: &Task, container: &s
         return;
     }
     let deadline = Instant::now() + SAVE_TIMEOUT;
-    let read = async {
+    let (own_context, container) = (Arc::clone(context), container.to_owned());
+    let read = async move {
         // The semaphore is never closed.
-        let permit = Arc::clone(&context.saved_logs.permits).acquire_owned().await;
-        read_tail(context, container).await.map(|lines| (permit, lines))
+        let permit = Arc::clone(&own_context.saved_logs.permits).acquire_owned().await;
+        read_tail(&own_context, &container).await.map(|lines| (permit, lines))
     };
-    let (permit, lines) = match timeout_at(deadline, read).await {
-        Ok(Ok(read)) => read,
+    let (permit, lines) = match context.saved_logs.read_aside(deadline, read).await {
+        Some(Ok(read)) => read,
         // Some log drivers cannot be read.
-        Ok(Err(error)) => return tracing::debug!(task = %task.id, "not saving the task's log: {error}"),
-        Err(_) => return tracing::info!(task = %task.id, "not saving the task's log: reading it took too long"),
+        Some(Err(error)) => return tracing::debug!(task = %task.id, "not saving the task's log: {error}"),
+        None => return tracing::info!(task = %task.id, "not saving the task's log: reading it did not finish in time"),
     };
     let times = || lines.iter().map(|line| line.at_unix_ns);
     let (Some(first_unix_ns), Some(last_unix_ns)) = (times().min(), times().max()) else { return };

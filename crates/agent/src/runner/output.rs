@@ -3,10 +3,12 @@
 use super::Runner;
 use crate::logs::saved;
 use crate::step::ObservedContainer;
-use engine::{ContainerPhase, EngineError, LogOptions};
+use engine::{ContainerPhase, Engine, EngineError, LogOptions};
 use futures::StreamExt as _;
 use model::{LastLines, Task, TaskState, TaskStatus};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The longest time by which reading the last lines delays the report of a failure.
 const LAST_LINES_TIMEOUT: Duration = Duration::from_millis(300);
@@ -20,8 +22,9 @@ impl Runner {
             && self.has_exited()
             && let Some(container) = &mut status.container
         {
-            let read = tokio::time::timeout(LAST_LINES_TIMEOUT, self.read_last_lines(&container.id)).await;
-            container.last_lines = read.ok().and_then(Result::ok).unwrap_or_default();
+            let read = read_last_lines(Arc::clone(&self.context.engine), container.id.clone());
+            let read = self.context.saved_logs.read_aside(Instant::now() + LAST_LINES_TIMEOUT, read).await;
+            container.last_lines = read.and_then(Result::ok).unwrap_or_default();
         }
         status
     }
@@ -36,14 +39,14 @@ impl Runner {
     fn has_exited(&self) -> bool {
         matches!(&self.observed, ObservedContainer::Present(container) if container.phase == ContainerPhase::Exited)
     }
+}
 
-    async fn read_last_lines(&self, container: &str) -> Result<LastLines, EngineError> {
-        let options = LogOptions { stdout: true, stderr: true, tail: Some(LAST_RECORDS), ..LogOptions::default() };
-        let mut output = self.context.engine.logs(container, options).await?;
-        let mut bytes = Vec::new();
-        while let Some(chunk) = output.next().await {
-            bytes.extend_from_slice(&chunk?.data);
-        }
-        Ok(LastLines::new(&String::from_utf8_lossy(&bytes)))
+async fn read_last_lines(engine: Arc<dyn Engine>, container: String) -> Result<LastLines, EngineError> {
+    let options = LogOptions { stdout: true, stderr: true, tail: Some(LAST_RECORDS), ..LogOptions::default() };
+    let mut output = engine.logs(&container, options).await?;
+    let mut bytes = Vec::new();
+    while let Some(chunk) = output.next().await {
+        bytes.extend_from_slice(&chunk?.data);
     }
+    Ok(LastLines::new(&String::from_utf8_lossy(&bytes)))
 }

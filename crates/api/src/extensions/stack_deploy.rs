@@ -91,7 +91,7 @@ async fn run(
         return Err(Failure::new(409, "this manager is planning or deploying another stack: retry when it is done"));
     }
     let clock = api.deps().env.clock.clone();
-    let transport = InMemory { api: api.clone(), caller: api.caller().clone(), tasks: Tasks::new() };
+    let transport = InMemory { api: api.clone(), caller: api.caller().clone(), tasks: Tasks::new().isolated() };
     // Use the blocking pool, because parsing and validating a large file takes long.
     let work = move || {
         let response = deployment(&transport, &*clock);

@@ -147,7 +147,7 @@ async fn run_to_completion(
         let _client_is_gone = sender.send(reply);
     });
     receiver.await.unwrap_or_else(|_| {
-        let text = "the daemon is stopping, so the outcome of the request is unknown; check the current state before you retry";
+        let text = "the daemon is stopping or had an internal error, so the outcome of the request is unknown; check the current state before you retry";
         Err(Failure::new(503, text))
     })
 }

@@ -26,6 +26,7 @@ pub(super) fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Durat
         all.extend(absent_manager(snapshot, managers, node, delay));
         all.extend(overdue_renewal(snapshot, node, now));
         all.extend(failing_node(snapshot, node, delay));
+        all.extend(internal_error(snapshot, node));
         all.extend(uses_networks.then(|| missing_networks(snapshot, node, delay)).flatten());
     }
     all
@@ -83,6 +84,16 @@ fn failing_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Con
     let fault = start_fault(snapshot, node).filter(|_| node.is_schedulable())?;
     let name = node_name(snapshot, &node.id);
     Some(Condition::new(AlertKind::NodeFailing.key(name), format!("node {name} {}", fault.message()), delay))
+}
+
+fn internal_error(snapshot: &Snapshot, node: &Node) -> Option<Condition> {
+    // A node that is down cannot withdraw its report.
+    let fault = node.description.as_ref().filter(|_| node.status.state == NodeState::Ready)?.last_fault.as_ref()?;
+    let name = node_name(snapshot, &node.id);
+    let summary = format!(
+        "node {name} had an internal error: {fault}; see `journalctl -u 'swarmlite*'` on it, and please report this bug"
+    );
+    Some(Condition::new(AlertKind::NodeFailing.key(name), summary, Duration::ZERO))
 }
 
 fn missing_networks(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Condition> {

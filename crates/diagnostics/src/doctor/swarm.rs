@@ -77,7 +77,9 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
             "Bring the unreachable managers back, or demote them and promote other nodes.".to_owned()
         }
         Some(Kind::NodeFailing) => {
-            format!("For the errors of its tasks, see `swarmlite node ps --no-trunc {subject}`.")
+            format!(
+                "Read the log of {subject}. For the errors of its tasks, see `swarmlite node ps --no-trunc {subject}`."
+            )
         }
         Some(Kind::DiskFull) => FREE_SPACE.to_owned(),
         Some(Kind::WebhookFailing) => "Correct the webhook's URL, and run `swarmlite alert test`.".to_owned(),

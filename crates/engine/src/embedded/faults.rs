@@ -67,6 +67,7 @@ pub struct Faults {
 pub(crate) struct Fault {
     pub(crate) fail_before: Option<EngineError>,
     pub(crate) hang: bool,
+    pub(crate) panic: bool,
     pub(crate) lose_response: bool,
     pub(crate) extra_latency: Duration,
 }
@@ -202,6 +203,11 @@ impl Faults {
     /// Makes the next `times` calls time out after [`CALL_TIMEOUT`](super::CALL_TIMEOUT). The calls have no effect.
     pub fn hang_next(&self, call: EngineCall, times: u32) {
         self.inner.with(|s, _| s.faults.queue(call, times, &Fault { hang: true, ..Fault::default() }));
+    }
+
+    /// Makes the next `times` calls panic, as a bug in the engine's client would.
+    pub fn panic_next(&self, call: EngineCall, times: u32) {
+        self.inner.with(|s, _| s.faults.queue(call, times, &Fault { panic: true, ..Fault::default() }));
     }
 
     /// Makes the next `times` calls take effect but report a timeout.

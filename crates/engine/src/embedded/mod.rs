@@ -208,6 +208,7 @@ impl EmbeddedEngine {
         if let Some(error) = fault.fail_before {
             return Err(error);
         }
+        assert!(!fault.panic, "injected panic");
         if fault.hang {
             tokio::time::sleep(CALL_TIMEOUT).await;
             return Err(EngineError::Timeout { call: call.verb(), after: CALL_TIMEOUT });

@@ -106,7 +106,7 @@ impl DnsServer {
                         }
                         continue;
                     };
-                    self.tasks.spawn("pending DNS query", async move {
+                    self.tasks.isolated().spawn("pending DNS query", async move {
                         if let Some(bytes) = server.resolve(from.ip(), Transport::Udp, &message).await {
                             drop(socket.send_to(&bytes, from).await);
                         }
@@ -127,7 +127,7 @@ impl DnsServer {
                     // A connection beyond the limit is closed, and the client retries.
                     let Some(slot) = slots.try_acquire(from.ip()) else { continue };
                     let server = self.clone();
-                    self.tasks.spawn("DNS connection", async move {
+                    self.tasks.isolated().spawn("DNS connection", async move {
                         server.serve_connection(stream, from).await;
                         drop(slot);
                     });

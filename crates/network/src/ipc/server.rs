@@ -361,8 +361,10 @@ impl SessionHandle<'_> {
 impl Drop for SessionHandle<'_> {
     fn drop(&mut self) {
         let mut sessions = self.daemons.sessions.lock();
-        sessions.remove(&self.number);
-        self.daemons.merge_desired(&sessions);
+        // A daemon's check for a hang sends no state, and must not cause a reconciliation.
+        if sessions.remove(&self.number).is_some_and(|session| session.desired.is_some()) {
+            self.daemons.merge_desired(&sessions);
+        }
         let next = sessions.first_key_value().map(|(number, _)| *number);
         if next.is_none() {
             *self.daemons.last_disconnect.lock() = Some(Instant::now());

@@ -77,7 +77,7 @@ impl AccessServer {
         }
         let Some(waiting) = self.slots.try_acquire(&name) else { return };
         let server = self.clone();
-        self.tasks.spawn("SSH key preamble", async move {
+        self.tasks.isolated().spawn("SSH key preamble", async move {
             let preamble = tokio::time::timeout(PREAMBLE_TIMEOUT, read_preamble(&mut stream)).await;
             drop(waiting);
             let Ok(Some(Preamble { fingerprint, address })) = preamble else {
@@ -99,7 +99,7 @@ impl AccessServer {
             return;
         };
         let api = self.api.clone();
-        self.tasks.spawn_graceful("api connection", async move {
+        self.tasks.isolated().spawn_graceful("api connection", async move {
             api.serve_as(Box::new(stream), caller).await;
             drop(slot);
         });

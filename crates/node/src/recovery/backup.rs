@@ -189,6 +189,7 @@ async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
     let list = list.map_err(|source| RestoreError::Disk { path: path.clone(), source })?;
     // Ignore these files. They hold no swarm state, and can exist even if the daemon was never in a swarm.
     let no_state = [
+        layout.last_fault(),
         layout.lock(),
         layout.networks(),
         layout.networks_lock(),

@@ -121,6 +121,10 @@ impl Layout {
     pub fn lock(&self) -> PathBuf {
         self.0.join("lock")
     }
+    /// The last panic or hang of the processes that use this directory.
+    pub(crate) fn last_fault(&self) -> PathBuf {
+        self.0.join("last-fault")
+    }
     /// The [`Membership`] file.
     pub fn membership(&self) -> PathBuf {
         self.0.join("node.json")

@@ -72,8 +72,9 @@ impl Raft<TokioRuntime> {
             raft.awaited_commit = network.awaited_commit.clone();
             let (clock, config) = (raft.clock.clone(), raft.config.clone());
             let failover = FastFailover { network: network.clone(), raft: raft.inner.clone(), clock, config };
-            drop(TokioRuntime::spawn(failover.run(raft.stream_ends.subscribe())));
-            drop(TokioRuntime::spawn(maintain_connections(network, raft.inner.server_metrics())));
+            drop(TokioRuntime::spawn(seams::essential("raft failover", failover.run(raft.stream_ends.subscribe()))));
+            let connections = maintain_connections(network, raft.inner.server_metrics());
+            drop(TokioRuntime::spawn(seams::essential("raft connections", connections)));
             Ok(raft)
         })
     }

@@ -138,6 +138,7 @@ pub(crate) fn node() -> Node {
             is_proxy_port_published: false,
             is_disk_full: false,
             start_failures: None,
+            last_fault: None,
             routes: Vec::new(),
         }),
         status: NodeStatus {

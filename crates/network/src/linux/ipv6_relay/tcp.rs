@@ -29,7 +29,7 @@ pub(super) async fn serve(
         }
         let Some((slot, backend)) = slots.try_acquire(from.ip()).zip(backends.select()) else { continue };
         let exclusion = backends.exclusion(from.ip());
-        tasks.spawn("connection over IPv6", async move {
+        tasks.isolated().spawn("connection over IPv6", async move {
             let relayed = tokio::select! {
                 biased;
                 () = exclusion => Ok(()),
