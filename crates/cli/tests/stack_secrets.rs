@@ -78,10 +78,11 @@ fn bodies(daemon: &FakeDaemon, path: &str) -> Vec<serde_json::Value> {
 #[tokio::test]
 async fn command_output_is_the_secret_byte_for_byte() {
     let pem = "-----BEGIN KEY-----\nYWJj\n-----END KEY-----\n";
-    for value in [&b"pa$word ${HOME} $$"[..], &b" \"a\" 'b' \\n #c\r"[..], pem.as_bytes(), &[0, 159, 255][..]] {
+    let lines = [(&b"pa$word ${HOME} $$"[..], "\n"), (b" \"a\" 'b' \\n #c", "\r\n")];
+    for (value, line_ending) in lines.into_iter().chain([(pem.as_bytes(), ""), (&[0, 159, 255, b'\n'][..], "")]) {
         let (daemon, project) = (empty_swarm(), Project::new("secrets: [db]", COUNTED));
         let value = [MARKER.as_bytes(), value].concat();
-        project.write("value", &[value.as_slice(), &b"\n"[..]].concat());
+        project.write("value", &[value.as_slice(), line_ending.as_bytes()].concat());
         let run = project.deploy(&daemon, &[]).await;
         assert_eq!((run.code, project.runs()), (Some(0), 1), "{run:?}");
         assert_eq!(daemon.body_of("POST /v1.52/secrets/create")["Data"], json!(Data(value)));

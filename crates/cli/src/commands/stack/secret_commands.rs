@@ -68,14 +68,12 @@ async fn run(
     Err(format!("it did not finish within {timeout:?}; log in to the secret store first, and try again"))
 }
 
-/// Waits for a command to succeed, and returns its output without one trailing newline.
+/// Waits for a command to succeed, and returns its output.
 async fn read_output(child: &mut Child) -> Result<Data, String> {
     let mut output = Vec::new();
-    let mut pipe = child.stdout.take().ok_or("it has no standard output")?.take(SECRET_BYTES_LIMIT as u64 + 1);
+    let mut pipe = child.stdout.take().ok_or("it has no standard output")?.take(SECRET_BYTES_LIMIT as u64 + 2);
     pipe.read_to_end(&mut output).await.map_err(|error| format!("cannot read its output: {error}"))?;
-    if output.ends_with(b"\n") {
-        output.pop();
-    }
+    output.truncate(single_line(&output).map_or(output.len(), str::len));
     if output.len() >= SECRET_BYTES_LIMIT {
         let limit = SECRET_BYTES_LIMIT >> 10;
         return Err(format!("a secret must be smaller than {limit} KiB; make the command print only one value"));
@@ -89,6 +87,15 @@ async fn read_output(child: &mut Child) -> Result<Data, String> {
         return Err("it printed nothing; make it write the value to standard output".to_owned());
     }
     Ok(Data(output))
+}
+
+/// Returns the output without its line ending, if it is one line of text such as a password. Anything else is the content
+/// of a file, such as a key, and every byte of it matters.
+fn single_line(output: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(output).ok()?;
+    let line = text.strip_suffix('\n').unwrap_or(text);
+    let line = line.strip_suffix('\r').unwrap_or(line);
+    (!line.contains(|c: char| c.is_control() && c != '\t')).then_some(line)
 }
 
 #[cfg(test)]
@@ -107,9 +114,27 @@ mod tests {
         assert!(error.starts_with("it did not finish within 50ms"), "{error}");
     }
 
+    // Promise: secret-command
+    #[tokio::test]
+    async fn only_a_single_line_of_text_loses_its_line_ending() {
+        for (printed, expected) in [
+            (r"pass word\n", &b"pass word"[..]),
+            (r"pass\tword\r\n", b"pass\tword"),
+            (r"password\r", b"password"),
+            (r"password", b"password"),
+            (r"BEGIN\nkey\nEND\n", b"BEGIN\nkey\nEND\n"),
+            (r"BEGIN\r\nEND\r\n", b"BEGIN\r\nEND\r\n"),
+            (r"password\n\n", b"password\n\n"),
+            (r"\377key\n", b"\xffkey\n"),
+            (r"\001key\r\n", b"\x01key\r\n"),
+        ] {
+            assert_eq!(output_of(&["printf", printed], TIMEOUT).await.unwrap(), expected, "{printed}");
+        }
+    }
+
     #[tokio::test]
     async fn secret_command_output_has_the_size_limit_of_a_secret() {
-        let script = format!("head -c {} /dev/zero; echo", SECRET_BYTES_LIMIT - 1);
+        let script = format!(r"head -c {} /dev/zero | tr '\0' x; printf '\r\n'", SECRET_BYTES_LIMIT - 1);
         assert_eq!(output_of(&["sh", "-c", &script], TIMEOUT).await.unwrap().len(), SECRET_BYTES_LIMIT - 1);
         let script = format!("head -c {SECRET_BYTES_LIMIT} /dev/zero");
         for arguments in [&["sh", "-c", script.as_str()][..], &["yes"][..]] {
