@@ -253,6 +253,34 @@ async fn only_different_data_creates_a_new_version() {
 }
 
 // Promise: secret-update
+/// Clients wait for the tasks that the filter `_up-to-date` selects.
+#[tokio::test]
+async fn new_data_outdates_the_tasks_of_a_service_at_once_and_those_of_a_job_never() {
+    use store::StoreClient as _;
+    let world = manager().await;
+    let key = create(&world, "secrets", "key", "old").await;
+    for (name, mode) in [("web", json!({"Replicated": {"Replicas": 1}})), ("job", json!({"ReplicatedJob": {}}))] {
+        let mut spec = using(name, json!([secret_file(&key, "key", "key")]), json!([]));
+        spec["Mode"] = mode;
+        world.post("/services/create", &spec).await.ok(201);
+    }
+    let reconcile = async || {
+        let plan = control::reconcile(&world.store.local(), &control::ReconcileKey::All, model::Timestamp(1));
+        world.store.propose(plan.transaction).await.expect("nothing else writes");
+    };
+    let current = async |name: &str| {
+        let filters = escape(&json!({"service": [name], "_up-to-date": ["true"]}).to_string());
+        world.get(&format!("/tasks?filters={filters}")).await.json().as_array().expect("a list").len()
+    };
+    reconcile().await;
+    assert_eq!((current("web").await, current("job").await), (1, 1));
+    let version = world.version_of("/secrets/key").await;
+    update(&world, "secrets", "key", version, &spec("key", "new")).await.ok(200);
+    assert_eq!((current("web").await, current("job").await), (0, 1));
+    reconcile().await;
+    assert_eq!((current("web").await, current("job").await), (1, 1));
+}
+
 #[tokio::test]
 async fn data_versions_are_bounded() {
     let world = manager().await;

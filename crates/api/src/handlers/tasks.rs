@@ -3,6 +3,8 @@
 use crate::transport::reply::{Reply, json_bytes};
 use crate::transport::request::Request;
 use crate::{Api, state::json_cache};
+use control::data_versions::awaits_new_data;
+use control::is_up_to_date;
 use convert::lookup;
 use docker_api::{Failure, Filters};
 use http::StatusCode;
@@ -77,8 +79,6 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
 impl TaskFilter {
     fn matches(&self, snapshot: &Snapshot, t: &Task, desired: TaskState) -> bool {
         let f = &self.filters;
-        let is_current =
-            |t: &Task| snapshot.service(&t.service_id).is_some_and(|s| control::is_up_to_date(snapshot, s, t));
         // Docker deletes the task of a removed slot once it has ended, and clients wait for that.
         !(t.parked.is_some() && t.status.state.is_terminal())
             && (self.services.is_empty() || self.services.contains(&t.service_id))
@@ -87,8 +87,21 @@ impl TaskFilter {
             && f.any("name", |name| t.name().starts_with(name))
             && f.any("desired-state", |s| s.eq_ignore_ascii_case(desired.as_str()))
             && convert::matches_runtime(f, &t.spec)
-            && f.any("_up-to-date", |yes| is_on(yes) == is_current(t))
+            && f.any("_up-to-date", |yes| is_on(yes) == is_current(snapshot, t))
             && (!f.has("label") || labels(snapshot, t).is_some_and(|labels| f.labels("label", labels)))
+    }
+}
+
+/// Returns true if a client that waits for the task's service should count the task.
+fn is_current(snapshot: &Snapshot, task: &Task) -> bool {
+    let Some(service) = snapshot.service(&task.service_id) else { return false };
+    match task.job_iteration {
+        // New data of a secret or config changes the spec of a job, but starts no new run.
+        Some(run) => {
+            service.progress.job.map_or(0, |job| job.iteration) == run || is_up_to_date(snapshot, service, task)
+        }
+        // Until the leader has reacted to new data, the service would look as if it had already converged.
+        None => is_up_to_date(snapshot, service, task) && !awaits_new_data(snapshot, service),
     }
 }
 

@@ -82,6 +82,14 @@ pub(crate) fn pin_versions(snapshot: &Snapshot, service: &Service, slots: &Slots
     Some(new)
 }
 
+/// Returns true if the service's tasks will be replaced for new data that its spec does not select yet.
+pub fn awaits_new_data(snapshot: &Snapshot, service: &Service) -> bool {
+    service.spec.task.dependency_refs().any(|reference| {
+        let change = version_change(snapshot, service, &reference.id, reference.selection);
+        matches!(change, VersionChange::Roll(_) | VersionChange::Replace(_))
+    })
+}
+
 /// When newer data is rolled out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RolloutTiming {
