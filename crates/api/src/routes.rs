@@ -19,10 +19,10 @@ use crate::transport::caller::AccessLevel;
 use crate::transport::request::{Path, Query, ReadFn, WriteFn};
 use crate::{
     engine_proxy::attachable, engine_proxy::containers, engine_proxy::exec, extensions::backup, extensions::canary,
-    extensions::diagnosis, extensions::logins, extensions::network_check, extensions::rebalance, extensions::simulate,
-    extensions::tokens, extensions::watch, handlers::cluster, handlers::events, handlers::info, handlers::lock,
-    handlers::logs, handlers::networks, handlers::nodes, handlers::secrets, handlers::service_update,
-    handlers::services, handlers::system, handlers::tasks,
+    extensions::diagnosis, extensions::joint_plan, extensions::logins, extensions::network_check,
+    extensions::rebalance, extensions::simulate, extensions::tokens, extensions::watch, handlers::cluster,
+    handlers::events, handlers::info, handlers::lock, handlers::logs, handlers::networks, handlers::nodes,
+    handlers::secrets, handlers::service_update, handlers::services, handlers::system, handlers::tasks,
 };
 use Audience::{Admin, Deploy, Exec, Logs, Plan, View, Viewer};
 use http::Method;
@@ -223,6 +223,7 @@ pub static TABLE: &[ApiRoute] = &[
     // A simulation changes nothing, but is as expensive as a change. It therefore requires an administrator.
     unaudited(write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r)))),
     unaudited(write("POST", "/swarmlite/validate", Plan, |api, r, _| Box::pin(bulk::validate(api, r)))),
+    unaudited(write("POST", "/swarmlite/plan", Plan, |api, r, _| Box::pin(joint_plan::plan(api, r)))),
     unaudited(write("POST", "/swarmlite/stacks/{id}/deploy", Plan, |api, r, id| {
         Box::pin(stack_deploy::deploy(api, r, id))
     })),

@@ -20,6 +20,7 @@ mod secrets;
 mod sshd;
 mod stack_copies;
 mod stack_history;
+mod stack_outcomes;
 mod stack_removal;
 mod stack_secrets;
 mod stack_validation;

@@ -24,13 +24,13 @@ const SITE: &str = "services:
 const DEPLOY: &str = "stack deploy --resolve-image never -c -";
 const LIST: &str = "stack ls --copies --format {{.Name}}:{{.DataFrom}}:{{.State}}";
 
-struct Swarm {
+pub(crate) struct Swarm {
     dir: tempfile::TempDir,
     _daemon: crate::support::RealDaemon,
 }
 
 impl Swarm {
-    async fn start(ip: &str) -> Swarm {
+    pub(crate) async fn start(ip: &str) -> Swarm {
         let dir = tempfile::tempdir().unwrap();
         let mut command = swarmlite(&["daemon", "--engine", "embedded", "--listen-addr", &format!("{ip}:2377")]);
         command.arg("--data-dir").arg(dir.path().join("data")).arg("--socket").arg(dir.path().join("api.sock"));
@@ -39,14 +39,14 @@ impl Swarm {
         swarm
     }
 
-    async fn run(&self, line: &str, input: &str) -> RunOutput {
+    pub(crate) async fn run(&self, line: &str, input: &str) -> RunOutput {
         let mut command = swarmlite(&Vec::from_iter(line.split(' ')));
         command.env("SWARMLITE_HOST", format!("unix://{}", self.dir.path().join("api.sock").display()));
         command.env("DOCKER_CONFIG", self.dir.path());
         finish_with_input(command, input.as_bytes()).await
     }
 
-    async fn ok(&self, line: &str, input: &str) -> RunOutput {
+    pub(crate) async fn ok(&self, line: &str, input: &str) -> RunOutput {
         let run = self.run(line, input).await;
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         run
@@ -57,7 +57,7 @@ impl Swarm {
         assert!(run.code == Some(1) && run.stderr.contains(expected), "{line}: {run:?}");
     }
 
-    async fn stdout(&self, line: &str) -> String {
+    pub(crate) async fn stdout(&self, line: &str) -> String {
         self.ok(line, "").await.stdout
     }
 }

@@ -6,7 +6,7 @@ use crate::body_size::check_body_size;
 use crate::rejection::{ChangeError, propose_failure};
 use crate::{lookup, secrets};
 use control::change::service::{AuthFrom, ServiceUpdate};
-use control::change::{network, secret, service};
+use control::change::{image, network, secret, service};
 use control::stack_copies::{self, CopyError};
 use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidationError};
 use ipnet::IpNet;
@@ -281,7 +281,10 @@ impl<'a> DryRun<'a> {
         check_size(&sent)?;
         let state = self.store.snapshot();
         if let Some(old) = sent.name.parse().ok().and_then(|name| state.service_named(&name)) {
-            let spec = crate::service_spec(&state, sent, service::kept_auth(old, AuthFrom::Spec)?)?;
+            let requested = sent.task_template.container_spec.as_ref().map(|container| container.image.clone());
+            crate::reconcile_update(&mut sent, old, false);
+            let mut spec = crate::service_spec(&state, sent, service::kept_auth(old, AuthFrom::Spec)?)?;
+            requested.iter().for_each(|requested| image::keep_unchanged(&mut spec.task, requested, &old.spec.task));
             let update = ServiceUpdate { version: old.meta.version, spec, rollback: false };
             let build = if skip_canaries { service::update_without_canaries } else { service::update };
             return self.apply(&build(&state, old, update, self.now)?);

@@ -300,9 +300,10 @@ impl<'a> Deployment<'a> {
         secrets::check_variable_support(self.ctx, &stack).await?;
         crate::host_ip::adapt(self.ctx, &mut stack, &self.existing).await?;
         let steps = self.prepare(&stack).await?;
-        self.validate(&stack, &steps).await?;
+        let changes = self.validate(&stack, &steps).await?;
+        secrets::note_line_endings(self.ctx, &stack, &self.existing);
         if self.options.plan {
-            let mut report = self.plan(&stack, steps).await?;
+            let mut report = plan::combine(self.ctx, [self.plan(&stack, steps).await?], &changes).await?;
             report.notes.extend(self.copy.as_ref().map(CopyDeployment::describe));
             return Ok(Outcome::Planned(Box::new(report)));
         }
@@ -385,8 +386,8 @@ impl<'a> Deployment<'a> {
         Ok(DeploySteps { new_networks, files, resolved, order, port_releases, deployed, is_first })
     }
 
-    /// Fails if the swarm would reject one of the steps.
-    async fn validate(&self, stack: &Stack, steps: &DeploySteps<'_>) -> Result<(), CommandError> {
+    /// Fails if the swarm would reject one of the steps. Returns the changes that it checked.
+    async fn validate(&self, stack: &Stack, steps: &DeploySteps<'_>) -> Result<ValidateRequest, CommandError> {
         let is_unchanged =
             |spec: &ServiceSpec| self.existing.get(&spec.name).is_some_and(|s| is_equivalent(&s.spec, spec));
         let changed = steps.order.iter().map(|at| &steps.resolved[*at].spec).filter(|spec| !is_unchanged(spec));
@@ -406,7 +407,8 @@ impl<'a> Deployment<'a> {
             copy_name: self.copy.as_ref().map(|_| self.stack.to_owned()).unwrap_or_default(),
             copy: self.copy.as_ref().map(|copy| copy.request.clone()),
         };
-        validate::against_swarm(self.ctx, stack, changes, exists).await
+        validate::against_swarm(self.ctx, stack, changes.clone(), exists).await?;
+        Ok(changes)
     }
 
     /// Makes the changes. `created` collects the kind and name of each new network, secret and config.

@@ -2,9 +2,13 @@
 
 use crate::context::Context;
 use crate::error::CommandError;
-use docker_api::DryRunReport;
-use docker_api::client::{Query, SERVER_PREFIX, decode};
+use crate::report::merge;
+use convert::validate::fits_in_request;
+use docker_api::client::{ClientError, Query, SERVER_PREFIX, decode};
+use docker_api::{DryRunReport, ValidateRequest};
 use serde::Serialize;
+
+const JOINT_PATH: &str = "/swarmlite/plan";
 
 /// Requests the plan for a `POST`.
 ///
@@ -30,6 +34,42 @@ pub async fn request_delete(ctx: &dyn Context, path: &str, query: Query<'_>) -> 
     ensure_plan_support(ctx).await?;
     let response = ctx.client().delete_raw(path, &with_plan(query)).await?;
     Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
+}
+
+/// Combines the plans of several changes into one. The changes compete for the same nodes, so the tasks and the outcome
+/// come from a dry run of all `changes` together.
+///
+/// # Errors
+/// Fails if the daemon rejects the changes.
+pub async fn combine(
+    ctx: &dyn Context,
+    plans: impl IntoIterator<Item = DryRunReport>,
+    changes: &ValidateRequest,
+) -> Result<DryRunReport, CommandError> {
+    let mut merged = DryRunReport::default();
+    plans.into_iter().for_each(|plan| merge(&mut merged, plan));
+    if !merged.changes {
+        return Ok(merged);
+    }
+    let reason = match fits_in_request(changes).then(|| ctx.client().post(JOINT_PATH, &[], changes)) {
+        None => "the changes are too large for one request",
+        Some(request) => match request.await {
+            Ok(body) => {
+                let joint: DryRunReport = decode(&format!("POST {JOINT_PATH}"), &body)?;
+                let DryRunReport { objects, notes, warnings, .. } = merged;
+                let mut combined = DryRunReport { changes: true, objects, notes, warnings, ..DryRunReport::default() };
+                merge(&mut combined, DryRunReport { objects: Vec::new(), ..joint });
+                return Ok(combined);
+            }
+            Err(ClientError::Daemon { status: 404, .. }) => "the manager runs an earlier release",
+            Err(error) => return Err(error.into()),
+        },
+    };
+    if merged.services.len() > 1 {
+        let note = "so the plan does not show whether their reservations fit together";
+        merged.notes.push(format!("the services were planned separately because {reason}, {note}"));
+    }
+    Ok(merged)
 }
 
 fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {

@@ -13,7 +13,11 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
             merged.notes.push(note);
         }
     }
-    merged.warnings.extend(other.warnings);
+    for warning in other.warnings {
+        if !merged.warnings.contains(&warning) {
+            merged.warnings.push(warning);
+        }
+    }
     merged.volume_moves.extend(other.volume_moves);
     merged.changes |= other.changes;
     merged.objects.extend(other.objects);

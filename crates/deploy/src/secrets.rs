@@ -3,8 +3,10 @@
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::validate::validate_on_daemon;
-use docker_api::{ContainerSpec, ServiceSpec, ValidateRequest};
+use docker_api::{ContainerSpec, Service, ServiceSpec, ValidateRequest};
+use model::{DependencyName, secret_env};
 use stack::{Diagnostic, SECRET_ENV_LABEL, STACK_LABEL, Stack};
+use std::collections::BTreeMap;
 
 /// The text with which release 0.2.0 rejects [`SECRET_ENV_LABEL`].
 const RELEASED_REJECTION: &str = "unknown service label swarmlite.secret-env:";
@@ -37,6 +39,24 @@ fn probe(service: &ServiceSpec) -> ValidateRequest {
     let mut spec = ServiceSpec { name: service.name.clone(), labels, ..Default::default() };
     spec.task_template.container_spec = Some(ContainerSpec { image: "probe".into(), ..Default::default() });
     ValidateRequest { services: vec![spec], ..Default::default() }
+}
+
+/// Prints a note for each existing variable whose secret is now one line with a line ending. The daemon reports only
+/// new variables, because an update of a secret has no warnings.
+pub(crate) fn note_line_endings(ctx: &dyn Context, stack: &Stack, existing: &BTreeMap<String, Service>) {
+    fn entries(spec: &ServiceSpec) -> impl Iterator<Item = (&str, DependencyName)> {
+        let label = spec.labels.get(SECRET_ENV_LABEL).into_iter();
+        label.flat_map(|label| label.split(',')).filter_map(|entry| secret_env::parse_entry(entry.trim()))
+    }
+    let is_line = |data: &[u8]| data.strip_suffix(b"\n").is_some_and(|line| !line.contains(&b'\n'));
+    for spec in stack.services.iter().map(|service| &service.spec) {
+        let Some(before) = existing.get(&spec.name) else { continue };
+        for (variable, name) in entries(spec).filter(|entry| entries(&before.spec).any(|old| old == *entry)) {
+            if stack.secrets.iter().any(|secret| secret.name == name.as_str() && is_line(&secret.data.0)) {
+                ctx.warn(&format!("Note: {}", secret_env::newline_note(&spec.name, variable, name.as_str())));
+            }
+        }
+    }
 }
 
 /// Removes the variables whose secrets the service no longer refers to.

@@ -62,6 +62,14 @@ pub fn value(data: &Data) -> Result<&str, InvalidValue> {
     std::str::from_utf8(bytes).map_err(|_| InvalidValue::NotUtf8)
 }
 
+/// Returns the note about a variable whose secret ends with a newline, which `echo` and most editors add.
+pub fn newline_note(service: &str, variable: &str, secret: &str) -> String {
+    format!(
+        "service {service}: secret {secret} ends with a newline, which becomes part of the variable {variable}; if the \
+         application does not expect it, store the secret without one, for example with `printf %s`"
+    )
+}
+
 /// Returns the value of a container's [`CONTAINER_LABEL`], which is empty if it has no secret variables.
 pub fn names_in(labels: &BTreeMap<String, String>) -> &str {
     labels.get(CONTAINER_LABEL).map_or("", String::as_str)

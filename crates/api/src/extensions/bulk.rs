@@ -75,7 +75,7 @@ fn stacks_by_object(changes: &ValidateRequest) -> BTreeMap<String, String> {
 
 /// Drops the removals of services that a limited user does not see, and the digests of such pushed images. Another
 /// stack may have built the same image, which becomes the user's too when the deployment pushes it.
-fn without_hidden(mut changes: ValidateRequest, state: &Snapshot, view: &Snapshot) -> ValidateRequest {
+pub(super) fn without_hidden(mut changes: ValidateRequest, state: &Snapshot, view: &Snapshot) -> ValidateRequest {
     changes.removed_services.retain(|name| lookup::service_exact(view, name).is_some());
     for container in changes.services.iter_mut().filter_map(|spec| spec.task_template.container_spec.as_mut()) {
         if let Some(at) = container.image.find('@')

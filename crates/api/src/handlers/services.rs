@@ -118,6 +118,8 @@ pub(crate) async fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Optio
 fn warnings_about(state: &Snapshot, id: &ServiceId) -> Vec<String> {
     let mut found = control::routing::warnings(state, id);
     found.extend(state.service(id).and_then(|s| change::service::port_warning(&s.spec, s.previous_spec.as_ref())));
+    let newlines = |s: &model::Service| change::secret_env::newline_warnings(state, &s.spec, s.previous_spec.as_ref());
+    found.extend(state.service(id).into_iter().flat_map(|s| newlines(s)));
     found.extend(state.service(id).into_iter().flat_map(|s| control::volumes::service_warnings(state, s)));
     found
         .extend(state.service(id).into_iter().flat_map(|s| convert::ignored_attachment_options(&s.spec.task.networks)));

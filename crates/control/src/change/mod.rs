@@ -25,7 +25,7 @@ pub mod token;
 mod host_ip;
 mod names;
 mod rejection;
-mod secret_env;
+pub mod secret_env;
 #[cfg(test)]
 mod testing;
 

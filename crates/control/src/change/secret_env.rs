@@ -30,6 +30,18 @@ pub(super) fn check_new_data(state: &Snapshot, id: &DependencyId, data: &Data) -
     Ok(())
 }
 
+/// Returns a warning for each variable that `spec` adds to `before`, if its secret ends with a newline.
+pub fn newline_warnings(state: &Snapshot, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
+    let warning = |(variable, reference): (&str, &model::SecretReference)| {
+        let mut known = before.into_iter().flat_map(|before| before.task.secret_variables());
+        let is_new = !known.any(|(name, old)| name == variable && old.secret_id == reference.secret_id);
+        let secret = state.secret(&reference.secret_id).filter(|_| is_new)?;
+        let ends_with_newline = state.payload(&secret.payload_id())?.data.expose().ends_with(b"\n");
+        ends_with_newline.then(|| secret_env::newline_note(spec.name.as_str(), variable, secret.spec.name.as_str()))
+    };
+    spec.task.secret_variables().filter_map(warning).collect()
+}
+
 /// Rejects a service's first secret variable while a manager would drop it. The nodes of the service's tasks must
 /// support it too, because a task that is tied to its node would otherwise stop without a replacement.
 fn check_supported(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {

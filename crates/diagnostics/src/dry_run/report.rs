@@ -7,6 +7,7 @@ use super::{
     agents, describe,
 };
 use control::change::allow_from::opened_port_warning;
+use control::change::secret_env::newline_warnings;
 use control::change::service::port_warning;
 use control::majority;
 use control::plural::pluralize;
@@ -63,6 +64,10 @@ pub(super) fn compare(
             .keys()
             .filter_map(|id| opened_port_warning(&base.service(id)?.spec, &run_result.changed.service(id)?.spec)),
     );
+    for service in affected.keys().filter_map(|id| run_result.changed.service(id)) {
+        let before = base.service(&service.id).map(|before| &before.spec);
+        warnings.extend(newline_warnings(&run_result.changed, &service.spec, before));
+    }
     DryRun {
         changes: !objects.is_empty() || !steps.is_empty(),
         objects,

@@ -290,15 +290,33 @@ async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
         };
         targets.push((name, replicas));
     }
-    let mut scaled = Vec::new();
+    let (mut scaled, mut plans, mut changes) = (Vec::new(), Vec::new(), docker_api::ValidateRequest::default());
     let result = each!(ctx, targets, async |(name, replicas): (&str, &str)| {
-        match scale_one(ctx, name, replicas, args.plan).await {
-            Ok(one) => scaled.push(one),
-            Err(planned @ CliError::Silent(_)) => return Err(planned),
-            Err(e) => return Err(CliError::text(format!("{name}: {e}"))),
-        }
-        Ok::<(), CliError>(())
+        let scale_one = async {
+            let invalid = |e| CliError::text(format!("invalid replicas value {replicas}: {e}"));
+            let number = crate::opts::uint(replicas).map_err(invalid)?;
+            let service = get(ctx, name).await?;
+            let mut spec = service.spec.clone();
+            spec::set_replicas(&mut spec, number)?;
+            let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &[], auth: &[] };
+            if args.plan.plan {
+                plans.push(update.plan(ctx).await?);
+                changes.services.push(spec);
+                return Ok(());
+            }
+            update.send(ctx).await?;
+            scaled.push((name.to_owned(), service.id));
+            ctx.line(format!("{name} scaled to {number}"))
+        };
+        scale_one.await.map_err(|error: CliError| match error {
+            CliError::Silent(_) => error,
+            error => CliError::text(format!("{name}: {error}")),
+        })
     });
+    if !plans.is_empty() {
+        let plan = if plans.len() == 1 { plans.remove(0) } else { deploy::plan::combine(ctx, plans, &changes).await? };
+        return result.and(plan::show(ctx, &plan));
+    }
     if args.detach || args.plan.plan {
         return result;
     }
@@ -310,20 +328,4 @@ async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
         progress::wait(ctx, id, false).await
     });
     result.and(converged)
-}
-
-async fn scale_one(ctx: &Context, name: &str, replicas: &str, plan: PlanFlag) -> Result<(String, String), CliError> {
-    let number =
-        crate::opts::uint(replicas).map_err(|e| CliError::text(format!("invalid replicas value {replicas}: {e}")))?;
-    let service = get(ctx, name).await?;
-    let mut spec = service.spec.clone();
-    spec::set_replicas(&mut spec, number)?;
-    let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &[], auth: &[] };
-    if plan.plan {
-        plan::show(ctx, &update.plan(ctx).await?)?;
-    } else {
-        update.send(ctx).await?;
-        ctx.line(format!("{name} scaled to {number}"))?;
-    }
-    Ok((name.to_owned(), service.id))
 }
