@@ -13,7 +13,7 @@ use swarmlite_control::change::{self, Rejection};
 
 /// Creates a cluster in which a database service runs on node `a` with the volume `rows`. Unlike in
 /// [`volumes::database`], all nodes run a release that can move volumes.
-fn database() -> (World, ServiceId, NodeId) {
+pub(crate) fn database() -> (World, ServiceId, NodeId) {
     let (mut world, db, a) = volumes::database();
     for id in world.node_ids() {
         world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
@@ -27,7 +27,7 @@ fn rows(world: &World) -> Volume {
 
 /// Creates an operation that holds the volume `rows` on node `a`. The operation is a move to `target`, or a backup if
 /// `target` is `None`.
-fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
+pub(crate) fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
     let operation = VolumeOperation {
         id: world.id().parse().unwrap(),
         meta: Meta::default(),
@@ -52,7 +52,7 @@ fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
 }
 
 /// Ends the operation. After a successful move, services use the copy of the volume on the target node.
-fn release(world: &mut World, id: &VolumeOperationId, outcome: OperationOutcome) {
+pub(crate) fn release(world: &mut World, id: &VolumeOperationId, outcome: OperationOutcome) {
     let mut operation = VolumeOperation::clone(world.snapshot().volume_operation(id).unwrap());
     let mut volume = rows(world);
     if let Some(target) = operation.target.clone().filter(|_| outcome == OperationOutcome::Succeeded) {

@@ -41,7 +41,7 @@ pub(crate) fn mounting(volumes: &[&str]) -> TaskSpec {
     spec
 }
 
-fn only_on(hostname: &str, mut spec: TaskSpec) -> TaskSpec {
+pub(crate) fn only_on(hostname: &str, mut spec: TaskSpec) -> TaskSpec {
     spec.placement.get_or_insert_default().constraints = vec![format!("node.hostname=={hostname}").parse().unwrap()];
     spec
 }

@@ -1,7 +1,7 @@
 //! The system's invariants, as pure checks on snapshots and commits.
 //!
 //! **Owns** the invariants that are visible in the replicated state. Each has an ID, which the documentation also uses.
-//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39 and S45–S47. The liveness invariants are
+//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39 and S45–S48. The liveness invariants are
 //! L4, L5 and L9 ([`check_converged`]), and L12 ([`check_network_view`]). The simulation runs the checks at every step.
 //! The chaos tests run them at the end of a test.
 //!
@@ -64,7 +64,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Checks the invariants of one commit: S12 (identity), S13 and S14 (task states), S17 (slots), S19 and S20
+/// Checks the invariants of one commit: S12 (identity), S13 and S14 (task states), S17 (slots), S19, S20 and S48
 /// (placement), S21 (updates), S25 (removed nodes), S38 and S39 (volume operations), S45 (autoscaling), S46
 /// (canaries) and S47 (failover). `before` and `after` are the states before and after the commit.
 pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
@@ -73,6 +73,7 @@ pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec
     slots::check_commit(commit, after, &mut violations);
     slots::check_predecessors_ended(before, commit, after, &mut violations);
     placement::check_commit(commit, after, &mut violations);
+    placement::check_kept_places(before, after, &mut violations);
     identity::check_commit(before, commit, after, &mut violations);
     updates::check_commit(before, commit, after, &mut violations);
     canary::check_commit(before, commit, after, &mut violations);

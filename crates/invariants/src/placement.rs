@@ -1,11 +1,11 @@
 //! Checks the invariants of task placement: tasks run on suitable nodes (S18), their reservations fit the node (S19),
-//! and their host ports do not conflict (S20).
+//! their host ports do not conflict (S20), and they leave a stopped task its place (S48).
 
 use crate::Violation;
 use crate::volume_operations::may_await_move;
 use model::{
-    Availability, GenericResource, Node, NodeId, NodeState, Platform, Protocol, ServiceId, SlotKey, Task, TaskSpec,
-    TaskState, Timestamp,
+    Availability, GenericResource, Node, NodeId, NodeState, OperationKind, Platform, Protocol, ServiceId, SlotKey,
+    Task, TaskSpec, TaskState, Timestamp, VolumeOperation,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,6 +91,42 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
         match after.node(id) {
             Some(node) => check_node(after, node, &tasks, out),
             None => out.push(Violation::new("S18", format!("a task was placed on node {id}, which is gone"))),
+        }
+    }
+}
+
+/// S48: a commit assigns no task to the CPU or memory of a task that is stopped for a backup.
+// Promise: S48
+pub(crate) fn check_kept_places(before: &Snapshot, after: &Snapshot, out: &mut Vec<Violation>) {
+    let is_backup = |o: &&Arc<VolumeOperation>| matches!(o.kind, OperationKind::Backup(_)) && o.holds_tasks();
+    for operation in after.volume_operations().filter(is_backup) {
+        let Some(node) = operation.source.as_ref().and_then(|id| after.node(id)) else { continue };
+        let has_data_there = |task: &Task| {
+            let mut copies =
+                operation.volumes.keys().filter_map(|name| after.volume(name)?.copy_of(&task.service_name));
+            copies.any(|copy| copy.node == node.id)
+        };
+        let is_stopped = |task: &&Arc<Task>| {
+            let service = after.service(&task.service_id);
+            let is_like_earlier = |t: &Arc<Task>| !t.holds_resources() && t.spec.resources == task.spec.resources;
+            service.is_some_and(|s| s.spec.mode.has_single_slot() && !after.is_of_stack_copy(s))
+                && task.node_id.is_none()
+                && before.task(&task.id).is_some_and(|t| t.is_active())
+                && before.tasks_of_slot(task).all(is_like_earlier)
+                && has_data_there(task)
+                && unsuitable_reason(task, &task.spec, node).is_none()
+        };
+        let capacity = node.description.as_ref().map(|d| d.resources).unwrap_or_default();
+        for task in operation.volumes.keys().flat_map(|name| after.tasks_mounting(name)).filter(is_stopped) {
+            let fits = |state: &Snapshot| {
+                let free = state.usage_of(&node.id).map_or(capacity, |usage| usage.remaining(capacity));
+                let needed = task.spec.reservations();
+                needed.nano_cpus <= free.nano_cpus.max(0) && needed.memory_bytes <= free.memory_bytes.max(0)
+            };
+            if fits(before) && !fits(after) {
+                let message = format!("task {} lost its place on node {} during a backup", task.id, node.id);
+                out.push(Violation::new("S48", message));
+            }
         }
     }
 }

@@ -7,7 +7,11 @@ use std::path::Path;
 
 /// Host paths that hold the system's own files, not the data of a service.
 const SYSTEM_PATHS: [&str; 9] =
-    ["/dev", "/proc", "/sys", "/run", "/var/run", "/tmp", "/lib/modules", "/etc/localtime", "/etc/timezone"];
+    ["/dev", "/proc", "/sys", "/run", "/var/run", "/tmp/.X11-unix", "/lib/modules", "/etc/localtime", "/etc/timezone"];
+/// The directories among those in which services do keep data: shared memory, and the mount points of removable disks.
+const DATA_PATHS: [&str; 2] = ["/dev/shm", "/run/media"];
+/// Scratch directories that all programs of a host share. Only a path inside one of them belongs to a service.
+const SCRATCH_PATHS: [&str; 2] = ["/tmp", "/dev/shm"];
 
 /// The names of anonymous volumes, by their path in the container.
 pub type AnonymousVolumes = BTreeMap<String, VolumeName>;
@@ -40,7 +44,11 @@ impl TaskSpec {
     pub fn data_binds(&self) -> impl Iterator<Item = &str> {
         let mounts = self.container().into_iter().flat_map(|c| &c.mounts);
         let sources = mounts.filter(|m| m.kind == MountKind::Bind && !m.read_only).map(|m| m.source.as_str());
-        sources.filter(|s| !s.ends_with(".sock") && !SYSTEM_PATHS.iter().any(|path| Path::new(s).starts_with(path)))
+        sources.filter(|source| {
+            let is_in = |paths: &[&str]| paths.iter().any(|path| Path::new(source).starts_with(path));
+            let is_scratch = SCRATCH_PATHS.iter().any(|path| Path::new(source) == Path::new(path));
+            !source.ends_with(".sock") && !is_scratch && (is_in(&DATA_PATHS) || !is_in(&SYSTEM_PATHS))
+        })
     }
 
     /// Returns the mount at this path in the container.
@@ -56,5 +64,21 @@ impl Task {
     pub fn anonymous_volumes(&self) -> &AnonymousVolumes {
         let reported = self.status.container.as_ref().map(|c| &c.anonymous_names);
         reported.filter(|names| !names.is_empty()).unwrap_or(&self.inherited_volumes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn only_system_files_and_shared_scratch_directories_are_not_data() {
+        let data = ["/srv/wiki", "/tmp/wiki", "/dev/shm/cache", "/run/media/disk/wiki", "/running"];
+        let others = ["/tmp", "/tmp/", "/dev/shm", "/dev/ttyUSB0", "/run/dbus", "/srv/app.sock", "/tmp/.X11-unix"];
+        let mut spec = TaskSpec::clone(&testing::task().spec);
+        let bind = |source: &&str| Mount { kind: MountKind::Bind, source: (*source).into(), ..Mount::default() };
+        spec.container_mut().unwrap().mounts = data.iter().chain(&others).map(bind).collect();
+        assert_eq!(spec.data_binds().collect::<Vec<_>>(), data);
     }
 }

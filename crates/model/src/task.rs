@@ -183,6 +183,9 @@ pub enum StopReason {
     NodeUnsuitable,
     /// A move, backup or restore needs the task's volume. The task is replaced regardless of its restart policy.
     VolumeOperation,
+    /// The task belongs to a stack copy, and another service needs its resources. It is replaced regardless of its
+    /// restart policy.
+    Preempted,
 }
 
 /// The state of a task, in lifecycle order. The names match SwarmKit's.
@@ -307,6 +310,7 @@ impl TaskStatus {
         match self.cause? {
             TaskCause::NodeUnsuitable => Some(StopReason::NodeUnsuitable),
             TaskCause::VolumeOperation => Some(StopReason::VolumeOperation),
+            TaskCause::Preempted => Some(StopReason::Preempted),
             _ => None,
         }
     }
@@ -323,6 +327,11 @@ impl TaskStatus {
                 TaskCause::VolumeOperation,
                 "stopping for a volume operation",
                 "stopped to move, back up or restore its volume",
+            ),
+            StopReason::Preempted => (
+                TaskCause::Preempted,
+                "stopping to free reserved resources",
+                "preempted by a service that is not part of a stack copy",
             ),
         };
         (self.cause, self.message, self.err) = (Some(cause), message.into(), err.into());

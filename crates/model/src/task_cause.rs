@@ -10,6 +10,8 @@ pub enum TaskCause {
     NodeUnsuitable,
     /// The task was stopped for [`crate::StopReason::VolumeOperation`].
     VolumeOperation,
+    /// The task was stopped for [`crate::StopReason::Preempted`].
+    Preempted,
     /// The task ran in a Docker swarm until the migration interrupted it.
     Migration,
     /// The task could run on any node, but nodes are full, or none is available.

@@ -1,6 +1,6 @@
 //! Accounting of the node resources that tasks hold: reservations, host-mode ports and generic resources.
 
-use crate::{GenericResource, PortConfig, Protocol, Resources, Task};
+use crate::{GenericResource, Parked, PortConfig, Protocol, Resources, Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A port on a node.
@@ -57,6 +57,15 @@ impl Task {
     /// Returns true if the task is assigned and has not ended, so its resources are still reserved.
     pub fn holds_resources(&self) -> bool {
         self.node_id.is_some() && !self.status.state.is_terminal()
+    }
+
+    /// Returns true if the task has ended on its node, and its slot is expected to continue: the control loops have not
+    /// replaced the task yet, or its service sleeps and has data on the node.
+    pub fn awaits_successor(&self) -> bool {
+        let is_done = self.job_iteration.is_some() && self.status.state == TaskState::Complete;
+        self.node_id.is_some()
+            && self.status.state.is_terminal()
+            && (self.should_run() && !is_done || self.parked == Some(Parked::Asleep))
     }
 
     /// Returns true if both tasks hold the same resources on the same node.

@@ -30,6 +30,8 @@ pub struct Snapshot {
     /// The resources that tasks use on each node. Nodes with no usage have no entry.
     usage: Map<NodeId, Arc<NodeUsage>>,
     unplaced: Map<TaskId, Arc<Task>>,
+    /// The tasks for which [`Task::awaits_successor`] is true.
+    interrupted: Map<TaskId, Arc<Task>>,
     /// The global services. They are indexed because a change to any node affects them.
     global_services: Map<ServiceId, ()>,
     /// The services with a task that is being moved to another node.
@@ -166,6 +168,15 @@ impl Snapshot {
         self.tasks_of_service.get(id).into_iter().flat_map(|m| m.values())
     }
 
+    /// Returns the tasks of the slot that `task` belongs to, ordered by ID.
+    pub fn tasks_of_slot<'a>(&'a self, task: &Task) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        let key = task.slot_key();
+        let of_service = self.tasks_of_service.get(&task.service_id);
+        let from = (key.clone(), MIN_TASK_ID.clone());
+        let of_slot = of_service.into_iter().flat_map(move |tasks| tasks.range(from.clone()..));
+        of_slot.take_while(move |((k, _), _)| *k == key).map(|(_, t)| t)
+    }
+
     /// Returns the tasks assigned to a node, ordered by ID.
     pub fn tasks_on_node(&self, id: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_on_node.get(id).into_iter().flat_map(|m| m.values())
@@ -184,6 +195,16 @@ impl Snapshot {
     /// Returns the active tasks that are not yet assigned to a node, ordered by ID.
     pub fn unplaced_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.unplaced.values()
+    }
+
+    /// Returns the tasks that have ended and [await a successor](Task::awaits_successor), ordered by ID.
+    pub fn interrupted_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
+        self.interrupted.values()
+    }
+
+    /// Returns true if the service belongs to a stack copy or a restore drill.
+    pub fn is_of_stack_copy(&self, service: &Service) -> bool {
+        self.cluster().is_some_and(|cluster| cluster.stack_copy_of(&service.spec).is_some())
     }
 
     /// Returns the secret or config with this ID.
@@ -506,10 +527,14 @@ impl Snapshot {
         } else if task.is_active() {
             self.unplaced.insert_mut(task.id.clone(), task.clone());
         }
+        if task.awaits_successor() {
+            self.interrupted.insert_mut(task.id.clone(), task.clone());
+        }
     }
 
     fn unindex_task(&mut self, task: &Task) {
         self.unplaced.remove_mut(&task.id);
+        self.interrupted.remove_mut(&task.id);
         if let Some(of_service) = self.tasks_of_service.get(&task.service_id) {
             let rest = of_service.remove(&sort_key(task));
             if rest.is_empty() {
@@ -576,11 +601,7 @@ impl Snapshot {
 
     /// Returns the other tasks of the same slot that use resources on the node.
     fn slot_siblings(&self, task: &Task, node: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
-        let key = task.slot_key();
-        let of_service = self.tasks_of_service.get(&task.service_id);
-        let from = (key.clone(), MIN_TASK_ID.clone());
-        let of_slot = of_service.into_iter().flat_map(move |tasks| tasks.range(from.clone()..));
-        let of_slot = of_slot.take_while(move |((k, _), _)| *k == key).map(|(_, t)| t);
+        let of_slot = self.tasks_of_slot(task);
         of_slot.filter(|t| t.id != task.id && t.node_id.as_ref() == Some(node) && t.holds_resources())
     }
 }

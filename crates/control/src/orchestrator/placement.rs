@@ -7,6 +7,7 @@ use crate::allocator::endpoint::AllocationError;
 use crate::orchestrator::restart::{self, ShutdownState};
 use crate::orchestrator::{failover, standby};
 use crate::planning::context::ServiceContext;
+use crate::planning::kept_places;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{
@@ -67,15 +68,13 @@ pub(crate) fn place_tasks(
         if failover::returned_node(snapshot, slot).is_some() {
             continue;
         }
-        // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
-        let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
         // Do not assign a task yet if it would start immediately and its predecessor may still be running. This happens
         // when the predecessor's node was down and has reconnected.
         let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
-        if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {
+        if slot.starts_alone() && slot.present().any(would_run) && !restart::is_free(context, slot) {
             continue;
         }
-        let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
+        let old = kept_places::reusable(planner.view(), slot);
         // Only resources on schedulable nodes matter, because nothing is placed on the others. The exception is a task
         // with volumes, which can restart on a drained node.
         let view = planner.view();

@@ -111,9 +111,10 @@ fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> boo
 
 /// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
 /// node does not count as an attempt. As in Docker, the condition `none` allows no replacement, except for a task that
-/// was stopped for a volume operation or a migration.
+/// was stopped for a volume operation or a migration, or was preempted.
 pub fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
-    if newest.was_stopped_for_volume() || newest.was_stopped_for_migration() {
+    let is_preempted = newest.task.status.stop_reason() == Some(StopReason::Preempted);
+    if is_preempted || newest.was_stopped_for_volume() || newest.was_stopped_for_migration() {
         return true;
     }
     let policy = newest.task.spec.restart_policy();

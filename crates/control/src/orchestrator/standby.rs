@@ -10,7 +10,7 @@ use crate::orchestrator::restart;
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Handover, Slot, SlotTask, Slots, StopMode};
-use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
+use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements, reserves};
 use crate::volume_location::PlacementTarget;
 use model::{
     Feature, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
@@ -140,10 +140,6 @@ fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) ->
         )
     });
     updates.into_iter().flat_map(|(_, old)| old).collect()
-}
-
-fn reserves(task: &Task) -> bool {
-    TaskRequirements::new(&task.spec, &task.host_ports).reserves()
 }
 
 /// Returns true if the slot's newest task is a standby, or is still starting after its old task was stopped. `failed`

@@ -1,6 +1,9 @@
 //! Maps a change in the store to the services that must be reconciled.
 
+use crate::autoscale_settings::can_sleep;
 use crate::backup_settings::SwarmBackup;
+use crate::planning::kept_places::may_claim_resources;
+use crate::planning::preemption::services_of_copies;
 use model::{
     Availability, Cluster, Feature, Node, OnNodeLoss, RebalancePolicy, ServiceId, Task, TaskState, VirtualIp,
     VolumeName, VolumeOperation,
@@ -16,7 +19,7 @@ pub enum ReconcileKey {
     /// The services with tasks on a node. The node may no longer exist.
     Node(model::NodeId),
     /// The services with tasks that wait for a node: unassigned tasks, and tasks that still run on a drained node until
-    /// their volumes have moved.
+    /// their volumes have moved. Also the services of stack copies, if such a task could preempt them.
     Unplaced,
     /// The global services and global jobs.
     Global,
@@ -65,8 +68,8 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
     match (&delta.before, &delta.after) {
         (Some(Object::Task(b)), Some(Object::Task(a))) => task_changed(b, a),
         (Some(Object::Task(t)), _) | (_, Some(Object::Task(t))) => {
-            let freed = delta.after.is_none() && holds_resources(t);
-            service_keys(&t.service_id, freed)
+            let freed = delta.after.is_none() && t.holds_resources();
+            service_keys(&t.service_id, freed || may_claim_resources(t))
         }
         (Some(Object::Node(b)), Some(Object::Node(a))) => node_changed(b, a),
         (Some(Object::Node(n)), _) | (_, Some(Object::Node(n))) => {
@@ -76,7 +79,9 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
         (before, Some(Object::Service(a))) => {
             let is_gone = |held: &VirtualIp| !a.endpoint.addresses.contains(held);
             let freed = matches!(before, Some(Object::Service(b)) if b.endpoint.addresses.iter().any(is_gone));
-            service_keys(&a.id, freed)
+            // A service that can no longer sleep gives up its kept place.
+            let slept = matches!(before, Some(Object::Service(b)) if can_sleep(&b.spec) && !can_sleep(&a.spec));
+            service_keys(&a.id, freed || slept)
         }
         (Some(Object::Service(s)), None) => service_keys(&s.id, !s.endpoint.addresses.is_empty()),
         // A network is created before the services that reference it and removed after them, so neither change affects
@@ -90,7 +95,8 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
         (_, Some(Object::NetworkAttachment(_))) => BTreeSet::new(),
         (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => [ReconcileKey::Unplaced].into(),
         (Some(Object::VolumeOperation(b)), Some(Object::VolumeOperation(a)))
-            if (b.holds_tasks(), b.is_in_progress(), &b.target) == (a.holds_tasks(), a.is_in_progress(), &a.target) =>
+            if (b.holds_tasks(), b.is_in_progress(), b.has_result(), &b.target)
+                == (a.holds_tasks(), a.is_in_progress(), a.has_result(), &a.target) =>
         {
             BTreeSet::new()
         }
@@ -132,6 +138,9 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Reconc
                 let drained = snapshot.nodes().filter(|n| n.spec.availability == Availability::Drain);
                 let staying = drained.flat_map(|n| snapshot.tasks_on_node(&n.id)).filter(|t| t.is_active());
                 services.extend(snapshot.unplaced_tasks().chain(staying).map(|t| t.service_id.clone()));
+                if snapshot.unplaced_tasks().any(|task| may_claim_resources(task)) {
+                    services.extend(services_of_copies(snapshot).map(|service| service.id.clone()));
+                }
             }
             ReconcileKey::Volume(name) => {
                 services.extend(snapshot.tasks_mounting(name).map(|t| t.service_id.clone()));
@@ -160,10 +169,6 @@ fn operation_keys(operation: &VolumeOperation) -> BTreeSet<ReconcileKey> {
     operation.volumes.keys().cloned().map(ReconcileKey::Volume).chain([ReconcileKey::Unplaced]).collect()
 }
 
-fn holds_resources(task: &Task) -> bool {
-    task.node_id.is_some() && !task.status.state.is_terminal()
-}
-
 /// Returns the key of the service, plus `Unplaced` if the change `freed` a resource that pending tasks may need.
 fn service_keys(service: &ServiceId, freed: bool) -> BTreeSet<ReconcileKey> {
     let mut keys = BTreeSet::from([ReconcileKey::Service(service.clone())]);
@@ -179,8 +184,9 @@ fn task_changed(before: &Task, after: &Task) -> BTreeSet<ReconcileKey> {
     // becomes ready, because the old task can then be stopped.
     let is_prepared = a == TaskState::Ready && after.is_held_back();
     let is_significant = a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
-    if is_significant || before.desired != after.desired || before.node_id != after.node_id {
-        service_keys(&after.service_id, holds_resources(before) && !holds_resources(after))
+    let claim_ended = may_claim_resources(before) && !may_claim_resources(after);
+    if is_significant || claim_ended || before.desired != after.desired || before.node_id != after.node_id {
+        service_keys(&after.service_id, claim_ended || before.holds_resources() && !after.holds_resources())
     } else {
         BTreeSet::new()
     }

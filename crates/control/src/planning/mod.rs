@@ -2,7 +2,9 @@
 
 pub(crate) mod affected;
 pub(crate) mod context;
+pub mod kept_places;
 pub(crate) mod plan;
+pub(crate) mod preemption;
 pub(crate) mod reconciler;
 pub mod slot;
 pub(crate) mod task_id;

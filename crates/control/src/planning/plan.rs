@@ -6,6 +6,8 @@
 use crate::InjectedBugs;
 use crate::allocator::endpoint::{AllocationError, Allocations};
 use crate::orchestrator::eligibility::is_down;
+use crate::planning::kept_places;
+use crate::planning::preemption::Preemption;
 use crate::scheduler::ClusterView;
 use crate::volume_location::{VolumeLocator, operation_in_progress};
 use model::{
@@ -60,6 +62,8 @@ pub(crate) struct Planner<'a> {
     written_volumes: BTreeSet<VolumeName>,
     wakes: BTreeMap<ServiceId, Timestamp>,
     view: Option<ClusterView>,
+    /// What stack copies must give up. Computed once.
+    preemption: Option<Arc<Preemption>>,
     /// The nodes on which this plan stops a task. Their task counts in `view` are reduced when it is next used.
     vacated: Vec<NodeId>,
     /// Whether the view already excludes the tasks that are being moved away.
@@ -144,6 +148,7 @@ impl<'a> Planner<'a> {
             written_volumes: BTreeSet::new(),
             wakes: BTreeMap::new(),
             view: None,
+            preemption: None,
             vacated: Vec::new(),
             moves_counted: false,
             joined: None,
@@ -174,11 +179,16 @@ impl<'a> Planner<'a> {
 
     /// Returns the scheduler's view of the nodes, including this plan's placements.
     pub(crate) fn view(&mut self) -> &mut ClusterView {
-        let view = self.view.get_or_insert_with(|| ClusterView::new(self.snapshot));
+        let view = self.view.get_or_insert_with(|| kept_places::view(self.snapshot));
         for node in self.vacated.drain(..) {
             view.discount_task(&node);
         }
         view
+    }
+
+    /// Returns what stack copies must give up for other services.
+    pub(crate) fn preemption(&mut self) -> Arc<Preemption> {
+        self.preemption.get_or_insert_with(|| Arc::new(Preemption::of(self.snapshot))).clone()
     }
 
     /// Returns the view as it will be once the moves in progress have finished, for rebalancing.

@@ -20,6 +20,7 @@ use crate::{
 };
 use model::{Mode, Service, ServiceId, VolumeOperation};
 use std::cell::OnceCell;
+use std::sync::Arc;
 use std::time::Duration;
 use store::Check;
 
@@ -118,7 +119,11 @@ fn converge(
         inherited: OnceCell::new(),
         can_keep_tasks: OnceCell::new(),
     };
+    let preemption = if snapshot.is_of_stack_copy(service) { planner.preemption() } else { Arc::default() };
+    preemption.stop_victims(slots);
+    preemption.promised.iter().for_each(|promised| planner.view().hold(promised));
     let (more, updated) = run_loops(&mut context, slots, planner);
+    preemption.promised.iter().for_each(|promised| planner.view().release(promised));
     context.wakes.iter().for_each(|at| planner.wake(&effective.id, *at));
     (more, updated.or(changed))
 }

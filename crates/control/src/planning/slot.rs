@@ -213,6 +213,12 @@ impl Slot {
         Some(Handover { old, standby })
     }
 
+    /// Returns true if the slot's next task starts only after all earlier ones have ended. A start-first replacement
+    /// runs alongside the old task instead.
+    pub(crate) fn starts_alone(&self) -> bool {
+        self.handover().is_some() || !self.present().any(|i| i.is_wanted() && i.task.node_id.is_some())
+    }
+
     /// Adds the slot's next task, unassigned and with the desired state `Ready`.
     pub(crate) fn add(&mut self, context: &ServiceContext<'_>, next: RestartState) {
         let service = context.service;

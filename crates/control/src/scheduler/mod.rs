@@ -21,6 +21,7 @@ mod view;
 
 pub use explain::{Filter, UnplacedReason, explain};
 pub use reason::NodeRejection;
+pub(crate) use request::reserves;
 pub use request::{HeldResources, TaskDistribution, TaskRequirements};
 pub use view::ClusterView;
 

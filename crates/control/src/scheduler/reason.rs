@@ -38,7 +38,12 @@ impl ClusterView {
             let filter = self.obstacle_for_successor(i, request, spread, old).filter(|f| f.applies(only.is_some()))?;
             let held = old.iter().find(|h| h.node == view.node.id);
             let hostname = view.node.description.as_ref().map(|d| d.hostname.clone()).unwrap_or_default();
-            let reason = reason(filter, view, request, self.pushed_image(request), spread, held);
+            let mut reason = reason(filter, view, request, self.pushed_image(request), spread, held);
+            if matches!(filter, Filter::Resources | Filter::HostPorts)
+                && let Some(service) = self.keeper_on(&view.node.id, old)
+            {
+                reason = format!("{reason} (service {service} keeps its reservation here until it runs again)");
+            }
             Some(NodeRejection { node: view.node.id.clone(), hostname, filter, reason })
         });
         let rejected = rejected.collect();
@@ -56,7 +61,7 @@ impl ClusterView {
         old: &[HeldResources],
     ) -> bool {
         old.iter().for_each(|h| self.release(h));
-        let mut candidates = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
+        let mut candidates = only.map_or(0..self.nodes().len(), |id| self.index_of(id).map_or(0..0, |i| i..i + 1));
         let fits = candidates
             .any(|i| self.obstacle_for_successor(i, request, spread, old).is_none_or(|f| !f.applies(only.is_some())));
         old.iter().for_each(|h| self.hold(h));

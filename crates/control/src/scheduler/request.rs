@@ -1,6 +1,7 @@
 //! The scheduler's inputs: a task's requirements, the resources that its predecessors (the tasks that it replaces)
 //! hold, and the distribution of its service's tasks.
 
+use super::NodeAssignment;
 use model::{
     Digest, GenericRequest, GenericResource, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, SlotUsage,
     Task, TaskSpec, TaskState, Timestamp, limits,
@@ -38,12 +39,17 @@ pub struct TaskDistribution {
     failures: BTreeMap<NodeId, usize>,
 }
 
-/// The resources that the stopping tasks of one slot still hold on one node.
-#[derive(Debug, Clone)]
+/// The resources that one slot holds on one node: those of its stopping tasks, or those kept for its next task.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldResources {
     /// The node.
     pub node: NodeId,
     pub(super) holding: SlotUsage,
+}
+
+/// Returns true if the task reserves resources or ports that other services compete for.
+pub(crate) fn reserves(task: &Task) -> bool {
+    TaskRequirements::new(&task.spec, &task.host_ports).reserves()
 }
 
 // === impl TaskRequirements ===
@@ -108,6 +114,12 @@ impl<'a> TaskRequirements<'a> {
 // === impl HeldResources ===
 
 impl HeldResources {
+    /// Returns the resources of a task that is expected on a node, but not assigned to it.
+    pub(crate) fn expected(request: &TaskRequirements<'_>, assignment: NodeAssignment) -> HeldResources {
+        let holding = SlotUsage { active: 0, ..request.holding(&assignment.generic) };
+        HeldResources { node: assignment.node, holding }
+    }
+
     /// Returns the resources that these tasks of one slot hold, grouped by node.
     pub fn by<'a>(stopping: impl IntoIterator<Item = &'a Task>) -> Vec<HeldResources> {
         let mut nodes: BTreeMap<&NodeId, Vec<&Task>> = BTreeMap::new();

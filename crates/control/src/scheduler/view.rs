@@ -6,7 +6,8 @@ use super::request::{HeldResources, TaskDistribution, TaskRequirements};
 use super::tree::{DecisionTree, Leaf, Rank};
 use super::{Filter, NodeAssignment};
 use crate::{encryption, node_fault};
-use model::{GenericResource, Image, Node, NodeId, NodeUsage, Preference};
+use model::{GenericResource, Image, Node, NodeId, NodeUsage, Preference, ServiceId, SlotKey, Task};
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use store::Snapshot;
 
@@ -17,6 +18,8 @@ pub struct ClusterView {
     nodes: Vec<NodeView>,
     /// Supplies the records of pushed images.
     snapshot: Snapshot,
+    /// The resources that are kept for a slot on nodes where it has no task. The nodes' usage includes them.
+    kept: BTreeMap<(ServiceId, SlotKey), Vec<HeldResources>>,
 }
 
 /// An empty usage record. Nodes that have no tasks share it.
@@ -25,7 +28,8 @@ static EMPTY_USAGE: LazyLock<Arc<NodeUsage>> = LazyLock::new(Arc::default);
 // === impl ClusterView ===
 
 impl ClusterView {
-    /// Creates a view of the snapshot. The cost depends on the number of nodes, not of tasks.
+    /// Creates a view of the snapshot without [kept places](crate::planning::kept_places). The cost depends on the number
+    /// of nodes, not of tasks.
     pub fn new(snapshot: &Snapshot) -> ClusterView {
         let view = |node: &Arc<Node>| NodeView {
             node: node.clone(),
@@ -34,7 +38,45 @@ impl ClusterView {
             lacks_encryption: encryption::excludes(snapshot, node),
             usage: snapshot.usage_of(&node.id).unwrap_or(&EMPTY_USAGE).clone(),
         };
-        ClusterView { nodes: snapshot.nodes().map(view).collect(), snapshot: snapshot.clone() }
+        ClusterView { nodes: snapshot.nodes().map(view).collect(), snapshot: snapshot.clone(), kept: BTreeMap::new() }
+    }
+
+    /// Keeps the resources of the task free on the node for the task's slot, provided that the task fits there.
+    pub(crate) fn keep(&mut self, task: &Task, node: &NodeId) {
+        let request = TaskRequirements::new(&task.spec, &task.host_ports);
+        let Some(i) = self.index_of(node) else { return };
+        let mut spread = TaskDistribution::default();
+        if request.max_replicas().is_some() {
+            let others = self.snapshot.tasks_on_node(node).filter(|t| t.service_id == task.service_id && t.is_active());
+            others.for_each(|_| spread.add(node));
+        }
+        if self.kept_for(task).iter().any(|held| held.node == *node)
+            || self.first_obstacle(i, &request, &spread).is_some_and(|filter| filter.applies(true))
+        {
+            return;
+        }
+        let generic = claim(&self.nodes[i], request.generic);
+        let held = HeldResources::expected(&request, NodeAssignment { node: node.clone(), generic });
+        self.hold(&held);
+        self.kept.entry((task.service_id.clone(), task.slot_key())).or_default().push(held);
+    }
+
+    /// Returns the resources that are kept for the task's slot.
+    pub(crate) fn kept_for(&self, task: &Task) -> &[HeldResources] {
+        self.kept.get(&(task.service_id.clone(), task.slot_key())).map_or(&[], Vec::as_slice)
+    }
+
+    /// Frees the resources that are kept for the services that `is_selected` accepts.
+    pub(crate) fn release_kept(&mut self, is_selected: impl Fn(&ServiceId) -> bool) {
+        let released: Vec<_> = self.kept.extract_if(.., |(service, _), _| is_selected(service)).collect();
+        released.iter().flat_map(|(_, held)| held).for_each(|held| self.release(held));
+    }
+
+    /// Returns a service for which resources are kept on the node, other than those in `own`.
+    pub(super) fn keeper_on(&self, node: &NodeId, own: &[HeldResources]) -> Option<&model::ServiceName> {
+        let is_foreign = |held: &HeldResources| held.node == *node && !own.contains(held);
+        let ((service, _), _) = self.kept.iter().find(|(_, held)| held.iter().any(is_foreign))?;
+        Some(&self.snapshot.service(service)?.spec.name)
     }
 
     /// Returns the record of the task's image, if that was pushed to the swarm.
@@ -53,6 +95,11 @@ impl ClusterView {
     /// Returns true if the node exists and accepts tasks.
     pub fn takes_tasks(&self, id: &NodeId) -> bool {
         self.index_of(id).is_some_and(|i| self.nodes[i].available)
+    }
+
+    /// Returns true if the node exists and its disk is not nearly full.
+    pub(crate) fn has_disk_space(&self, id: &NodeId) -> bool {
+        self.index_of(id).is_some_and(|i| !self.nodes[i].node.is_disk_full())
     }
 
     /// Returns the number of active tasks of all services on the node.
@@ -160,14 +207,14 @@ impl ClusterView {
     }
 
     /// Counts the resources of stopping tasks as free, so that the task that replaces them can use those resources.
-    pub(super) fn release(&mut self, held: &HeldResources) {
+    pub(crate) fn release(&mut self, held: &HeldResources) {
         if let Some(i) = self.index_of(&held.node) {
             Arc::make_mut(&mut self.nodes[i].usage).subtract(&held.holding);
         }
     }
 
     /// Reverts `release`.
-    pub(super) fn hold(&mut self, held: &HeldResources) {
+    pub(crate) fn hold(&mut self, held: &HeldResources) {
         if let Some(i) = self.index_of(&held.node) {
             Arc::make_mut(&mut self.nodes[i].usage).add(&held.holding);
         }

@@ -11,6 +11,7 @@ pub mod arrival;
 mod automatic;
 mod backup_choice;
 pub mod damage;
+pub mod deleted;
 mod error;
 pub mod group;
 pub mod hidden_data;

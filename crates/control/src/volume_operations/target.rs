@@ -3,6 +3,7 @@
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate};
 use crate::node_fault;
+use crate::planning::kept_places;
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::node_name;
 use model::{Feature, Node, NodeId, NodeState, Service, Volume, VolumeOperation};
@@ -30,7 +31,8 @@ impl<'a> Targets<'a> {
         source: Option<&'a NodeId>,
         counts: impl Fn(&VolumeOperation) -> bool,
     ) -> Targets<'a> {
-        let mut view = ClusterView::new(snapshot);
+        let mut view = kept_places::view_without_transfers(snapshot);
+        view.release_kept(|id| group.services.iter().any(|service| service.id == *id));
         for other in snapshot.volume_operations().filter(|o| o.is_in_progress() && o.target != o.source && counts(o)) {
             let is_own = other.volumes.keys().any(|name| group.volumes.contains(name));
             let Some(target) = other.target.as_ref().filter(|_| !is_own) else { continue };

@@ -28,6 +28,7 @@ use control::orchestrator::dirty::is_up_to_date;
 use control::orchestrator::eligibility::{Eligibility, eligibility, is_down};
 use control::orchestrator::job;
 use control::orchestrator::rebalance;
+use control::planning::kept_places;
 use control::planning::slot::{self, Slot, Slots};
 use control::plural::pluralize;
 use control::scheduler::{ClusterView, TaskDistribution};
@@ -163,7 +164,7 @@ impl<'a> Explainer<'a> {
         let mut spread = TaskDistribution::of(tasks, service.spec_version, now);
         slots.values().filter_map(control::orchestrator::standby::doubled_node).for_each(|node| spread.subtract(node));
         let blocked_reason = service.progress.waits.as_ref().and_then(|_| unmet_dependency(snapshot, service));
-        let (runs, view) = (job::active_runs(snapshot, service, slots), ClusterView::new(snapshot));
+        let (runs, view) = (job::active_runs(snapshot, service, slots), kept_places::view(snapshot));
         Explainer {
             snapshot,
             service,

@@ -5,8 +5,9 @@ use super::{Explainer, NodeRejection};
 use control::allocator::endpoint::allocation_error;
 use control::orchestrator::eligibility::{Eligibility, down_since, eligibility, is_down};
 use control::orchestrator::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
+use control::planning::kept_places;
 use control::planning::slot::{Slot, SlotTask};
-use control::scheduler::{HeldResources, TaskRequirements};
+use control::scheduler::TaskRequirements;
 use control::volume_location::PlacementTarget;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskCause, TaskState, Timestamp, UpdateState,
@@ -27,10 +28,7 @@ pub(super) fn rejections(
     if task.node_id.is_some() || !task.should_run() || matches!(target, PlacementTarget::Blocked(_)) {
         return Vec::new();
     }
-    // As in the scheduler, the task can reuse the resources of earlier tasks in its slot, unless one of those tasks
-    // will keep running alongside it.
-    let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
-    let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
+    let old = kept_places::reusable(&explainer.view, slot);
     let request = TaskRequirements::new(&task.spec, &task.host_ports);
     let only =
         if let PlacementTarget::Node(location) = target { Some(&location.copy.node) } else { task.for_node.as_ref() };
@@ -269,6 +267,9 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
         }
         Some(_) if task.status.stop_reason() == Some(StopReason::NodeUnsuitable) => {
             format!("is leaving node {name}, which no longer meets its constraints or resource reservations")
+        }
+        Some(_) if task.status.stop_reason() == Some(StopReason::Preempted) => {
+            format!("is leaving node {name}, because a service that is not part of a stack copy needs its resources")
         }
         Some(_) => match &task.spec.runtime {
             Runtime::Container(_) => {

@@ -1,0 +1,87 @@
+//! Keeps the place of a slot that is without a task for a moment, so that no waiting task takes its reservations or
+//! host ports.
+//!
+//! A slot keeps its place from the end of one task until the next is assigned: after a crash, during a backup, restore
+//! or move, and while its service sleeps with data on the node. Nothing is stored for this. Each view of the scheduler
+//! derives the places, and keeps one only if the slot's task fits there, so kept places never block each other. The
+//! slots of stack copies keep none.
+
+use crate::autoscale_settings::can_sleep;
+use crate::planning::slot::Slot;
+use crate::scheduler::{ClusterView, HeldResources, reserves};
+use crate::volume_location::{VolumeLocator, pinned_volumes};
+use model::{NodeId, Service, Task};
+use store::Snapshot;
+
+/// Returns the scheduler's view of the nodes with all kept places.
+pub fn view(snapshot: &Snapshot) -> ClusterView {
+    let mut view = view_without_transfers(snapshot);
+    // The source stays reserved too, because the volumes go back if the tasks do not run on the target.
+    for operation in snapshot.volume_operations().filter(|o| !o.has_result() && o.target.is_some()) {
+        let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name));
+        let is_involved = |task: &Task| [&None, &operation.source, &operation.target].contains(&&task.node_id);
+        for task in tasks.filter(|task| task.is_active() && is_involved(task) && keeper(snapshot, task).is_some()) {
+            operation.target.iter().chain(&operation.source).for_each(|node| keep(snapshot, &mut view, task, node));
+        }
+    }
+    view
+}
+
+/// Like [`view`], but without the places on the target of a move or a restore.
+pub(crate) fn view_without_transfers(snapshot: &Snapshot) -> ClusterView {
+    let (mut view, mut locator) = (ClusterView::new(snapshot), VolumeLocator::new(snapshot));
+    for task in snapshot.interrupted_tasks() {
+        let (Some(service), Some(node)) = (keeper(snapshot, task), &task.node_id) else { continue };
+        if task.should_run() || can_sleep(&service.spec) && !snapshot.tasks_of_slot(task).any(|t| t.should_run()) {
+            keep(snapshot, &mut view, task, node);
+        }
+    }
+    let mut changed = Vec::new();
+    for task in snapshot.unplaced_tasks() {
+        let Some(service) = keeper(snapshot, task) else { continue };
+        let earlier = snapshot.tasks_of_slot(task).filter(|t| t.node_id.is_some()).max_by_key(|t| t.meta.created_at);
+        // The volume's record knows the node even if the earlier task has been deleted, or the volume has moved.
+        let by_volume = pinned_volumes(task, &service.spec.mode)
+            .find_map(|name| Some(locator.volume(&name).copy_of(&service.spec.name)?.node.clone()));
+        let Some(node) = by_volume.or_else(|| earlier?.node_id.clone()) else { continue };
+        // A task that asks for other resources than its predecessor must not get the place of another slot.
+        if earlier.is_some_and(|old| old.spec.resources != task.spec.resources || old.host_ports != task.host_ports) {
+            changed.push((task, node));
+        } else {
+            keep(snapshot, &mut view, task, &node);
+        }
+    }
+    changed.iter().for_each(|(task, node)| keep(snapshot, &mut view, task, node));
+    view
+}
+
+/// Returns the resources that the slot's unplaced task can take over: those kept for the slot, and those of its earlier
+/// tasks unless one of them keeps running.
+pub fn reusable(view: &ClusterView, slot: &Slot) -> Vec<HeldResources> {
+    let earlier = slot.present().filter(|_| slot.starts_alone()).map(|item| item.task.as_ref());
+    let mut held = HeldResources::by(earlier);
+    for kept in slot.newest().map_or(&[][..], |item| view.kept_for(&item.task)) {
+        if held.iter().all(|other| other.node != kept.node) {
+            held.push(kept.clone());
+        }
+    }
+    held
+}
+
+/// Returns true if the task's slot may keep a place because of this task, or may preempt a stack copy for it.
+pub(crate) fn may_claim_resources(task: &Task) -> bool {
+    (task.awaits_successor() || task.node_id.is_none() && task.is_active()) && reserves(task)
+}
+
+/// Returns the task's service, if the task has anything to keep and the service may keep it.
+fn keeper<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Service> {
+    let service = snapshot.service(&task.service_id).map(AsRef::as_ref);
+    service.filter(|service| reserves(task) && !snapshot.is_of_stack_copy(service))
+}
+
+/// Keeps the place on the node, unless a task of the slot still holds it.
+fn keep(snapshot: &Snapshot, view: &mut ClusterView, task: &Task, node: &NodeId) {
+    if !snapshot.tasks_of_slot(task).any(|t| t.holds_resources() && t.node_id.as_ref() == Some(node)) {
+        view.keep(task, node);
+    }
+}
