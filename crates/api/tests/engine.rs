@@ -77,7 +77,10 @@ async fn handle(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incomi
         // Requests for API version 1.42 simulate an engine that is in swarm mode.
         "/v1.42/info" => json(json!({"Swarm": {"LocalNodeState": "active"}})),
         p if p.ends_with("/info") => {
-            json(json!({"Name": "real", "NCPU": 2, "Asked": p, "Swarm": {"LocalNodeState": "inactive"}}))
+            let plugins = json!({"Network": ["bridge", network::driver::DRIVER, "overlay"]});
+            json(
+                json!({"Name": "real", "NCPU": 2, "Asked": p, "Plugins": plugins, "Swarm": {"LocalNodeState": "inactive"}}),
+            )
         }
         p if p.contains("/exec/") => {
             let upgrade = hyper::upgrade::on(&mut request);
@@ -199,6 +202,7 @@ async fn ping_version_and_info_include_engine_details() {
     assert_eq!(names, ["Swarmlite", "Engine"]);
     let info = world.get("/v1.56/info").await.ok(200).json();
     assert_eq!((&info["Name"], &info["Asked"]), (&json!("real"), &json!("/v1.44/info")));
+    assert_eq!(info["Plugins"]["Network"], json!(["bridge", "overlay"]), "the internal driver is hidden");
     *world.swarm.hostname.lock() = Some("db-1".into());
     assert_eq!(world.get("/info").await.ok(200).json()["Name"], "db-1", "`info` shows the node's hostname");
     assert!(info["Swarm"].get("RemoteManagers").is_some(), "the Swarm block is Swarmlite's: {info}");

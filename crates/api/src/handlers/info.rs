@@ -16,6 +16,9 @@ use model::{NodeDescription, Role, Timestamp};
 use serde_json::{Map, Value, json as value};
 use store::Snapshot;
 
+/// The driver that backs overlay networks on the engine. It rejects the networks that clients create with it.
+const INTERNAL_NETWORK_DRIVER: &str = "swarmlite";
+
 const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager configuration. This configuration provides no fault tolerance, and poses a high risk to lose control over the cluster.";
 
 const NEARLY_FULL_WARNING: &str = "WARNING: The swarm's state is nearly full, and new objects will soon be rejected. Remove unused services, secrets or configs, or reduce the number of replicas.";
@@ -30,6 +33,9 @@ pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure>
             Err(failure) => without_engine(api, Some(failure.message)).await,
         },
     };
+    if let Some(Value::Array(drivers)) = info.get_mut("Plugins").and_then(|plugins| plugins.get_mut("Network")) {
+        drivers.retain(|driver| driver != INTERNAL_NETWORK_DRIVER);
+    }
     if let Some(hostname) = api.deps().swarm.hostname() {
         info.insert("Name".into(), value!(hostname));
     }
