@@ -9,9 +9,10 @@ mod pack;
 use super::exec::find_container;
 use crate::client::ResponseStream;
 use crate::context::{Context, cannot_read};
-use crate::error::CliError;
+use crate::error::{CliError, until_interrupted};
 use bytes::Bytes;
 use clap::Args;
+use futures::FutureExt as _;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, BufWriter, Read, Write};
@@ -100,8 +101,10 @@ async fn download(ctx: &Context, args: &CpArgs, container: &str, path: String) -
     let (chunks, receiver) = mpsc::channel(BACKLOG);
     let extract = move || extract::extract(ChunkReader(receiver, Bytes::new()), has_root, &placement);
     let extracted = tokio::task::spawn_blocking(extract);
-    feed(archive, chunks).await;
-    extracted.await.map_err(io::Error::other).flatten().map_err(failed)
+    // After Ctrl-C, the thread still has to remove its incomplete file.
+    let fed = until_interrupted(feed(archive, chunks).map(Ok)).await;
+    let extracted = extracted.await.map_err(io::Error::other).flatten();
+    fed.and(extracted.map_err(failed))
 }
 
 /// Passes a response to a channel, until the response ends or fails, or the receiver is dropped.

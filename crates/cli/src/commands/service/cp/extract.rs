@@ -2,6 +2,7 @@
 //!
 //! The archive is not trusted. Nothing is written outside the place of the copy: names cannot have `..`, no symbolic
 //! link is followed, and an existing file is replaced instead of being written to. Owners and setuid bits are dropped.
+//! A file takes its place only once it is complete.
 
 use super::Placement;
 use std::fs::{self, DirBuilder};
@@ -22,7 +23,8 @@ pub(super) fn extract(archive: impl Read, has_root: bool, placement: &Placement)
         let located = |e: io::Error| io::Error::other(format!("{name:?}: {}", describe(&e)));
         extract_entry(&mut entry, &name, has_root, placement).map_err(located)?;
     }
-    Ok(())
+    // The sender may report an error after the end marker.
+    io::copy(&mut archive.into_inner(), &mut io::sink()).map(drop)
 }
 
 fn extract_entry(
@@ -45,17 +47,18 @@ fn extract_entry(
         let mode = (entry.header().mode()? & 0o777) | 0o700;
         return if existing.is_some() { Ok(()) } else { DirBuilder::new().mode(mode).create(&path) };
     }
+    let parent = path.parent().unwrap_or(&placement.directory);
+    let temporary = tempfile::Builder::new().prefix(".swarmlite-copy-").tempfile_in(parent)?.into_temp_path();
+    fs::remove_file(&temporary)?;
     if !kind.is_hard_link() {
-        // This removes an existing file or link first.
-        return entry.unpack(&path).map(drop);
+        entry.unpack(&temporary)?;
+        return fs::rename(&temporary, path);
     }
     let original = local_path(&entry.link_name()?.unwrap_or_default(), has_root, placement)?;
     let original = original.filter(|original| fs::symlink_metadata(original).is_ok_and(|found| found.is_file()));
     let original = original.ok_or_else(|| io::Error::other("the target of the hard link is not a copied file"))?;
-    if existing.is_some() {
-        fs::remove_file(&path)?;
-    }
-    fs::hard_link(original, path)
+    fs::hard_link(original, &temporary)?;
+    fs::rename(&temporary, path)
 }
 
 /// Returns the local path for a name in the archive, or `None` for the receiving directory itself. Creates the parents
@@ -161,6 +164,17 @@ mod tests {
         let alias = directory.path().join("bin/alias").metadata().unwrap();
         assert_eq!((alias.nlink(), alias.mode() & 0o7777, alias.len()), (2, 0o555, 4));
         assert!(!directory.path().join("null").exists());
+    }
+
+    #[test]
+    fn interrupted_download_keeps_the_existing_file() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("copy"), "old").unwrap();
+        let placement = Placement { directory: directory.path().to_owned(), name: Some("copy".into()) };
+        let whole = archive(&[(Regular, "file", &"new".repeat(1000))]);
+        assert!(extract(&whole[..2000], true, &placement).is_err());
+        assert_eq!(fs::read_to_string(directory.path().join("copy")).unwrap(), "old");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     #[test]
