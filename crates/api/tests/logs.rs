@@ -131,3 +131,24 @@ async fn stack_logs_merge_its_services() {
     assert_eq!(read(&world, "/swarmlite/stacks/shop/logs?stdout=1&tail=3").await, ["web 2", "db 3", "web 4"]);
     world.get("/swarmlite/stacks/none/logs?stdout=1").await.is(404, "nothing found in stack: none");
 }
+
+#[tokio::test]
+async fn logs_that_left_with_their_node_are_not_an_error() {
+    let world = manager().await;
+    world.service("web", 2).await;
+    run(&world, "web", 1, &[(1, "kept")]).await;
+    let service = world.store.local().services().next().cloned().unwrap();
+    let lost = model::Task { node_id: Some(node_id(9)), ..support::task(&service, 2) };
+    world.swarm.logs.lock().insert(lost.id.clone(), Err(swarmlite_api::LogError::NodeUnavailable(node_id(9))));
+    world.put(lost).await;
+    let warning = format!("warning: the logs of some tasks are gone, because node {} left the swarm", node_id(9));
+    for tail in ["all", "5"] {
+        assert_eq!(
+            read(&world, &format!("/services/web/logs?stdout=1&stderr=1&tail={tail}")).await,
+            ["kept", &warning]
+        );
+        assert_eq!(read(&world, &format!("/services/web/logs?stdout=1&tail={tail}")).await, ["kept"]);
+    }
+    let of_task = read(&world, &format!("/tasks/{}/logs?stdout=1", id('t', 2))).await;
+    assert!(of_task[0].starts_with("warning: incomplete log stream"), "{of_task:?}");
+}

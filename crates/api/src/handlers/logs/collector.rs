@@ -81,6 +81,10 @@ struct Shared {
     permits: Semaphore,
     /// The reasons why some logs could not be retrieved.
     missing: Mutex<BTreeSet<String>>,
+    /// Whether the request names a single task.
+    is_for_task: bool,
+    /// The nodes that were removed from the swarm with the logs of some tasks.
+    removed_nodes: Mutex<BTreeSet<NodeId>>,
 }
 
 // === impl LogCollector ===
@@ -97,6 +101,8 @@ impl LogCollector {
             out,
             permits: Semaphore::new(MAX_CONCURRENT_READS),
             missing: Mutex::default(),
+            is_for_task: matches!(source, LogSource::Task(_)),
+            removed_nodes: Mutex::default(),
         });
         let (opened, removed) = (BTreeSet::new(), BTreeSet::new());
         LogCollector { shared, source, opened, has_removed, removed, readers, reading: FuturesUnordered::new() }
@@ -160,14 +166,7 @@ impl LogCollector {
         let query = SavedLogsQuery { services, since_unix_ns: options.since_unix_ns, until_unix_ns };
         let (mut found, skipped) = removed::find(&self.shared.api, snapshot, &query).await;
         // This is not an error, because the nodes may never have run the services.
-        if let Some(node) = skipped.first().filter(|_| options.stderr) {
-            let others = if skipped.len() > 1 { format!(" and {} more", skipped.len() - 1) } else { String::new() };
-            let text = format!(
-                "warning: the logs of removed tasks may be incomplete, because node {node}{others} did not list them\n"
-            );
-            let _client_is_gone =
-                self.shared.out.send(self.shared.format.warning(self.shared.api.now().0, &text)).await;
-        }
+        self.shared.warn_about(&skipped, "the logs of removed tasks may be incomplete", "did not list them").await;
         // Each log has at least one selected line, so the older logs have none of the last lines.
         if let Some(tail @ 1..=tail_buffer::LINES_MAX) = options.tail
             && options.stdout
@@ -305,6 +304,9 @@ impl LogCollector {
     /// Waits for all readers, then reports any missing logs.
     async fn finish(&mut self) {
         while self.reading.next().await.is_some() {}
+        // This is not an error, because no later request could retrieve them.
+        let nodes = std::mem::take(&mut *self.shared.removed_nodes.lock());
+        self.shared.warn_about(&nodes, "the logs of some tasks are gone", "left the swarm").await;
         let missing = std::mem::take(&mut *self.shared.missing.lock());
         if !missing.is_empty() {
             let text = incomplete(&missing.into_iter().collect::<Vec<_>>().join(", "));
@@ -321,6 +323,15 @@ impl Shared {
         // Bound the memory of a `follow` request, which can see any number of tasks over time.
         if missing.len() <= TASKS_MAX {
             missing.insert(reason);
+        }
+    }
+
+    /// Sends a warning that names the first of these nodes, if there are any.
+    async fn warn_about(&self, nodes: &BTreeSet<NodeId>, effect: &str, cause: &str) {
+        if let Some(node) = nodes.first().filter(|_| self.options.stderr) {
+            let others = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
+            let text = format!("warning: {effect}, because node {node}{others} {cause}\n");
+            let _client_is_gone = self.out.send(self.format.warning(self.api.now().0, &text)).await;
         }
     }
 
@@ -465,7 +476,12 @@ impl Shared {
     }
 
     fn record_failure(&self, origin: &Origin, e: &LogError) {
-        self.record_missing(reason(origin, e));
+        let is_removed = |node: &&NodeId| self.api.store().is_ok_and(|store| store.local().node(node).is_none());
+        match origin.node.as_ref().filter(is_removed) {
+            Some(node) if self.is_for_task => self.record_missing(format!("node {node} left the swarm with the log")),
+            Some(node) => _ = self.removed_nodes.lock().insert(node.clone()),
+            None => self.record_missing(reason(origin, e)),
+        }
     }
 
     /// Reports in mid-stream that a task's logs are unavailable. The warning is sent as an ordinary log line, because
