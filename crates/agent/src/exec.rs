@@ -367,13 +367,6 @@ fn no_such_container(id: &str) -> CallError {
 
 impl From<EngineError> for CallError {
     fn from(error: EngineError) -> CallError {
-        let status = match &error {
-            EngineError::NotFound(_) => 404,
-            EngineError::Conflict(_) | EngineError::Busy(_) => 409,
-            EngineError::Rejected(_) => 400,
-            EngineError::Failed(_) => 500,
-            EngineError::Unreachable { .. } | EngineError::OversizedProgress(_) | EngineError::Timeout { .. } => 503,
-        };
-        call_error(status, &error.to_string())
+        call_error(error.http_status().into(), &error.to_string())
     }
 }

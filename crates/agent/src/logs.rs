@@ -4,13 +4,12 @@ mod lines;
 pub(crate) mod saved;
 
 use crate::AgentContext;
-use crate::handle::WorkerHandle;
 use crate::requests::{RequestContext, RequestLimiter};
-use engine::{EngineError, LogChunk, LogFilter, LogOptions};
+use engine::{ContainerPhase, ContainerState, EngineError, LogChunk, LogFilter, LogOptions};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use lines::{LineAssembler, LogStream, MAX_TAIL_BYTES};
-use model::TaskId;
+use model::{TaskId, TaskState};
 use rpc::proto::logs as proto;
 use rpc::proto::logs::logs_client::LogsClient;
 use rpc::proto::logs::subscription_message::Body;
@@ -40,8 +39,8 @@ const BATCH_BYTES: usize = 256 * 1024;
 const BATCH_WAIT: Duration = Duration::from_millis(20);
 /// How long a partial line waits for its remainder.
 const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Poll interval for a task that has no container yet.
-const CONTAINER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Poll interval for a task whose container has not started yet.
+const CONTAINER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The error for a task that has neither an assignment nor a saved log.
 const TASK_NOT_FOUND: &str = "the task was not found on its node";
 
@@ -162,7 +161,7 @@ async fn read_logs(
     let id: TaskId = subscription.task_id.parse().map_err(|e: model::InvalidId| e.to_string())?;
     let is_assigned = node.worker.task(&id).is_some();
     if is_assigned {
-        let Some(container) = wait_for_container(&node.worker, &id, options.follow, batches).await? else {
+        let Some(container) = wait_for_container(node, &id, options.follow, batches).await? else {
             return Ok(());
         };
         let source = Source::Container(container.clone());
@@ -238,20 +237,26 @@ fn take_batch(lines: &mut VecDeque<proto::LogLine>) -> proto::LogBatch {
     batch
 }
 
-/// Returns the container of the subscription's task. With `follow`, waits for the container to be created, and returns
-/// `None` if the client disconnects first.
+/// Returns the container of the subscription's task. With `follow`, waits for the container to start, because the engine
+/// follows only a running container. Returns `None` if the client disconnects first.
 async fn wait_for_container(
-    worker: &WorkerHandle,
+    node: &RequestContext,
     id: &TaskId,
     follow: bool,
     batches: &mpsc::Sender<proto::LogBatch>,
 ) -> Result<Option<String>, String> {
     loop {
-        let task = worker.task(id).ok_or(TASK_NOT_FOUND)?;
-        match task.status.container {
-            Some(container) => return Ok(Some(container.id)),
-            None if !follow || task.status.state.is_terminal() => return Err("the task has no container".into()),
-            None => tokio::select! {
+        let task = node.worker.task(id).ok_or(TASK_NOT_FOUND)?;
+        let is_final = !follow || task.status.state >= TaskState::Running;
+        let has_started = async |container: &str| {
+            let is_created = |found: ContainerState| found.phase == ContainerPhase::Created;
+            task.status.state == TaskState::Starting
+                && !node.context.engine.inspect(container).await.is_ok_and(|found| found.is_some_and(is_created))
+        };
+        match &task.status.container {
+            Some(container) if is_final || has_started(&container.id).await => return Ok(Some(container.id.clone())),
+            None if is_final => return Err("the task has no container".into()),
+            _ => tokio::select! {
                 biased;
                 () = batches.closed() => return Ok(None),
                 () = tokio::time::sleep(CONTAINER_POLL_INTERVAL) => {}

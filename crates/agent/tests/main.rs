@@ -18,5 +18,6 @@ mod plugins;
 mod prune;
 mod secrets;
 mod start_faults;
+mod transfers;
 mod volume_calls;
 mod volumes;

@@ -396,6 +396,12 @@ async fn forwarded_connection_reaches_the_first_available_task() {
     assert_reaches("", &first).await;
     assert_reaches("2", &second).await;
     assert_eq!([open(80, "").await.1, open(0, "").await.1, open(7, "3").await.1], [502, 400, 503]);
+    // A task that is not healthy yet is the last choice.
+    let mut starting = Task::clone(world.store.local().tasks().find(|task| task.slot == 1).expect("a task"));
+    starting.status.state = TaskState::Starting;
+    world.put(starting).await;
+    assert_reaches("", &second).await;
+    assert_reaches("1", &first).await;
     world.swarm.engines.lock().remove(&node_id(2));
     assert_reaches("", &second).await;
     assert_eq!(open(7, "1").await.1, 503);
@@ -436,6 +442,24 @@ async fn archives_are_relayed_unless_the_local_engine_has_the_container() {
     send("GET", &name, "", &none).await.is(400, "bad parameter: path cannot be empty");
     assert_eq!(send("PUT", "abc", "/tmp", &tar.body).await.json()["Sent"], tar.body.len());
     send("GET", "nosuch", "/tmp", &none).await.is(404, "No such container: from the local engine");
+    tasks.stop();
+}
+
+// Promise: copy-files
+#[tokio::test]
+async fn files_of_a_local_task_are_not_proxied() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (path, tasks) = (dir.path().join("engine.sock"), Tasks::new());
+    local_engine(&tasks, &path, "web");
+    // This node is not a manager.
+    let world = World::new(Some(Arc::new(UnixEngine { path })));
+    let labels = [("com.docker.swarm.task.id".to_owned(), "t".to_owned())].into();
+    world.engine.create(&NewContainer { name: "web".into(), labels, ..NewContainer::default() }).await.expect("new");
+    let tar = world.get("/containers/web/archive?path=/tmp").await.ok(200);
+    world.get("/containers/web/archive?path=/tmp/tmp").await.ok(404);
+    let put = Request::put("/containers/web/archive?path=/tmp").header("host", "docker");
+    world.send(put.body(Full::new(tar.body)).expect("a request")).await.ok(200);
+    world.get("/containers/web/archive?path=/tmp/tmp").await.ok(200);
     tasks.stop();
 }
 

@@ -47,6 +47,17 @@ pub enum EngineError {
 // === impl EngineError ===
 
 impl EngineError {
+    /// Returns the status with which Docker's API reports the error.
+    pub fn http_status(&self) -> u16 {
+        match self {
+            EngineError::NotFound(_) => 404,
+            EngineError::Conflict(_) | EngineError::Busy(_) => 409,
+            EngineError::Rejected(_) => 400,
+            EngineError::Failed(_) => 500,
+            EngineError::Unreachable { .. } | EngineError::OversizedProgress(_) | EngineError::Timeout { .. } => 503,
+        }
+    }
+
     /// Returns whether the engine itself is unavailable. The call's outcome is then unknown, and it should be retried
     /// once the engine is back.
     pub fn is_unavailable(&self) -> bool {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use std::fmt;
 use std::io;
+use std::time::Duration;
 use tokio::io::AsyncWrite;
 
 /// Maximum size of an output chunk, and the recommended maximum for input.
@@ -86,8 +87,10 @@ pub struct ExecIo {
 pub struct Archive {
     /// Its description, as in Docker's header `X-Docker-Container-Path-Stat`.
     pub stat: String,
-    /// Its tar archive. Docker locks the container until this stream ends or is dropped.
+    /// Its tar archive. The engine may lock the container until this stream ends or is dropped.
     pub content: BoxStream<'static, Result<Bytes, EngineError>>,
+    /// The caller must drop `content` if it cannot pass on a chunk for this long.
+    pub stall_timeout: Duration,
 }
 
 /// Options for extracting an archive in a container.
@@ -119,7 +122,7 @@ pub trait Execs: Send + Sync + 'static {
     async fn stat_path(&self, container: &str, path: &str) -> Result<String, EngineError>;
     /// Reads a path of a container, which need not be running.
     async fn read_archive(&self, container: &str, path: &str) -> Result<Archive, EngineError>;
-    /// Extracts a tar archive into a directory of a container. There is no timeout. Drop the future to cancel it.
+    /// Extracts a tar archive into a container's directory. Fails if `content` stalls. Drop the future to cancel it.
     async fn extract_archive(
         &self,
         container: &str,
@@ -138,6 +141,14 @@ impl fmt::Debug for NewExec {
 }
 
 // === impl Archive ===
+
+impl Archive {
+    /// Returns the error of a copy whose client has made no progress for this long.
+    pub fn stalled(after: Duration) -> EngineError {
+        let seconds = after.as_secs();
+        EngineError::Failed(format!("the copy was canceled after {seconds} s without progress; run it again"))
+    }
+}
 
 impl fmt::Debug for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

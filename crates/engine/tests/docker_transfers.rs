@@ -1,9 +1,11 @@
 //! Tests of connecting to a container's ports and copying its files, with a real dockerd.
 
-use crate::support::{Fixture, with_fixture};
+use crate::support::{Fixture, tmpfs, with_fixture};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use seams::BoxStream;
+use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::time::Duration;
 use swarmlite_engine::{Engine as _, EngineError, Execs as _, ExtractOptions, NetworkEndpoint};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -72,6 +74,118 @@ async fn files_of_a_stopped_container_are_copied() {
         let endless = stream::repeat(Bytes::from(vec![0; 64 << 10])).boxed();
         let missing = engine.extract_archive(&id, "/no such&dir", options, endless).await;
         assert!(matches!(&missing, Err(EngineError::NotFound(text)) if text.contains("/no such&dir")), "{missing:?}");
+    })
+    .await;
+}
+
+/// Starts a container with a tmpfs at `/data/tmp`, and waits until it has run a script.
+async fn run_with_tmpfs(fixture: &Fixture, script: &str) -> String {
+    let mut container = fixture.container(&format!("cd /data/tmp; {script}; echo >/done; exec sleep 1000"));
+    container.spec.mounts = vec![tmpfs("/data/tmp")];
+    let id = fixture.run(&container).await;
+    let began = Instant::now();
+    while let Err(error) = fixture.engine.stat_path(&id, "/done").await {
+        assert!(began.elapsed() < Duration::from_secs(30), "{error}");
+        sleep(Duration::from_millis(20)).await;
+    }
+    id
+}
+
+async fn download(fixture: &Fixture, id: &str, path: &str) -> Result<Vec<u8>, EngineError> {
+    Ok(fixture.engine.read_archive(id, path).await?.content.try_collect::<Vec<Bytes>>().await?.concat())
+}
+
+async fn upload(fixture: &Fixture, id: &str, path: &str, archive: &[u8]) -> Result<(), EngineError> {
+    let content = stream::iter([Bytes::copy_from_slice(archive)]).boxed();
+    fixture.engine.extract_archive(id, path, ExtractOptions::default(), content).await
+}
+
+/// Returns the mode, the owner, and the data or link target of each entry.
+fn entries(archive: &[u8]) -> BTreeMap<String, String> {
+    let mut archive = tar::Archive::new(archive);
+    let entries = archive.entries().unwrap().map(|entry| {
+        let (mut entry, mut text) = (entry.unwrap(), String::new());
+        entry.read_to_string(&mut text).unwrap();
+        text.push_str(&String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()));
+        let (mode, uid) = (entry.header().mode().unwrap(), entry.header().uid().unwrap());
+        (String::from_utf8_lossy(&entry.path_bytes()).into_owned(), format!("{mode:o} {uid} {text}"))
+    });
+    entries.collect()
+}
+
+// Promise: copy-files
+#[tokio::test]
+#[ignore = "requires root and Docker"]
+async fn files_in_a_tmpfs_are_copied_while_they_exist() {
+    with_fixture("tmpfs-files", |fixture| async move {
+        let long = "n".repeat(200);
+        let script = format!(
+            "echo one >{long}; busybox chown 7 {long}; busybox chmod 4750 {long}; busybox ln -s /dev/shm up; \
+             busybox mkfifo -m 600 pipe"
+        );
+        let id = run_with_tmpfs(&fixture, &script).await;
+        let archive = download(&fixture, &id, "/data").await.unwrap();
+        let found = entries(&archive);
+        assert_eq!(found[&format!("data/tmp/{long}")], "4750 7 one\n");
+        assert_eq!([&found["data/tmp/up"], &found["data/tmp/pipe"]], ["777 0 /dev/shm", "600 0 "]);
+
+        // The absolute link is resolved in the container.
+        upload(&fixture, &id, "/data/tmp/up", &archive).await.unwrap();
+        assert_eq!(entries(&download(&fixture, &id, "/dev/shm/data").await.unwrap()), found);
+        assert!(entries(&download(&fixture, &id, "/data/.").await.unwrap()).contains_key("./tmp/pipe"));
+        let all = download(&fixture, &id, "/").await.unwrap();
+        let mut all = tar::Archive::new(&all[..]);
+        let names: Vec<Vec<u8>> = all.entries().unwrap().map(|entry| entry.unwrap().path_bytes().into()).collect();
+        assert_eq!(names.iter().filter(|name| name.starts_with(b"/proc") || name.starts_with(b"/sys")).count(), 2);
+        for path in ["/proc/1/status", "/sys", "/dev/null"] {
+            assert!(matches!(download(&fixture, &id, path).await, Err(EngineError::Rejected(_))), "{path}");
+        }
+        assert!(matches!(download(&fixture, &id, "/data/none").await, Err(EngineError::NotFound(_))));
+
+        // An incomplete file replaces nothing.
+        let file = download(&fixture, &id, &format!("/data/tmp/{long}")).await.unwrap();
+        let cut = file.windows(4).position(|window| window == b"one\n").unwrap() + 1;
+        assert!(upload(&fixture, &id, "/data/tmp", &file[..cut]).await.is_err());
+        assert_eq!(entries(&download(&fixture, &id, "/data").await.unwrap()), found);
+        // Neither is a mount point replaced.
+        let hosts = download(&fixture, &id, "/etc/hosts").await.unwrap();
+        assert!(upload(&fixture, &id, "/etc", &hosts).await.is_err());
+
+        fixture.engine.stop(&id, Duration::ZERO).await.unwrap();
+        for result in
+            [download(&fixture, &id, "/data/tmp").await.map(drop), upload(&fixture, &id, "/dev/shm", &file).await]
+        {
+            assert!(matches!(&result, Err(EngineError::Rejected(text)) if text.contains("is a tmpfs")), "{result:?}");
+        }
+    })
+    .await;
+}
+
+// Promise: copy-files
+#[tokio::test]
+#[ignore = "requires root and Docker"]
+async fn stalled_copies_do_not_lock_a_running_container() {
+    with_fixture("stalled-copy", |fixture| async move {
+        let id = run_with_tmpfs(&fixture, "busybox truncate -s 64M /large").await;
+        let mut unread = fixture.engine.read_archive(&id, "/large").await.unwrap().content;
+        let start = unread.try_next().await.unwrap().unwrap();
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        let stall = stream::once(async move {
+            started.send(()).unwrap();
+            std::future::pending().await
+        });
+        let content = stream::iter([start]).chain(stall).boxed();
+        let stop = async {
+            has_started.await.unwrap();
+            fixture.engine.stop(&id, Duration::ZERO).await.unwrap();
+        };
+        tokio::select! {
+            biased;
+            result = fixture.engine.extract_archive(&id, "/data", ExtractOptions::default(), content) => panic!("{result:?}"),
+            () = stop => {}
+        }
+        let error = unread.try_for_each(async |_| Ok(())).await.unwrap_err().to_string();
+        assert!(error.contains("the container stopped"), "{error}");
     })
     .await;
 }

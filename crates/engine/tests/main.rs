@@ -4,6 +4,7 @@ mod concurrent_starts;
 mod docker;
 mod docker_fields;
 mod docker_images;
+mod docker_logs;
 mod docker_transfers;
 mod docker_volumes;
 mod embedded;

@@ -12,13 +12,13 @@ use seams::BoxStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 /// The maximum size of the data in one message.
 const CHUNK_BYTES: usize = 64 << 10;
-/// A copy fails after this long without progress. Docker locks a container during a copy, so it cannot stop its task.
+/// A copy fails after this long without progress. The engine sets a shorter limit if it locks the container meanwhile.
 const COPY_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Copies data in both directions, until both have ended or the manager disconnects.
@@ -99,14 +99,15 @@ pub(super) async fn copy_files(
             let stat = engine.stat_path(container, path).await?;
             let _disconnected = messages.send(message(Body::PathStat(stat))).await;
         } else {
-            let Archive { stat, mut content } = engine.read_archive(container, path).await?;
+            let Archive { stat, mut content, stall_timeout } = engine.read_archive(container, path).await?;
             let _disconnected = messages.send(message(Body::PathStat(stat))).await;
             let send = async {
                 while let Some(data) = content.next().await {
                     let mut data = data?;
                     while !data.is_empty() {
                         let chunk = data.split_to(data.len().min(CHUNK_BYTES));
-                        let _disconnected = messages.send(message(Body::Output(chunk.into()))).await;
+                        let sent = timeout(stall_timeout, messages.send(message(Body::Output(chunk.into())))).await;
+                        let _disconnected = sent.map_err(|_| Archive::stalled(stall_timeout))?;
                         touch();
                     }
                 }

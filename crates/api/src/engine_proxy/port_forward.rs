@@ -29,9 +29,11 @@ const ATTEMPTS_MAX: usize = 3;
 /// How long to wait for the last frames to reach the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running task. The order of the fields is the order of preference.
+/// A task whose container runs. The order of the fields is the order of preference.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
+    /// Whether its health check has not passed yet.
+    is_starting: bool,
     slot: u64,
     node: NodeId,
     name: String,
@@ -110,16 +112,24 @@ fn scaled_to_zero(service: &Service) -> Failure {
 /// Returns the tasks to try, in order. `slot` is empty, a slot number, or for a global service a node ID prefix.
 fn candidates(state: &Snapshot, service: &Service, slot: &str) -> Vec<Candidate> {
     let tasks = state.tasks_of_service(&service.id);
-    let running = tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running);
+    let running = tasks.filter(|task| task.should_run());
     let mut all: Vec<Candidate> = running
         .filter_map(|task| {
-            let (node, container) = (task.node_id.clone()?, task.status.container.as_ref()?.id.clone());
+            let (node, container) = (task.node_id.clone()?, task.status.container.as_ref()?);
+            let is_starting = task.status.state == TaskState::Starting && container.pid > 0;
+            let has_process = is_starting || task.status.state == TaskState::Running;
             let is_selected = match task.slot {
                 0 => node.as_str().starts_with(slot),
                 number => slot.is_empty() || number.to_string() == slot,
             };
             let is_down = state.node(&node).is_some_and(|node| node.status.state == NodeState::Down);
-            (is_selected && !is_down).then(|| Candidate { slot: task.slot, node, name: task.name(), container })
+            (has_process && is_selected && !is_down).then(|| Candidate {
+                is_starting,
+                slot: task.slot,
+                node,
+                name: task.name(),
+                container: container.id.clone(),
+            })
         })
         .collect();
     all.sort();

@@ -62,18 +62,23 @@ fn connect_blocking(container: &ContainerState, port: u16, context: &str) -> Res
     Err(EngineError::Rejected(format!("{context}: connection refused; {advice}")))
 }
 
-/// Opens the network namespace of a process. Fails with `NotFound` unless the process belongs to the container.
+fn network_namespace(pid: i64, container_id: &str) -> io::Result<OwnedFd> {
+    let process = open_process(pid, container_id)?;
+    Ok(rustix::fs::openat(process, "ns/net", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+/// Opens `/proc/PID`. Fails with `NotFound` unless the process belongs to the container.
 ///
 /// The container may have exited since it was inspected, and another process may have its PID. An open `/proc/PID`
 /// refers to one process even after the PID is reused, and both cgroup drivers name the cgroup after the container.
-fn network_namespace(pid: i64, container_id: &str) -> io::Result<OwnedFd> {
+pub(super) fn open_process(pid: i64, container_id: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
     let process = rustix::fs::open(format!("/proc/{pid}"), flags | OFlags::DIRECTORY, Mode::empty())?;
     let cgroups = io::read_to_string(File::from(rustix::fs::openat(&process, "cgroup", flags, Mode::empty())?))?;
     if container_id.is_empty() || !cgroups.contains(container_id) {
         return Err(io::ErrorKind::NotFound.into());
     }
-    Ok(rustix::fs::openat(&process, "ns/net", flags, Mode::empty())?)
+    Ok(process)
 }
 
 fn is_gone(error: &io::Error) -> bool {

@@ -1,12 +1,16 @@
 //! Reads and decodes a container's logs.
 
+mod files;
+
 use super::exec::path_segment;
 use super::raw::{BodyStream, RawResponse, response_error};
 use super::{DockerEngine, Endpoint, READ_TIMEOUT};
 use crate::{EngineError, LogChunk, LogOptions};
 use bollard::ClientVersion;
+use bollard::models::ContainerInspectResponse;
 use bytes::{Buf as _, Bytes, BytesMut};
-use futures::stream::{self, BoxStream, StreamExt as _};
+use files::RotatedLog;
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use http::Request;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,9 +33,36 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// which takes minutes for gigabytes of logs. A client that does not want to wait can disconnect.
 const FILTERED_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Streams a container's logs. `tty` is whether the container has a terminal. The request is sent when the stream is
-/// first polled.
+/// Streams a container's logs.
 pub(super) fn stream(
+    endpoint: Endpoint,
+    version: ClientVersion,
+    container: &ContainerInspectResponse,
+    options: LogOptions,
+) -> Result<BoxStream<'static, Result<LogChunk, EngineError>>, EngineError> {
+    let id = path_segment(container.id.as_deref().unwrap_or_default())?;
+    if options.follow
+        && matches!(endpoint, Endpoint::Unix(_))
+        && let Some(log) = RotatedLog::of(container)
+    {
+        return log.follow(options, Box::pin(until_stopped(endpoint, format!("/v{version}/containers/{id}/wait"))));
+    }
+    let tty = container.config.as_ref().and_then(|config| config.tty).unwrap_or_default();
+    Ok(request(endpoint, version, id, tty, options))
+}
+
+/// Resolves when a container has stopped or is gone. `path` is its `wait` endpoint.
+async fn until_stopped(endpoint: Endpoint, path: String) -> Result<(), EngineError> {
+    match endpoint.stream_response(Request::post(path)).await {
+        Ok(body) => body.try_for_each(|_| std::future::ready(Ok(()))).await,
+        Err(EngineError::NotFound(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Streams a container's logs from the engine. `tty` is whether the container has a terminal. The request is sent when
+/// the stream is first polled.
+fn request(
     endpoint: Endpoint,
     version: ClientVersion,
     id: &str,
@@ -69,8 +100,8 @@ pub(super) fn stream(
 struct LogReader {
     endpoint: Endpoint,
     path: String,
-    /// The response body, once the request has been sent.
-    body: Option<BodyStream>,
+    /// The response body, once the request has been sent. It is polled again after its end if a last record remained.
+    body: Option<stream::Fuse<BodyStream>>,
     decoder: LogDecoder,
 }
 
@@ -85,7 +116,7 @@ impl LogReader {
             let body = match &mut self.body {
                 Some(body) => body,
                 None => match self.endpoint.stream_response(Request::get(&self.path)).await {
-                    Ok(body) => self.body.insert(body),
+                    Ok(body) => self.body.insert(body.fuse()),
                     Err(e) => return Some(Err(e)),
                 },
             };
@@ -110,7 +141,13 @@ struct LogDecoder {
 impl LogDecoder {
     /// Returns the next record, or `None` if more data is needed. `at_eof` means that no more data will arrive.
     fn next(&mut self, at_eof: bool) -> Option<Result<LogChunk, EngineError>> {
-        if self.tty { self.line(at_eof) } else { self.frame() }
+        if self.tty {
+            return self.line(at_eof);
+        }
+        self.frame().or_else(|| {
+            let message = "failed to read container logs: the Docker Engine's response ends within a record";
+            (at_eof && !self.buffer.split().is_empty()).then(|| Err(EngineError::Failed(message.into())))
+        })
     }
 
     /// Decodes a frame: an 8-byte header (stream and length), then the record (moby api/pkg/stdcopy).
@@ -142,9 +179,14 @@ impl LogDecoder {
         let end = self.buffer.iter().position(|b| *b == b'\n').map(|at| at + 1);
         let known = end.unwrap_or(self.buffer.len());
         let head = timestamp(&self.buffer).map_or(0, |(_, head)| head);
-        // The engine split the line if another timestamp starts exactly at one of the split sizes.
-        let cuts = LINE_SPLIT_BYTES.iter().map(|bytes| head + bytes).filter(|cut| *cut < known);
-        let cut = cuts.filter(|cut| timestamp(&self.buffer[*cut..]).is_some()).min();
+        // The engine split the line if another timestamp starts exactly at one of the split sizes. The `json-file` driver
+        // then adds two bytes for each one that is not valid UTF-8, as in binary output or a character that was cut.
+        let cut = LINE_SPLIT_BYTES.iter().filter(|bytes| head + *bytes < known).find_map(|bytes| {
+            let part = &self.buffer[head..known.min(head + 3 * bytes)];
+            let replaced = part.windows(3).filter(|window| *window == "\u{fffd}".as_bytes()).count();
+            let mut cuts = (0..=replaced).map(|count| head + bytes + 2 * count).take_while(|cut| *cut < known);
+            cuts.find(|cut| self.buffer[*cut].is_ascii_digit() && timestamp(&self.buffer[*cut..]).is_some())
+        });
         let over = (at_eof || known > MAX_RECORD_BYTES).then_some(known).filter(|n| *n > 0);
         // A split cannot be detected until the whole timestamp after it has arrived. Until then, both `cut` and `whole`
         // are `None`, so the caller reads more data.
@@ -263,6 +305,22 @@ mod tests {
         );
         let invalid = read(false, &frame(9, "x"));
         assert!(invalid[0].as_ref().is_err_and(|e| e.ends_with("sent malformed data")), "{invalid:?}");
+    }
+
+    #[test]
+    fn incomplete_frame_is_an_error() {
+        let sent = frame(1, &format!("{TIME}a\n")).repeat(2);
+        for missing in [1, sent.len() / 2 - 3] {
+            let read = read(false, &sent[..sent.len() - missing]);
+            assert!(matches!(&read[..], [Ok(_), Err(error)] if error.ends_with("within a record")), "{read:?}");
+        }
+    }
+
+    #[test]
+    fn binary_tty_output_has_no_embedded_timestamps() {
+        let part = "\u{fffd}\r".repeat(LINE_SPLIT_BYTES[0] / 2);
+        let expected = [part.as_str(), &part, "\r"].map(|text| Ok((false, text.to_owned())));
+        assert!(read(true, format!("{TIME}{part}{TIME}{part}{TIME}\r").as_bytes()) == expected);
     }
 
     #[test]

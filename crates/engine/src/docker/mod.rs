@@ -17,6 +17,7 @@ mod raw;
 mod remount;
 mod sockets;
 mod start_check;
+mod thread;
 mod tmpfs;
 mod usage;
 mod volumes;
@@ -413,6 +414,7 @@ impl Engine for DockerEngine {
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
+        tmpfs::label_for_container(self, id).await?;
         // bollard treats "Not Modified" (already running) as success.
         self.call_with_timeout(
             "start a container",
@@ -516,9 +518,7 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
         let container = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await?;
-        let tty = container.config.and_then(|c| c.tty).unwrap_or_default();
-        let id = container.id.unwrap_or_default();
-        Ok(logs::stream(self.endpoint.clone(), client.client_version(), exec::path_segment(&id)?, tty, options))
+        logs::stream(self.endpoint.clone(), client.client_version(), &container, options)
     }
 
     async fn log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {

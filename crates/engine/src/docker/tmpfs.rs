@@ -11,16 +11,21 @@
 //!
 //! If the daemon is not allowed to mount a tmpfs, the space is a plain directory. That directory must already be on a
 //! tmpfs, such as /run. If it is on a disk, storing files fails.
+//!
+//! With SELinux, a container can open only files that have its label. An owner's files get that label just before the
+//! container starts, as Docker does it (moby daemon/container_operations_unix.go, `remountSecretDir`).
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary, and these files are not durable state
 
-use super::DockerEngine;
 use super::describe::ContainerRoot;
+use super::{DockerEngine, READ_TIMEOUT};
 use crate::EngineError;
 use crate::files::{FileLocation, FileMount, FileSetId, HostFile, HostFiles, check_name, mounts};
 use async_trait::async_trait;
+use bollard::query_parameters::InspectContainerOptions;
 use parking_lot::Mutex;
-use rustix::fs::{CWD, Mode, OFlags};
+use rustix::fs::{CWD, Mode, OFlags, XattrFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
@@ -32,6 +37,8 @@ use std::sync::Arc;
 const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 /// Linux's `TMPFS_MAGIC` and `RAMFS_MAGIC` (magic.h).
 const MEMORY_FS_MAGIC: [i64; 2] = [0x0102_1994, 0x8584_58f6];
+/// The extended attribute that holds a file's SELinux label.
+const LABEL: &str = "security.selinux";
 
 /// Held while checking for a mount and creating it. Without the lock, two tasks that start concurrently could each
 /// mount a tmpfs. The second mount would hide the files in the first, and they would never be removed.
@@ -127,6 +134,19 @@ impl TmpfsFiles {
         }
     }
 
+    /// Labels the file sets that have one of these mount sources.
+    fn label(&self, sources: &[String], label: &[u8]) {
+        let file_set = |source: &String| {
+            let names: Option<Vec<&str>> =
+                Path::new(source).strip_prefix(&self.base).ok()?.iter().map(|n| n.to_str()).collect();
+            let ([space, owner, "secrets"] | [space, owner, "files", _]) = names?[..] else { return None };
+            FileSetId::new(space, owner).ok()
+        };
+        for id in sources.iter().filter_map(file_set).collect::<BTreeSet<_>>() {
+            set_label(&self.dir(&id), label);
+        }
+    }
+
     fn put_blocking(&self, id: &FileSetId, files: &[HostFile]) -> Result<Vec<FileMount>, EngineError> {
         self.ensure_space(id.space())?;
         let dir = self.dir(id);
@@ -150,6 +170,40 @@ impl TmpfsFiles {
         }
         let source = |n: Option<usize>| n.map_or_else(|| secrets.clone(), |n| singles.join(n.to_string()));
         Ok(mounts(files, |n| source(n).display().to_string()))
+    }
+}
+
+/// Gives the files that a container mounts its SELinux label. Does nothing on a host without SELinux.
+pub(super) async fn label_for_container(engine: &DockerEngine, id: &str) -> Result<(), EngineError> {
+    if label_of(&engine.run_dir).is_none() {
+        return Ok(());
+    }
+    let client = engine.client().await?;
+    let call = client.inspect_container(id, None::<InspectContainerOptions>);
+    let container = engine.call_with_timeout("inspect a container", READ_TIMEOUT, call).await?;
+    let Some(label) = container.mount_label.filter(|label| !label.is_empty()) else { return Ok(()) };
+    let sources: Vec<String> = container.mounts.into_iter().flatten().filter_map(|mount| mount.source).collect();
+    TmpfsFiles::new(&engine.run_dir)
+        .blocking(move |this| {
+            this.label(&sources, label.as_bytes());
+            Ok(())
+        })
+        .await
+}
+
+fn label_of(path: &Path) -> Option<Vec<u8>> {
+    let mut label = [0; 4096];
+    rustix::fs::getxattr(path, LABEL, &mut label[..]).ok().map(|length| label[..length].to_vec())
+}
+
+/// Labels a file, or a directory and its contents. As in Docker, a failure is only logged, because the policy may not
+/// be enforced.
+fn set_label(path: &Path, label: &[u8]) {
+    if let Err(error) = rustix::fs::lsetxattr(path, LABEL, label, XattrFlags::empty()) {
+        return tracing::warn!("failed to set the SELinux label of {}: {error}", path.display());
+    }
+    if fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) {
+        fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| set_label(&entry.path(), label));
     }
 }
 
@@ -215,7 +269,14 @@ fn write(path: &Path, file: &HostFile, location: &FileLocation<'_>, scratch: &Pa
     let mut out = fs::File::from(opened.map_err(|e| io_error("write", target)(e.into()))?);
     out.write_all(data.expose()).map_err(io_error("write", target))?;
     set_owner_and_mode(target, file)?;
-    if target == path { Ok(()) } else { fs::rename(target, path).map_err(io_error("write", path)) }
+    if target == path {
+        return Ok(());
+    }
+    // A running container must be able to open the replacement, too.
+    if let Some(label) = label_of(path) {
+        set_label(target, &label);
+    }
+    fs::rename(target, path).map_err(io_error("write", path))
 }
 
 fn set_owner_and_mode(path: &Path, file: &HostFile) -> Result<(), EngineError> {

@@ -8,9 +8,12 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
+use std::time::Duration;
 
 /// The size limit for an archive, and for all files of a container.
 pub(super) const MAX_BYTES: usize = 16 << 20;
+/// How long a download waits for its client.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The bit of Go's file modes that marks a directory.
 const GO_DIRECTORY_BIT: u32 = 1 << 31;
 
@@ -38,6 +41,7 @@ impl FileTree {
         Ok(Archive {
             stat: base64::engine::general_purpose::STANDARD.encode(stat.to_string()),
             content: stream::iter([Ok(Bytes::from(content))]).boxed(),
+            stall_timeout: STALL_TIMEOUT,
         })
     }
 

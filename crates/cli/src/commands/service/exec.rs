@@ -152,8 +152,8 @@ async fn tasks_of(ctx: &Context, service: &Service) -> Result<Vec<Task>, CliErro
     Ok(ctx.client.get("/tasks", &opts::filters_query(&filters)).await?)
 }
 
-/// Returns the container of the running task with the lowest slot, or the lowest node ID for a global service.
-/// `selector` restricts the choice to a slot number or a node ID prefix.
+/// Returns the container of the task with the lowest slot, or the lowest node ID for a global service. Tasks that are
+/// not healthy yet come last. `selector` restricts the choice to a slot number or a node ID prefix.
 fn first_running(tasks: &[Task], selector: Option<&str>) -> Option<String> {
     let is_selected = |t: &Task| match selector {
         None => true,
@@ -161,13 +161,15 @@ fn first_running(tasks: &[Task], selector: Option<&str>) -> Option<String> {
         Some(selector) => t.slot.to_string() == selector,
     };
     let mut running: Vec<&Task> = tasks.iter().filter(|t| is_selected(t) && container_of(t).is_some()).collect();
-    running.sort_by(|a, b| (a.slot, &a.node_id, &a.id).cmp(&(b.slot, &b.node_id, &b.id)));
+    running.sort_by_key(|&t| (t.status.state != "running", t.slot, &t.node_id, &t.id));
     running.first().and_then(|t| container_of(t)).map(str::to_owned)
 }
 
+/// Returns the task's container if that runs, even if its health check has not passed yet.
 fn container_of(task: &Task) -> Option<&str> {
-    let id = task.status.container_status.as_ref().map(|c| c.container_id.as_str());
-    id.filter(|id| task.status.state == "running" && !id.is_empty())
+    let container = task.status.container_status.as_ref()?;
+    let has_process = task.status.state == "running" || task.status.state == "starting" && container.pid > 0;
+    Some(container.container_id.as_str()).filter(|id| has_process && !id.is_empty())
 }
 
 /// Forwards stdin and the command's output until the command exits.
@@ -252,6 +254,16 @@ mod tests {
         serde_json::from_value(json!({"ID": format!("t{slot}{node}"), "Slot": slot, "NodeID": node,
             "Status": {"State": state, "ContainerStatus": {"ContainerID": format!("c{slot}{node}")}}}))
         .unwrap()
+    }
+
+    #[test]
+    fn task_that_is_not_healthy_yet_is_the_last_choice() {
+        let mut tasks = [task(1, "a", "starting"), task(2, "a", "running")];
+        assert_eq!(first_running(&tasks, Some("1")), None);
+        tasks[0].status.container_status.as_mut().unwrap().pid = 7;
+        assert_eq!(first_running(&tasks, Some("1")).as_deref(), Some("c1a"));
+        assert_eq!(first_running(&tasks[..1], None).as_deref(), Some("c1a"));
+        assert_eq!(first_running(&tasks, None).as_deref(), Some("c2a"));
     }
 
     #[test]

@@ -220,3 +220,24 @@ async fn secret_in_a_directory_named_files_is_replaced_atomically() {
     assert_eq!(io::read_to_string(reader).unwrap(), "old");
     assert_eq!(fs::read_to_string(path).unwrap(), "new");
 }
+
+#[tokio::test]
+#[ignore = "requires root"]
+async fn files_get_the_selinux_label_of_their_container_and_keep_it() {
+    const CONTAINER: &[u8] = b"system_u:object_r:container_file_t:s0:c1,c2\0";
+    let run = RunDir::new();
+    let files = |text| [file("/run/secrets/a/b", 0o444, text), file("/etc/c", 0o444, text)];
+    let mounts = run.files.put(&file_set("t1"), &files("old")).await.unwrap();
+    let others = run.files.put(&file_set("t2"), &files("old")).await.unwrap();
+    let mut sources: Vec<String> = mounts.iter().map(|mount| mount.source.clone()).collect();
+    sources.extend([&run.base, &run.base.join("n1")].map(|dir| dir.display().to_string()));
+    run.files.label(&sources, CONTAINER);
+    run.files.put(&file_set("t1"), &files("new")).await.unwrap();
+    let is_labeled = |path: &str| label_of(Path::new(path)).as_deref() == Some(CONTAINER);
+    let secrets = &mounts[0].source;
+    assert!(
+        [secrets, &format!("{secrets}/a"), &format!("{secrets}/a/b"), &mounts[1].source].map(|p| is_labeled(p))
+            == [true; 4]
+    );
+    assert!(!others.iter().any(|mount| is_labeled(&mount.source)));
+}

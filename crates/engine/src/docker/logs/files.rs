@@ -1,0 +1,363 @@
+//! Follows a rotated `json-file` log by reading its files.
+//!
+//! When the engine's own follower reaches the end of a file, it continues with the newest one, and silently skips those
+//! in between (moby daemon/logger/loggerutils/follow.go). Engine 20.10 also repeats files. Here, each file is opened as
+//! soon as it appears, however slow the reader is, so it stays readable after the rotation has deleted it.
+#![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's log files
+
+use crate::docker::thread::{self, Outcome};
+use crate::{EngineError, LogChunk, LogOptions};
+use bollard::models::ContainerInspectResponse;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::mpsc::{self, error::TrySendError};
+
+/// How often the files are checked while there is nothing to read, or no room for it.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The size of one read.
+const BLOCK_BYTES: usize = 128 << 10;
+/// The number of blocks that are decoded ahead of the reader.
+const READ_AHEAD: usize = 4;
+/// The limit on the files that one follower keeps open.
+const OPEN_FILES_MAX: usize = 128;
+/// The limit on the disk space that one follower keeps allocated to deleted files.
+const DELETED_BYTES_MAX: u64 = 1 << 30;
+/// The line that stands for lost ones.
+const GAP_WARNING: &str = "warning: incomplete log stream. some lines are missing here, because log rotation deleted \
+                           them before they were read, or because they are damaged\n";
+
+/// The files of a log: `path`, and the older `path.1`, `path.2` and so on.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct RotatedLog {
+    path: String,
+    files: usize,
+}
+
+/// A file that has not been read to its end.
+struct OpenFile {
+    file: File,
+    inode: u64,
+    /// The position of the next read.
+    offset: u64,
+    /// Whether lines were lost just before `offset`.
+    follows_gap: bool,
+}
+
+struct Follower {
+    log: RotatedLog,
+    options: LogOptions,
+    /// Oldest first. The newest is never closed, so no other file can get its inode number.
+    files: VecDeque<OpenFile>,
+    /// The start of a record whose end has not been read.
+    partial: Vec<u8>,
+    /// Whether lines were lost since the last record.
+    has_gap: bool,
+}
+
+// === impl RotatedLog ===
+
+impl RotatedLog {
+    /// Returns the log of a running container, if it is rotated by renaming plain files that this process can read.
+    pub(super) fn of(container: &ContainerInspectResponse) -> Option<RotatedLog> {
+        let config = container.host_config.as_ref()?.log_config.as_ref()?;
+        let option = |name: &str| config.config.as_ref()?.get(name).map(String::as_str);
+        let files: usize = option("max-file")?.parse().ok()?;
+        let path = container.log_path.clone()?;
+        let is_readable = container.state.as_ref()?.running?
+            && config.typ.as_deref() == Some("json-file")
+            && (2..=OPEN_FILES_MAX).contains(&files)
+            && option("compress").is_none_or(|value| value == "false")
+            && fs::read_dir(Path::new(&path).parent()?).is_ok();
+        is_readable.then_some(RotatedLog { path, files })
+    }
+
+    /// Streams the selected records, until `stopped` has resolved and all have been read.
+    pub(super) fn follow(
+        self,
+        options: LogOptions,
+        stopped: Outcome,
+    ) -> Result<BoxStream<'static, Result<LogChunk, EngineError>>, EngineError> {
+        let (batches, receiver) = mpsc::channel(READ_AHEAD);
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_stopped);
+        let (reader, outcome) = thread::spawn("swarmlite-log", move || {
+            let mut follower = Follower::new(self, options);
+            let followed = follower.run(&batches, &flag);
+            followed.map_err(|error| EngineError::Failed(format!("failed to read {}: {error}", follower.log.path)))
+        })?;
+        let batches = thread::output(receiver, outcome).inspect(move |_| reader.unpark());
+        let records = batches.map_ok(|batch: Vec<LogChunk>| stream::iter(batch).map(Ok)).try_flatten();
+        let stopped = Box::pin(async move { stopped.await.map(|()| is_stopped.store(true, Ordering::SeqCst)) });
+        let all = stream::select(records, thread::failure(stopped));
+        // An error ends the stream.
+        Ok(stream::try_unfold(all, |mut all| async move { Ok(all.try_next().await?.map(|next| (next, all))) }).boxed())
+    }
+
+    /// Opens the file that has been rotated `age` times.
+    fn open(&self, age: usize) -> io::Result<Option<OpenFile>> {
+        match File::open(if age == 0 { self.path.clone() } else { format!("{}.{age}", self.path) }) {
+            Ok(file) => Ok(Some(OpenFile { inode: file.metadata()?.ino(), file, offset: 0, follows_gap: false })),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens the files that are newer than the one with the inode `known`, oldest first. Returns none while a rotation
+    /// makes their order uncertain.
+    fn open_newer(&self, known: Option<u64>) -> io::Result<VecDeque<OpenFile>> {
+        let (mut found, mut is_continuous) = (VecDeque::<OpenFile>::new(), known.is_none());
+        // A rotation moves each file to the next age, so this order can meet a file twice, but cannot miss one.
+        for age in 0..self.files {
+            let Some(file) = self.open(age)? else { continue };
+            if Some(file.inode) == known {
+                is_continuous = true;
+                break;
+            }
+            if found.iter().all(|other| other.inode != file.inode) {
+                found.push_front(file);
+            }
+        }
+        let Some(newest) = found.back() else { return Ok(found) };
+        if self.open(0)?.is_none_or(|current| current.inode != newest.inode) {
+            return Ok(VecDeque::new());
+        }
+        found[0].follows_gap = !is_continuous;
+        Ok(found)
+    }
+}
+
+// === impl Follower ===
+
+impl Follower {
+    fn new(log: RotatedLog, options: LogOptions) -> Follower {
+        Follower { log, options, files: VecDeque::new(), partial: Vec::new(), has_gap: false }
+    }
+
+    fn run(&mut self, batches: &mpsc::Sender<Vec<LogChunk>>, is_stopped: &AtomicBool) -> io::Result<()> {
+        loop {
+            // The engine closes the log before it reports the stop, so the reads below see all of it.
+            let is_complete = is_stopped.load(Ordering::SeqCst);
+            self.open_new_files()?;
+            match batches.try_reserve() {
+                Err(TrySendError::Closed(())) => return Ok(()),
+                Err(TrySendError::Full(())) => std::thread::park_timeout(POLL_INTERVAL),
+                Ok(room) => match self.read()? {
+                    Some(records) => room.send(records),
+                    None if is_complete => return Ok(()),
+                    None => std::thread::park_timeout(POLL_INTERVAL),
+                },
+            }
+        }
+    }
+
+    fn open_new_files(&mut self) -> io::Result<()> {
+        let known = self.files.back().map(|file| file.inode);
+        let new = self.log.open_newer(known)?;
+        if new.is_empty() {
+            return Ok(());
+        }
+        self.files.extend(new);
+        if let (None, Some(count)) = (known, self.options.tail) {
+            self.skip_to_tail(count)?;
+        }
+        while self.files.len() > OPEN_FILES_MAX || self.deleted_bytes() > DELETED_BYTES_MAX && self.files.len() > 1 {
+            self.files.pop_front();
+            self.files[0].follows_gap = true;
+        }
+        Ok(())
+    }
+
+    fn deleted_bytes(&self) -> u64 {
+        let files = self.files.iter().filter_map(|open| open.file.metadata().ok());
+        files.filter(|file| file.nlink() == 0).map(|file| file.len()).sum()
+    }
+
+    /// Skips all but the last `count` records.
+    fn skip_to_tail(&mut self, mut count: u64) -> io::Result<()> {
+        let mut block = vec![0; BLOCK_BYTES];
+        for index in (0..self.files.len()).rev() {
+            let mut end = self.files[index].file.metadata()?.len();
+            while end > 0 {
+                let start = end.saturating_sub(BLOCK_BYTES as u64);
+                let block = &mut block[..usize::try_from(end - start).unwrap_or(BLOCK_BYTES)];
+                self.files[index].file.read_exact_at(block, start)?;
+                for (at, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
+                    if count == 0 {
+                        self.files[index].offset = start + at as u64 + 1;
+                        self.files.drain(..index);
+                        return Ok(());
+                    }
+                    count -= 1;
+                }
+                end = start;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads one block, and returns its selected records. Returns `None` if there is nothing to read.
+    fn read(&mut self) -> io::Result<Option<Vec<LogChunk>>> {
+        let mut block = [0; BLOCK_BYTES];
+        let length = loop {
+            let Some(open) = self.files.front_mut() else { return Ok(None) };
+            if std::mem::take(&mut open.follows_gap) {
+                self.has_gap = true;
+                self.partial.clear();
+            }
+            let length = open.file.read_at(&mut block, open.offset)?;
+            open.offset += length as u64;
+            if length > 0 {
+                break length;
+            }
+            if self.files.len() == 1 {
+                return Ok(None);
+            }
+            self.files.pop_front();
+            self.has_gap |= !std::mem::take(&mut self.partial).is_empty();
+        };
+        let mut records = Vec::new();
+        for part in block[..length].split_inclusive(|byte| *byte == b'\n') {
+            self.partial.extend_from_slice(part);
+            if part.ends_with(b"\n") || self.partial.len() > super::MAX_RECORD_BYTES {
+                match decode(&self.partial) {
+                    Some(record) => self.select(record, &mut records),
+                    None => self.has_gap = true,
+                }
+                self.partial.clear();
+            }
+        }
+        Ok(Some(records))
+    }
+
+    fn select(&mut self, record: LogChunk, selected: &mut Vec<LogChunk>) {
+        let has_gap = std::mem::take(&mut self.has_gap);
+        if record.at_unix_ns <= self.options.since_unix_ns {
+            return;
+        }
+        if has_gap && self.options.stderr {
+            // It is older than the record, so a reader that resumes after it still gets the record.
+            let (at_unix_ns, data) = (record.at_unix_ns - 1, Bytes::from_static(GAP_WARNING.as_bytes()));
+            selected.push(LogChunk { stderr: true, at_unix_ns, data });
+        }
+        if if record.stderr { self.options.stderr } else { self.options.stdout } {
+            selected.push(record);
+        }
+    }
+}
+
+/// Decodes `{"log":"text\n","stream":"stdout","time":"2026-01-02T03:04:05.678901234Z"}`.
+fn decode(line: &[u8]) -> Option<LogChunk> {
+    let record: serde_json::Value = serde_json::from_slice(line).ok()?;
+    let time: jiff::Timestamp = record["time"].as_str()?.parse().ok()?;
+    Some(LogChunk {
+        stderr: record["stream"] == "stderr",
+        at_unix_ns: u64::try_from(time.as_nanosecond()).ok()?,
+        data: Bytes::copy_from_slice(record["log"].as_str().unwrap_or_default().as_bytes()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write as _;
+
+    /// A log of three files, which is written and rotated as the engine does it.
+    struct Writer(String);
+
+    impl Writer {
+        fn new(name: &str) -> Writer {
+            let dir = std::env::temp_dir().join(format!("swarmlite-log-{name}-{}", std::process::id()));
+            fs::create_dir_all(&dir).unwrap();
+            Writer(dir.join("log").display().to_string())
+        }
+
+        fn append(&self, text: &str) {
+            File::options().create(true).append(true).open(&self.0).unwrap().write_all(text.as_bytes()).unwrap();
+        }
+
+        fn write(&self, n: usize) {
+            let time = jiff::Timestamp::from_second(n as i64).unwrap();
+            self.append(&format!("{{\"log\":\"{n}\\n\",\"stream\":\"stdout\",\"time\":\"{time}\"}}\n"));
+        }
+
+        fn rotate_and_write(&self, n: usize) {
+            let _missing_at_first = fs::rename(format!("{}.1", self.0), format!("{}.2", self.0));
+            fs::rename(&self.0, format!("{}.1", self.0)).unwrap();
+            self.write(n);
+        }
+
+        fn follower(&self, tail: Option<u64>, since_unix_ns: u64) -> Follower {
+            let options = LogOptions { stdout: true, stderr: true, follow: true, tail, since_unix_ns };
+            let mut follower = Follower::new(RotatedLog { path: self.0.clone(), files: 3 }, options);
+            follower.open_new_files().unwrap();
+            follower
+        }
+    }
+
+    impl Drop for Writer {
+        fn drop(&mut self) {
+            fs::remove_dir_all(Path::new(&self.0).parent().unwrap()).ok();
+        }
+    }
+
+    fn read(follower: &mut Follower) -> String {
+        follower.open_new_files().unwrap();
+        let records = std::iter::from_fn(|| follower.read().unwrap()).flatten();
+        let text: String = records.map(|record| String::from_utf8(record.data.into()).unwrap()).collect();
+        text.replace(GAP_WARNING, "gap\n").replace('\n', " ")
+    }
+
+    #[test]
+    fn slow_reader_gets_the_files_that_were_deleted_meanwhile() {
+        let log = Writer::new("slow");
+        log.write(1);
+        let mut follower = log.follower(None, 0);
+        for n in [2, 4, 6] {
+            log.rotate_and_write(n);
+            log.rotate_and_write(n + 1);
+            follower.open_new_files().unwrap();
+        }
+        assert_eq!(read(&mut follower), "1 2 3 4 5 6 7 ");
+        assert_eq!(read(&mut follower), "");
+    }
+
+    #[test]
+    fn lost_lines_are_marked() {
+        let log = Writer::new("lost");
+        log.write(1);
+        let mut follower = log.follower(None, 0);
+        (2..=5).for_each(|n| log.rotate_and_write(n));
+        log.append("\0\0\n");
+        log.write(6);
+        assert_eq!(read(&mut follower), "1 gap 3 4 5 gap 6 ");
+        for n in 10..=10 + OPEN_FILES_MAX {
+            log.rotate_and_write(n);
+            follower.open_new_files().unwrap();
+        }
+        assert!(read(&mut follower).starts_with("gap 11 12 "));
+    }
+
+    #[test]
+    fn tail_and_since_span_files_and_a_record_may_be_incomplete() {
+        let log = Writer::new("tail");
+        log.write(1);
+        log.write(2);
+        log.rotate_and_write(3);
+        log.append(r#"{"log":"4\n","#);
+        for (tail, since, expected) in [(Some(2), 0, "2 3 "), (Some(9), 0, "1 2 3 "), (None, 2_000_000_000, "3 ")] {
+            assert_eq!(read(&mut log.follower(tail, since)), expected);
+        }
+        let mut follower = log.follower(Some(0), 0);
+        assert_eq!(read(&mut follower), "");
+        log.append("\"stream\":\"stderr\",\"time\":\"1970-01-01T00:00:04Z\"}\n");
+        assert_eq!(read(&mut follower), "4 ");
+    }
+}
