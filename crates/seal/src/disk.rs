@@ -185,4 +185,8 @@ impl Disk for EncryptedDisk {
         let _shared = self.write_lock.read().await;
         self.inner.remove_dir(dir).await
     }
+
+    async fn free_bytes(&self, dir: &Path) -> Option<u64> {
+        self.inner.free_bytes(dir).await
+    }
 }

@@ -71,6 +71,12 @@ fn contains_marker(bytes: &[u8]) -> bool {
     bytes.windows(MARKER.len()).any(|w| w == MARKER)
 }
 
+#[tokio::test]
+async fn free_space_is_known() {
+    let fixture = setup().await;
+    assert!(fixture.disk.free_bytes(fixture.dir.path()).await.is_some());
+}
+
 // Promise: rest-moved
 #[tokio::test]
 async fn attack_25_file_is_encrypted_and_bound_to_its_path() {
