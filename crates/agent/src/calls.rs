@@ -52,6 +52,7 @@ agent_requests! {
     AccessLog(AccessLogQuery) => AccessLogPage(AccessLogPage),
     SavedLogs(model::SavedLogsQuery) => SavedLogList(Vec<model::SavedLog>),
     DescribeHost(HostFactsRequest) => HostFacts(HostFacts),
+    ProbeProxies(model::ProxyProbe) => ProxiesProbed(model::ProxyProbeReport),
 }
 
 /// A request for the facts about a node's host.

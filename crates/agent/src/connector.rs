@@ -3,7 +3,8 @@
 use async_trait::async_trait;
 use images::ImagePeer;
 use model::{
-    Availability, DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, RaftTicks, Role, SharedKey, VolumeFailure,
+    Availability, DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, ProxyProbe, ProxyProbeReport, RaftTicks,
+    Role, SharedKey, VolumeFailure,
 };
 use seams::BoxStream;
 use std::sync::Arc;
@@ -37,6 +38,10 @@ pub trait ManagerConnector: Send + Sync + 'static {
     /// Probes the connectivity to other nodes and listens for their probes, for a few seconds. Returns `None` if
     /// probing is unsupported.
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {
+        None
+    }
+    /// Probes the proxies of other nodes, and tasks. Returns `None` if that is unsupported.
+    async fn probe_proxies(&self, _probe: ProxyProbe) -> Option<ProxyProbeReport> {
         None
     }
     /// Collects the facts about this node's host. Returns `None` if that is unsupported.
@@ -97,6 +102,8 @@ pub struct SessionInfo {
     pub gossips: bool,
     /// The node's availability; active if the manager did not send it.
     pub availability: Availability,
+    /// Whether probes have shown that visitors cannot reach the tasks through this node.
+    pub is_unreachable: bool,
     /// When the last session ended; `None` during a session and before the first session.
     pub ended: Option<Instant>,
     /// The manager's message if it refused the last session because another node has this node's address.

@@ -185,6 +185,7 @@ async fn execute(
         }
         Some(What::Probe(bytes)) => respond("request", &bytes, |request| probe(node, request)).await?,
         Some(What::DescribeHost(bytes)) => respond("request", &bytes, |_: HostFactsRequest| host_facts(node)).await?,
+        Some(What::ProbeProxies(bytes)) => respond("request", &bytes, |probe| probe_proxies(node, probe)).await?,
         Some(What::SavedLogs(bytes)) => respond("query", &bytes, |query| list_saved_logs(node, query)).await?,
         Some(What::AccessLog(bytes)) => respond("query", &bytes, |query| read_access_log(node, query)).await?,
         Some(What::Connect(request)) => {
@@ -241,6 +242,15 @@ async fn probe(node: &RequestContext, request: ProbeRequest) -> Result<ProbeRepo
     }
     let report = node.context.connector.probe(request).await;
     report.ok_or_else(|| call_error(501, "internal error: the node cannot run network checks"))
+}
+
+/// Probes the proxies of other nodes, and tasks.
+async fn probe_proxies(node: &RequestContext, probe: model::ProxyProbe) -> Result<model::ProxyProbeReport, CallError> {
+    if probe.proxies.len() + probe.tasks.len() > model::ProxyProbe::TARGETS_MAX {
+        return Err(call_error(400, "internal error: asked to probe too many addresses"));
+    }
+    let report = node.context.connector.probe_proxies(probe).await;
+    report.ok_or_else(|| call_error(501, "the node's embedded engine cannot probe proxies"))
 }
 
 /// Lists the saved logs of removed tasks.

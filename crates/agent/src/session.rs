@@ -318,6 +318,7 @@ impl Session {
                 .then(|| RaftTicks::clamped(message.raft_heartbeat_tick, message.raft_election_tick)),
             gossips: !message.gossip_off,
             availability: Availability::parse(&message.availability).unwrap_or_default(),
+            is_unreachable: message.unreachable,
             ended: None,
             address_conflict: None,
         };

@@ -2,9 +2,9 @@
 
 use crate::support::{TestResponse, World, manager, node_id};
 use base64::Engine as _;
-use model::{Cluster, DnsNode, DnsPhase, Node, NodeState, PublishedName, Role, Timestamp, persisted};
+use model::{Cluster, DnsNode, DnsPhase, Node, NodeState, ProxyFault, PublishedName, Role, Timestamp, persisted};
 use serde_json::{Value, json};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use store::{Object, StoreClient as _, Transaction};
 
 const NAMES: &str = "swarmlite.route.dns";
@@ -175,4 +175,27 @@ async fn status_and_alerts_name_the_records_that_need_attention() {
 
     change_node(&world, 1, |node| node.status.state = NodeState::Down).await;
     assert!(alerts(&world).await.to_string().contains("no proxy node can be published"));
+}
+
+// Promise: dns-status
+#[tokio::test]
+async fn status_and_alerts_name_a_node_that_fails_the_probes() {
+    let world = swarm().await;
+    world.add_node(2, Role::Manager).await;
+    set_format(&world, 2, persisted::FORMAT).await;
+    set(&world, &[(NAMES, EDGE)]).await.ok(200);
+    let port = SocketAddr::from(([10, 0, 0, 2], 443));
+    for (fault, state, text) in [
+        (ProxyFault::Unreachable(port), "unreachable", "cannot reach host2 at 10.0.0.2:443"),
+        (ProxyFault::LinkDown(port.ip()), "unreachable", "10.0.0.2 of host2 is down"),
+        (ProxyFault::Doubtful(port), "waiting", "so it stays in DNS"),
+    ] {
+        let mut cluster = Cluster::clone(world.store.local().cluster().expect("a cluster"));
+        cluster.route_dns.faults.insert(node_id(2), fault);
+        update(&world, cluster).await;
+        let shown = status(&world).await;
+        assert!(shown["Nodes"][1]["State"] == state && shown["Problems"].to_string().contains(text), "{shown}");
+        assert_eq!(alerts(&world).await, json!([["host2", "warning", shown["Problems"][0]]]));
+        assert!(shown["Warnings"].to_string().contains("private addresses"), "{shown}");
+    }
 }

@@ -89,3 +89,12 @@ async fn swarm_update_notes_that_dropped_names_keep_their_records() {
         }
     }
 }
+
+#[tokio::test]
+async fn swarm_update_prints_the_warnings_for_a_new_name() {
+    let daemon = daemon("admin", Reply::json(json!({"Warnings": ["the addresses are private"]})))
+        .on("GET /swarm", Reply::json(json!({})))
+        .on("POST /swarm/update", Reply::raw(200, "text/plain", ""));
+    let run = daemon.run(&["swarm", "update", "--route-dns", "a.test"]).await;
+    assert_eq!((run.stderr.as_str(), run.code), ("WARNING: the addresses are private\n", Some(0)));
+}

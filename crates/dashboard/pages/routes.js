@@ -15,7 +15,7 @@ import { compareNames, formatDuration, formatTime } from "./words.js";
 
 const INTERVAL_MS = 5000;
 /** @type {Record<string, string>} */
-const DNS_TONES = { published: "good", publishing: "busy", waiting: "busy", leaving: "busy", cached: "busy", down: "bad", disconnected: "bad", "proxy-error": "bad" };
+const DNS_TONES = { published: "good", publishing: "busy", waiting: "busy", leaving: "busy", cached: "busy", down: "bad", disconnected: "bad", "proxy-error": "bad", unreachable: "bad" };
 
 /** @param {Certificate[]} certificates */
 const certificateCell = (certificates) => certificates.map(({ Host: host, ExpiresAt: expiresAt }) => {

@@ -3,7 +3,7 @@
 use crate::why::format::{format_duration, join_list};
 use control::route_dns::{NodeDnsState, PUBLIC_ADDR_LABEL, node_states, public_addresses};
 use control::volume_location::node_name;
-use model::{Cluster, Node, NodeId, NodeState, PublishedName, Timestamp};
+use model::{Cluster, FaultEffect, Node, NodeId, NodeState, ProxyFault, PublishedName, Timestamp, is_private_address};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -25,6 +25,10 @@ pub struct DnsStatus {
     pub problems: Vec<DnsProblem>,
     /// For each name that has some, a description of its foreign records with the address of a working proxy node.
     pub risks: BTreeMap<String, String>,
+    /// The warning about private addresses that are published, or are about to be.
+    pub private: Option<String>,
+    /// The warning about addresses that no probe has ever reached.
+    pub unverified: Option<String>,
 }
 
 /// A node that runs the proxy.
@@ -45,8 +49,8 @@ pub struct ProxyNode {
 /// A reason why visitors cannot reach the swarm, or could not after the next failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsProblem {
-    /// The affected name. Empty if the problem affects all names.
-    pub name: String,
+    /// The affected name or node. Empty if the problem affects all of them.
+    pub subject: String,
     /// The description.
     pub message: String,
     /// Whether visitors are affected now.
@@ -63,24 +67,31 @@ pub fn status(snapshot: &Snapshot, now: Timestamp) -> Option<DnsStatus> {
     let cluster = snapshot.cluster()?;
     let policy = cluster.spec.policy.route_dns.as_ref()?;
     let (mut nodes, mut working, mut failed) = (Vec::new(), Owners::new(), Owners::new());
-    let mut has_candidate = false;
+    let (mut candidates, mut unverified, mut problems) = (Owners::new(), BTreeSet::new(), Vec::new());
     for (id, state) in node_states(snapshot, now) {
         let Some(node) = snapshot.node(&id) else { continue };
         let (name, addresses) = (node_name(snapshot, &node.id), public_addresses(node));
-        let has_failed = node.status.state == NodeState::Down || state == NodeDnsState::ProxyError;
+        let has_failed = node.status.state == NodeState::Down
+            || matches!(state, NodeDnsState::ProxyError | NodeDnsState::Unreachable);
         let owners = if has_failed { &mut failed } else { &mut working };
         owners.extend(addresses.iter().map(|address| (*address, name)));
-        has_candidate |=
-            matches!(state, NodeDnsState::Published | NodeDnsState::Publishing | NodeDnsState::Waiting { .. });
+        if matches!(state, NodeDnsState::Published | NodeDnsState::Publishing | NodeDnsState::Waiting { .. }) {
+            candidates.extend(addresses.iter().map(|address| (*address, name)));
+        }
+        match cluster.route_dns.faults.get(&id) {
+            Some(ProxyFault::Unverified(address)) => _ = unverified.insert(*address),
+            Some(fault) => problems.extend(fault_problem(snapshot, name, fault)),
+            None => {}
+        }
         let (state, reason) = describe(cluster, node, state, now);
         nodes.push(ProxyNode { id, name: name.to_owned(), addresses, state, reason });
     }
     // Nodes can share an address, for example behind a load balancer.
     failed.retain(|address, _| !working.contains_key(address));
-    let (mut names, mut problems, mut risks) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
+    let (mut names, mut risks, has_candidate) = (BTreeMap::new(), BTreeMap::new(), !candidates.is_empty());
     if !has_candidate {
         let message = "no proxy node can be published, so the DNS records stay as they are".to_owned();
-        problems.push(DnsProblem { name: String::new(), message, is_critical: true, since: None });
+        problems.push(DnsProblem { subject: String::new(), message, is_critical: true, since: None });
     }
     for name in &policy.names {
         let records = cluster.route_dns.names.get(name).cloned().unwrap_or_default();
@@ -92,11 +103,50 @@ pub fn status(snapshot: &Snapshot, now: Timestamp) -> Option<DnsStatus> {
         }
         names.insert(name.clone(), records);
     }
-    Some(DnsStatus { ttl: policy.ttl, names, nodes, problems, risks })
+    let private = candidates.keys().copied().filter(|address| is_private_address(*address)).collect();
+    let private = owned_by(&private, &candidates).map(|listed| {
+        format!(
+            "DNS failover publishes private addresses, which visitors on the internet cannot reach: {listed}; set \
+             public ones with `swarmlite node update --public-addr`"
+        )
+    });
+    let unverified = owned_by(&unverified, &candidates).map(|listed| {
+        format!(
+            "no other node has ever reached {listed} on port 80 or 443, so DNS failover cannot tell whether visitors do"
+        )
+    });
+    Some(DnsStatus { ttl: policy.ttl, names, nodes, problems, risks, private, unverified })
+}
+
+/// Describes what the probes have found out about the node `name`, unless that is only a warning.
+fn fault_problem(snapshot: &Snapshot, name: &str, fault: &ProxyFault) -> Option<DnsProblem> {
+    const CHECK_PATH: &str = "check the firewalls of the host and of your provider";
+    let message = match fault {
+        ProxyFault::LinkDown(address) => {
+            format!("the interface for the public address {address} of {name} is down or has lost that address")
+        }
+        ProxyFault::Unreachable(port) => format!("the other nodes cannot reach {name} at {port}; {CHECK_PATH}"),
+        ProxyFault::Doubtful(port) => format!(
+            "the other nodes no longer reach {name} at {port}, but the fault may be theirs, so it stays in DNS; test \
+             the address from outside, and drain the node if it does not answer"
+        ),
+        ProxyFault::MissesTasks { services, .. } => {
+            let names = services.iter().filter_map(|id| snapshot.service(id)).map(|own| own.spec.name.to_string());
+            let names: Vec<String> = names.collect();
+            let names = if names.is_empty() { "a removed service".into() } else { join_list(&names, "or", NAMED_MAX) };
+            format!(
+                "the proxy on {name} reaches no task of {names}, unlike other proxies; run `swarmlite network check`"
+            )
+        }
+        ProxyFault::Unverified(_) => return None,
+    };
+    // The problems of the names cover an excluded node that still has records.
+    let is_critical = matches!(fault, ProxyFault::MissesTasks { .. }) && fault.effect() < FaultEffect::Exclusion;
+    Some(DnsProblem { subject: name.to_owned(), message, is_critical, since: None })
 }
 
 fn problems_of(name: &str, records: &PublishedName, failed: &Owners<'_>, has_candidate: bool) -> Vec<DnsProblem> {
-    let problem = |message, is_critical, since| DnsProblem { name: name.to_owned(), message, is_critical, since };
+    let problem = |message, is_critical, since| DnsProblem { subject: name.to_owned(), message, is_critical, since };
     let (mut all, outdated) = (Vec::new(), owned_by(&records.addresses, failed));
     if let Some((since, error)) = &records.failure {
         all.push(problem(error.clone(), outdated.is_some(), Some(*since)));
@@ -155,6 +205,7 @@ fn describe(cluster: &Cluster, node: &Node, state: NodeDnsState, now: Timestamp)
             let error = node.description.as_ref().and_then(|d| d.proxy_error.as_deref().or(d.no_networks.as_deref()));
             ("proxy-error", format!("its proxy cannot serve requests: {}", error.unwrap_or_default()))
         }
+        NodeDnsState::Unreachable => ("unreachable", "probes show that it cannot serve visitors".into()),
         NodeDnsState::NoAddress
             if node.spec.labels.get(PUBLIC_ADDR_LABEL).is_some_and(|text| text.trim() == "none") =>
         {

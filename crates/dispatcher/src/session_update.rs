@@ -75,6 +75,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
         gossip_off: !gossips(snapshot, node),
         availability: String::new(),
         routing: None,
+        unreachable: cluster.is_some_and(|c| c.route_dns.is_excluded(node)),
     }
 }
 
@@ -149,6 +150,17 @@ mod tests {
             store.apply(index, &Transaction { changes, ..Transaction::new(Timestamp(index)) }).unwrap();
             assert_eq!(for_member(&store.snapshot(), &id(1), "session").unwrap().routing.is_some(), expected);
         }
+    }
+
+    // Promise: dns-probes
+    #[test]
+    fn only_an_excluded_node_is_told_to_fail_its_health_check() {
+        let (store, mut cluster, address) = (Store::new(), testing::cluster(), [192, 0, 2, 1].into());
+        cluster.route_dns.faults =
+            [(id(1), model::ProxyFault::LinkDown(address)), (id(2), model::ProxyFault::Unverified(address))].into();
+        let changes = vec![Change::Put(cluster.into()), node(1, |_| {}), node(2, |_| {})];
+        store.apply(1, &Transaction { changes, ..Transaction::new(Timestamp(1)) }).unwrap();
+        assert_eq!([1, 2].map(|n| for_member(&store.snapshot(), &id(n), "s").unwrap().unreachable), [true, false]);
     }
 
     #[test]

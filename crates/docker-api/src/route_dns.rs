@@ -13,7 +13,7 @@ bodies! {
         "Nodes" nodes: Vec<RouteDnsNode>;
         /// The provider's errors and the other problems, one sentence each.
         "Problems" problems: Vec<String>;
-        /// The foreign records that would keep pointing to a proxy node after its failure, one sentence for each name.
+        /// The warnings about foreign records, and about private or unverified addresses, one sentence each.
         "Warnings" warnings: Vec<String>;
     }
 
@@ -40,7 +40,7 @@ bodies! {
         /// The public addresses.
         "Addresses" addresses: Vec<String>;
         /// `published`, `publishing`, `waiting`, `spare`, `leaving`, `cached`, `drained`, `down`, `disconnected`,
-        /// `proxy-error`, `no-address` or `private-address`.
+        /// `proxy-error`, `unreachable`, `no-address` or `private-address`.
         "State" state: String;
         /// The reason why the node is not published. Absent if it is.
         "Reason" reason: String, "omit";

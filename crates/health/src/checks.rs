@@ -44,6 +44,8 @@ pub struct NodeHealth {
     pub engine_lost: bool,
     /// Whether the swarm's networks are set up correctly on this host.
     pub has_networks: bool,
+    /// Whether probes have shown that visitors cannot reach the tasks through this node.
+    pub is_unreachable: bool,
 }
 
 /// The reason why a health check fails. Load balancers match on the strings from [`UnhealthyReason::as_str`], so those
@@ -74,6 +76,8 @@ pub enum UnhealthyReason {
     Engine,
     /// The swarm's networks are not set up.
     Network,
+    /// Visitors cannot reach the tasks through the node.
+    Unreachable,
     /// The node is not a manager.
     Worker,
 }
@@ -101,7 +105,7 @@ impl NodeLifecycle {
 
 impl UnhealthyReason {
     /// All reasons, in the order in which they are checked.
-    pub const ALL: [UnhealthyReason; 13] = [
+    pub const ALL: [UnhealthyReason; 14] = [
         UnhealthyReason::Starting,
         UnhealthyReason::Stopping,
         UnhealthyReason::NoSwarm,
@@ -114,6 +118,7 @@ impl UnhealthyReason {
         UnhealthyReason::NoLeader,
         UnhealthyReason::Engine,
         UnhealthyReason::Network,
+        UnhealthyReason::Unreachable,
         UnhealthyReason::Worker,
     ];
 
@@ -132,6 +137,7 @@ impl UnhealthyReason {
             UnhealthyReason::NoLeader => "no-leader",
             UnhealthyReason::Engine => "engine",
             UnhealthyReason::Network => "network",
+            UnhealthyReason::Unreachable => "unreachable",
             UnhealthyReason::Worker => "worker",
         }
     }
@@ -154,7 +160,10 @@ pub fn check_traffic(health: &NodeHealth) -> Result<(), UnhealthyReason> {
     if health.engine_lost {
         return Err(UnhealthyReason::Engine);
     }
-    if health.has_networks { Ok(()) } else { Err(UnhealthyReason::Network) }
+    if !health.has_networks {
+        return Err(UnhealthyReason::Network);
+    }
+    if health.is_unreachable { Err(UnhealthyReason::Unreachable) } else { Ok(()) }
 }
 
 /// Checks whether the node can accept changes to the swarm. `leader_responds` is true if the leader responds and has a
@@ -180,6 +189,7 @@ mod tests {
         since_leader_contact: Some(Duration::ZERO),
         engine_lost: false,
         has_networks: true,
+        is_unreachable: false,
     };
 
     // Promise: health-traffic
@@ -195,6 +205,7 @@ mod tests {
             (NodeHealth { since_leader_contact: None, ..HEALTHY }, "no-leader"),
             (NodeHealth { engine_lost: true, ..HEALTHY }, "engine"),
             (NodeHealth { has_networks: false, ..HEALTHY }, "network"),
+            (NodeHealth { is_unreachable: true, ..HEALTHY }, "unreachable"),
             (NodeHealth { availability: Availability::Pause, ..HEALTHY }, "paused"),
             (drained, "drained"),
             (NodeHealth { since_leader_contact: None, has_networks: false, ..drained }, "drained"),

@@ -75,6 +75,7 @@ features! {
     InternalErrors: 5, "alerts about panics and hangs";
     NewerProtectedFields: 5, "the newer stored fields that protect data";
     CopyNames: 5, "keeping the names of a stack copy inside the copy";
+    ProxyProbes: 5, "probes of the proxy nodes";
 }
 
 /// The error for a request that needs a feature that a node lacks.

@@ -53,6 +53,7 @@ mod placement;
 mod policy;
 mod ports;
 mod probe;
+mod proxy_probe;
 mod raft_settings;
 mod reference;
 mod route_dns;
@@ -130,6 +131,7 @@ pub use policy::{
     RoutePolicy, SPARE_MANAGER_LABEL,
 };
 pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest};
+pub use proxy_probe::{AddressHistory, FaultEffect, ProxyFault, ProxyProbe, ProxyProbeReport};
 pub use raft_settings::{InvalidRaftSettings, RaftSettings, RaftTicks};
 pub use reference::{
     ConfigReference, ConfigTarget, DataSelection, DependencyFile, DependencyRef, FileMode, FileTarget, InvalidFileMode,

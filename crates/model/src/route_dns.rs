@@ -1,6 +1,6 @@
 //! DNS failover: the names whose A and AAAA records follow the healthy proxy nodes.
 
-use crate::{NodeId, Timestamp};
+use crate::{AddressHistory, FaultEffect, NodeId, ProxyFault, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ pub struct RouteDnsPolicy {
     pub ttl: Duration,
 }
 
-/// The progress of DNS failover.
+/// The progress of DNS failover, and the results of probing the proxy nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteDnsState {
@@ -24,6 +24,12 @@ pub struct RouteDnsState {
     pub names: BTreeMap<String, PublishedName>,
     /// The nodes that are in DNS, are about to enter it, or have recently left it.
     pub nodes: BTreeMap<NodeId, DnsNode>,
+    /// The confirmed faults of proxy nodes. Those that concern tasks are also found while DNS failover is off.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub faults: BTreeMap<NodeId, ProxyFault>,
+    /// What earlier probes have shown about the public addresses.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub history: BTreeMap<IpAddr, AddressHistory>,
 }
 
 /// The address records of one name, as the DNS provider last confirmed them.
@@ -96,6 +102,11 @@ impl RouteDnsState {
                 .iter()
                 .all(|address| records.addresses.contains(address) || records.foreign.contains(address))
         })
+    }
+
+    /// Returns true if probes have shown that the node should get no visitors.
+    pub fn is_excluded(&self, node: &NodeId) -> bool {
+        self.faults.get(node).is_some_and(|fault| fault.effect() == FaultEffect::Exclusion)
     }
 
     /// Returns the nodes to which DNS may send clients. They run the proxy even if they are no longer route nodes.

@@ -2,6 +2,7 @@
 //! operations, and the background jobs in [`leader_tasks`].
 
 pub(crate) mod leader_tasks;
+mod proxy_probes;
 pub(crate) mod task_runner;
 pub(crate) mod volume_executor;
 
@@ -51,6 +52,8 @@ pub(crate) struct LeaderParts {
     pub(crate) wakes: watch::Sender<()>,
     /// Performs the I/O of volume operations.
     pub(crate) volumes: Arc<dyn VolumeExecutor>,
+    /// Sends requests to agents.
+    pub(crate) calls: dispatcher::Relay<dispatcher::ExecCalls>,
     /// Injected bugs, for the simulation only.
     pub(crate) injected_bug: control::InjectedBugs,
 }
@@ -105,6 +108,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
         control_drivers::autoscale::run(store.clone(), env.clock.clone(), load, wakes, bugs)
     };
     let drills = || control_drivers::drills::run(store.clone(), env.clock.clone(), env.rand.clone(), bugs);
+    let probes = || proxy_probes::run(store.clone(), env.clock.clone(), leader.calls.clone());
     let dns = || fail_over_dns(store.clone(), leader.raft.clone(), leader.suspects.clone(), env.clone());
     // The parts that act on what users store restart alone. An object that makes one of them panic would otherwise
     // restart every manager in turn, and nobody would send the alert.
@@ -119,6 +123,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
         reconcile_group(leader, &store, term),
         restart_on_panic("leader tasks", duties),
         restart_on_panic("certificates", || acme::run(&*store, env)),
+        restart_on_panic("proxy probes", || leader.control.run(probes())),
         restart_on_panic("DNS failover", || leader.control.run(dns())),
     );
 }

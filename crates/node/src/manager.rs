@@ -291,6 +291,7 @@ impl Manager {
             load: manager.load.clone(),
             wakes: manager.wakes.clone(),
             volumes,
+            calls: manager.calls.clone(),
             injected_bug: parts.control_bug,
         };
         tasks.spawn("leader", run_while_leader(leader));

@@ -294,6 +294,10 @@ impl ConnectionContext {
         let address = client.address.to_canonical();
         if self.forwarder.snapshot.borrow().balancers.iter().any(|known| known.contains(&address)) {
             let header = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client_address(&mut stream)).await?;
+            // Health checks and the probes of other nodes close their connections without sending anything.
+            if header.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
+                return Ok(());
+            }
             let header = header.inspect_err(|error| tracing::info!(balancer = %address, %error, "failed to read the PROXY protocol header; closing the connection"));
             client.address = header?.unwrap_or(address);
         }

@@ -140,6 +140,7 @@ impl fmt::Debug for agent_message::Body {
             Body::SavedLogList(list) => write!(f, "SavedLogList({} bytes)", list.len()),
             Body::AccessLogPage(page) => write!(f, "AccessLogPage({} bytes)", page.len()),
             Body::HostFacts(facts) => write!(f, "HostFacts({} bytes)", facts.len()),
+            Body::ProxiesProbed(report) => write!(f, "ProxiesProbed({} bytes)", report.len()),
             Body::Probed(report) => write!(f, "Probed({} bytes)", report.len()),
             Body::VolumeProgress(progress) => write!(f, "VolumeProgress({} bytes)", progress.len()),
             Body::VolumeResult(result) => write!(f, "VolumeResult({} bytes)", result.len()),
@@ -170,6 +171,7 @@ impl fmt::Debug for call::What {
             What::SavedLogs(query) => write!(f, "SavedLogs({} bytes)", query.len()),
             What::AccessLog(query) => write!(f, "AccessLog({} bytes)", query.len()),
             What::DescribeHost(_) => f.write_str("DescribeHost"),
+            What::ProbeProxies(request) => write!(f, "ProbeProxies({} bytes)", request.len()),
             What::Probe(request) => write!(f, "Probe({} bytes)", request.len()),
             What::Volume(request) => write!(f, "Volume({} bytes)", request.len()),
         }

@@ -5,8 +5,10 @@ use super::world::{Phase, World};
 use crate::layer3::Bug;
 use crate::rng::SeededRand;
 use control::InjectedBugs;
-use control::route_dns::{self, RecordChange};
-use model::{Availability, ClusterSpec, Node, NodeState, RouteDnsPolicy, Timestamp};
+use control::route_dns::{self, ProbeJudge, RecordChange};
+use model::{
+    Availability, ClusterSpec, Node, NodeId, NodeState, ProxyProbe, ProxyProbeReport, RouteDnsPolicy, Timestamp,
+};
 use parking_lot::Mutex;
 use seams::Clock;
 use std::collections::BTreeSet;
@@ -27,6 +29,8 @@ pub(super) struct SimDns {
     rand: SeededRand,
     /// The records that existed before the swarm.
     foreign: BTreeSet<IpAddr>,
+    /// The address of a worker that is alive, but whose public link is down.
+    unplugged: Option<IpAddr>,
     records: Mutex<BTreeSet<IpAddr>>,
     /// The number of requests that have not landed yet.
     pending: Mutex<usize>,
@@ -41,13 +45,15 @@ fn address(worker: usize) -> IpAddr {
 
 impl SimDns {
     /// Returns the provider if the seed has DNS failover. In half of those runs, the first worker already has a record.
+    /// In a third of them, the second worker is unplugged.
     pub(super) fn for_seed(seed: u64, bug: Option<Bug>) -> Option<SimDns> {
         let is_forced = bug == Some(Bug::AdoptDnsRecords);
         (is_forced || seed % DNS_SEEDS == DNS_SEEDS - 1).then(|| {
             let has_foreign = is_forced || (seed / DNS_SEEDS).is_multiple_of(2);
             let foreign: BTreeSet<IpAddr> = has_foreign.then(|| address(0)).into_iter().collect();
             let records = Mutex::new(foreign.clone());
-            SimDns { rand: SeededRand::new(seed, "dns"), foreign, records, pending: Mutex::new(0) }
+            let unplugged = (seed / DNS_SEEDS % 3 == 1).then(|| address(1));
+            SimDns { rand: SeededRand::new(seed, "dns"), foreign, unplugged, records, pending: Mutex::new(0) }
         })
     }
 
@@ -71,8 +77,15 @@ impl SimDns {
         bugs: InjectedBugs,
     ) {
         let now = || Timestamp::from_unix(clock.unix_now());
+        let mut judge = ProbeJudge::default();
         loop {
             sleep(PASS_INTERVAL).await;
+            let state = store.local();
+            let round = route_dns::plan_probes(&state, route_dns::probed_proxies(&state));
+            let reports = round.requests.iter().map(|(node, request)| self.probe(node, request)).collect();
+            if let Some(transaction) = judge.judge(&state, &round, &reports, now()) {
+                let _retried_next_pass = store.propose(transaction).await;
+            }
             let selection = route_dns::select_nodes(&store.local(), &BTreeSet::new(), now());
             if let Some(transaction) = selection {
                 let _retried_next_pass = store.propose(transaction).await;
@@ -93,6 +106,14 @@ impl SimDns {
                 }
             }
         }
+    }
+
+    /// Returns a node's report. The unplugged worker reaches nobody, and nobody reaches it.
+    fn probe(&self, node: &NodeId, request: &ProxyProbe) -> (NodeId, ProxyProbeReport) {
+        let is_up = |address: &IpAddr| self.unplugged != Some(*address);
+        let proxies = request.proxies.iter().copied().filter(|to| is_up(&to.ip()) && request.own.iter().all(is_up));
+        let links = request.own.iter().map(|address| (*address, is_up(address))).collect();
+        (node.clone(), ProxyProbeReport { proxies: proxies.collect(), links, ..ProxyProbeReport::default() })
     }
 
     /// Sends a request, which lands even if its sender crashes. Returns whether it was confirmed in time.
@@ -130,7 +151,8 @@ impl SimDns {
     pub(super) fn divergence(&self, state: &Snapshot) -> Option<String> {
         let active = state.nodes().filter(|node| node.spec.availability != Availability::Drain);
         let ready = active.filter(|node| node.status.state == NodeState::Ready);
-        let healthy: BTreeSet<IpAddr> = ready.filter_map(|node| node.data_path()).collect();
+        let healthy: BTreeSet<IpAddr> =
+            ready.filter_map(|node| node.data_path()).filter(|address| self.unplugged != Some(*address)).collect();
         let records = self.records.lock().clone();
         let is_correct = !records.is_disjoint(&healthy) && records.is_subset(&(&healthy | &self.foreign));
         let has_converged = *self.pending.lock() == 0 && (is_correct || healthy.is_empty());

@@ -25,6 +25,9 @@ const HOST: &str = "shop.example.org";
 /// A name that also has a record that the swarm did not create.
 const SHARED_NAME: &str = "shared.example.org";
 const KEY: &str = "c2VjcmV0LWZvci10ZXN0cy1zZWNyZXQtZm9yLXRlc3Rz";
+const DROP_VISITORS: &str = "add table inet visitors; \
+    add chain inet visitors input { type filter hook input priority -10; }; \
+    add rule inet visitors input tcp dport 80 drop";
 const KNOT_CONFIG: &str = "server:
   rundir: DIRECTORY
   listen: ADDRESS@53
@@ -72,6 +75,15 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     lose_and_regain(cluster, leader, "the leader").await?;
     let follower = (cluster.leader().await? + 1) % MANAGERS.len();
     lose_and_regain(cluster, follower, "a follower").await?;
+
+    log_step("the leader's firewall drops visitors, and then accepts them again");
+    let leader = cluster.leader().await?;
+    nft(cluster, leader, DROP_VISITORS).await?;
+    wait_for_records(cluster, &[(leader + 1) % MANAGERS.len(), (leader + 2) % MANAGERS.len()]).await?;
+    let is_listed = |list: &str| list.contains("the other nodes cannot reach");
+    Cli::swarmlite().until(&cluster.nodes[leader], &["alert", "ls"], "the alert is listed", is_listed).await?;
+    nft(cluster, leader, "delete table inet visitors").await?;
+    wait_until_all_serve(cluster).await?;
 
     log_step("drain a follower, and turn it off");
     let leader = cluster.leader().await?;
@@ -259,6 +271,13 @@ async fn query(cluster: &Cluster, name: &str, kind: &str) -> Outcome<Vec<(Durati
         _ => None,
     };
     Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(record).collect())
+}
+
+/// Changes a node's firewall.
+async fn nft(cluster: &Cluster, node: usize, script: &str) -> Outcome<()> {
+    let mut nft = tokio::process::Command::from(cluster.network().command(node, Path::new("nft")));
+    let output = nft.arg(script).output().await.map_err(|error| format!("failed to run nft: {error}"))?;
+    ensure(output.status.success(), format!("nft failed: {}", String::from_utf8_lossy(&output.stderr)))
 }
 
 /// Runs a `swarmlite` command that must succeed. Its arguments are separated by whitespace.

@@ -243,6 +243,7 @@ impl Dispatcher for MockManager {
             gossip_off: false,
             availability: "drain".into(),
             routing: None,
+            unreachable: false,
         };
         let stream = futures::stream::once(async { Ok(hello) }).chain(requests);
         Ok(Response::new(self.until_killed(stream.boxed())))

@@ -33,6 +33,6 @@ fn body(status: DnsStatus) -> RouteDns {
         names: names.collect(),
         nodes: nodes.collect(),
         problems: status.problems.into_iter().map(|problem| problem.message).collect(),
-        warnings: status.risks.into_values().collect(),
+        warnings: status.risks.into_values().chain(status.private).chain(status.unverified).collect(),
     }
 }

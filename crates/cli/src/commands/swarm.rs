@@ -3,7 +3,7 @@
 use crate::client::{ClientError, decode};
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::swarm_policy::{PolicyFlags, encrypts_all, route_dns_names};
-use crate::commands::{backup, join_token, network, swarm_ca, unlock};
+use crate::commands::{backup, join_token, network, route, swarm_ca, unlock};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts::{self, ExternalCaFlag};
@@ -359,6 +359,9 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
             "The DNS records of {} stay as they are and no longer fail over. Change or delete them at the DNS provider.",
             Vec::from_iter(dropped).join(", ")
         ));
+    }
+    if !route_dns_names(&spec.labels).is_subset(&route_dns_names(&swarm.spec.labels)) {
+        route::dns::warn(ctx).await;
     }
     if switches_encryption {
         ctx.note(

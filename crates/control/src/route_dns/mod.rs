@@ -4,19 +4,26 @@
 //! which nodes belong in DNS. [`plan`] compares that selection with the records of one name. The `acme` crate runs both
 //! on the leader and calls the DNS provider.
 //!
+//! A node can be alive and still unable to serve. [`plan_probes`] therefore lets the nodes probe each other's public
+//! addresses and the tasks, and [`ProbeJudge`] compares their reports and stores the faults.
+//!
 //! A drain does not stop a node's proxy, and a node that stops being a route node keeps its proxy until clients can no
 //! longer have its address. `swarmlite leave`, `node rm --force`, turning routes off and a shutdown do not wait. To
 //! avoid errors, drain the node first, and wait until its state is [`NodeDnsState::Drained`].
 
 mod addresses;
 mod nodes;
+mod probes;
 mod records;
 #[cfg(test)]
 mod tests;
+mod verdicts;
 
 pub use addresses::{PUBLIC_ADDR_LABEL, parse_public_addresses, public_addresses};
 pub use nodes::{NodeDnsState, node_states, select_nodes};
+pub use probes::{ProbeRound, ProbedProxies, plan_probes, probed_proxies};
 pub use records::{RecordChange, RecordPlan, confirm, plan, record_failure, wanted_addresses};
+pub use verdicts::{ProbeJudge, ProbeReports};
 
 use model::{Cluster, RouteDnsState, Timestamp};
 use store::Transaction;

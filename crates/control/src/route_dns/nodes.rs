@@ -58,6 +58,8 @@ pub enum NodeDnsState {
     Disconnected,
     /// The node's proxy does not run, or cannot reach tasks because the node cannot use swarm networks.
     ProxyError,
+    /// Probes have shown that visitors cannot reach the tasks through the node.
+    Unreachable,
     /// The node has no public address.
     NoAddress,
     /// The node advertises a private address and has no label, while other route nodes have public addresses.
@@ -134,6 +136,15 @@ pub fn select_nodes(snapshot: &Snapshot, lost: &BTreeSet<NodeId>, now: Timestamp
     store_state(cluster, state, now)
 }
 
+/// Returns the route nodes that get visitors unless they fail the probes, with their public addresses.
+pub(super) fn candidates<'a>(snapshot: &'a Snapshot, policy: &ClusterPolicy) -> Vec<(&'a NodeId, Vec<IpAddr>)> {
+    let mut assessed = assess(snapshot, policy, &BTreeSet::new());
+    assessed.retain(|_, (health, _)| {
+        matches!(health, Health::Serving | Health::Unconfirmed | Health::Failed(NodeDnsState::Unreachable))
+    });
+    assessed.into_iter().map(|(id, (_, addresses))| (id, addresses)).collect()
+}
+
 /// The health and the public addresses of each route node.
 type Assessments<'a> = BTreeMap<&'a NodeId, (Health, Vec<IpAddr>)>;
 
@@ -142,14 +153,16 @@ fn assess<'a>(snapshot: &'a Snapshot, policy: &ClusterPolicy, lost: &BTreeSet<No
     let route_nodes: Vec<(&Node, Vec<IpAddr>)> = route_nodes.map(|node| (&**node, public_addresses(node))).collect();
     let is_public = |address: &IpAddr| !is_private_address(*address);
     let has_public = route_nodes.iter().any(|(_, addresses)| addresses.iter().any(is_public));
+    let is_excluded = |id: &NodeId| snapshot.cluster().is_some_and(|cluster| cluster.route_dns.is_excluded(id));
+    let needs_address = policy.route_dns.is_some();
     let health = |node: &Node, addresses: &[IpAddr]| {
         if node.spec.availability == Availability::Drain {
             return Health::Excluded(NodeDnsState::Drained);
         }
-        if addresses.is_empty() {
+        if needs_address && addresses.is_empty() {
             return Health::Excluded(NodeDnsState::NoAddress);
         }
-        if has_public && label(node).is_none() && !addresses.iter().any(is_public) {
+        if needs_address && has_public && label(node).is_none() && !addresses.iter().any(is_public) {
             return Health::Excluded(NodeDnsState::PrivateAddress);
         }
         let has_error = node.description.as_ref().is_some_and(|d| d.proxy_error.is_some() || d.no_networks.is_some());
@@ -157,6 +170,7 @@ fn assess<'a>(snapshot: &'a Snapshot, policy: &ClusterPolicy, lost: &BTreeSet<No
             NodeState::Down => Health::Failed(NodeDnsState::Down),
             NodeState::Ready if lost.contains(&node.id) => Health::Failed(NodeDnsState::Down),
             _ if has_error => Health::Failed(NodeDnsState::ProxyError),
+            _ if is_excluded(&node.id) => Health::Failed(NodeDnsState::Unreachable),
             NodeState::Ready if node.description.is_some() => Health::Serving,
             NodeState::Ready | NodeState::Unknown | NodeState::Disconnected => Health::Unconfirmed,
         }

@@ -1,5 +1,7 @@
 //! Tests of the decisions, with an in-memory set of records.
 
+mod probes;
+
 use super::nodes::{INACTIVE_NAMES_MAX, SELECTED_MAX};
 use super::*;
 use crate::InjectedBugs;

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
 
-/// Returns one condition for each name with problems. It describes the first problem, which causes the others or also
-/// needs the user.
+/// Returns one condition for each name or node with problems. It describes the first problem, which causes the others
+/// or also needs the user.
 pub(super) fn conditions(snapshot: &Snapshot, delay: Duration, now: Timestamp) -> Vec<Condition> {
     let mut problems = route_dns::status(snapshot, now).map(|status| status.problems).unwrap_or_default();
-    let critical: BTreeSet<String> = problems.iter().filter(|p| p.is_critical).map(|p| p.name.clone()).collect();
-    problems.dedup_by(|later, first| later.name == first.name);
+    let critical: BTreeSet<String> = problems.iter().filter(|p| p.is_critical).map(|p| p.subject.clone()).collect();
+    problems.dedup_by(|later, first| later.subject == first.subject);
     let conditions = problems.into_iter().map(|problem| Condition {
-        is_critical: critical.contains(&problem.name),
+        is_critical: critical.contains(&problem.subject),
         since: problem.since,
-        ..Condition::new(AlertKind::DnsFailing.key(&problem.name), problem.message, delay)
+        ..Condition::new(AlertKind::DnsFailing.key(&problem.subject), problem.message, delay)
     });
     conditions.collect()
 }

@@ -50,7 +50,7 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     };
     let mut all: Vec<Finding> = ranked.into_iter().map(describe).collect();
     all.extend(routes(case, &conditions, &settings));
-    all.extend(foreign_records(case));
+    all.extend(dns_advice(case));
     all.extend(drained_nodes(case));
     all.extend([manager_count(case), root_expiry(case), volumes_without_backups(case)].into_iter().flatten());
     all
@@ -124,11 +124,17 @@ fn routes(case: &Case<'_>, conditions: &[Condition], settings: &AlertSettings) -
     all
 }
 
-/// Reports the records of proxy nodes that DNS failover would not remove.
-fn foreign_records(case: &Case<'_>) -> Vec<Finding> {
-    let risks = route_dns::status(case.snapshot, case.now).map(|status| status.risks).unwrap_or_default();
+/// Reports the warnings of DNS failover.
+fn dns_advice(case: &Case<'_>) -> Vec<Finding> {
+    let Some(status) = route_dns::status(case.snapshot, case.now) else { return Vec::new() };
     let remedy = "Delete one record at a time at the DNS provider, and wait until the swarm has created its own.";
-    risks.iter().map(|(name, message)| Advice.finding("dns-foreign", name, message, remedy)).collect()
+    let foreign = status.risks.iter().map(|(name, message)| Advice.finding("dns-foreign", name, message, remedy));
+    let remedy = "None is needed if all visitors are on the private network.";
+    let private = status.private.map(|message| Advice.finding("dns-private", "", &message, remedy));
+    let remedy = "Test the addresses from outside. If they answer, a firewall or a router without hairpin routing \
+                  blocks only the nodes.";
+    let unverified = status.unverified.map(|message| Advice.finding("dns-unverified", "", &message, remedy));
+    foreign.chain(private).chain(unverified).collect()
 }
 
 /// Reports the drained nodes that are down, which the alert rules ignore.

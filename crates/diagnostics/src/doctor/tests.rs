@@ -123,6 +123,42 @@ fn missing_or_incomplete_encryption_is_reported() {
     assert!(fixture.findings().iter().any(|finding| finding.message.ends_with("stage `required`: h2")));
 }
 
+// Promise: dns-status
+#[test]
+fn private_and_unverified_addresses_get_advice() {
+    let mut fixture = Fixture::new(2);
+    let policy = model::RouteDnsPolicy { names: ["edge.example.org".to_owned()].into(), ttl: Duration::from_secs(60) };
+    (fixture.cluster.spec.policy.route_nodes, fixture.cluster.spec.policy.route_dns) = (Some(Vec::new()), Some(policy));
+    let about_dns = |fixture: &Fixture| -> Vec<(Severity, String)> {
+        let found = fixture.findings().into_iter().filter(|finding| finding.check.starts_with("dns-"));
+        found.map(|finding| (finding.severity, finding.check)).collect()
+    };
+    assert_eq!(about_dns(&fixture), [(Severity::Advice, "dns-private".to_owned())]);
+    fixture.nodes[0].spec.labels.insert(control::route_dns::PUBLIC_ADDR_LABEL.into(), "203.0.113.1".into());
+    assert_eq!(about_dns(&fixture), []);
+    let fault = model::ProxyFault::Unverified([203, 0, 113, 1].into());
+    fixture.cluster.route_dns.faults.insert(fixture.nodes[0].id.clone(), fault);
+    assert_eq!(about_dns(&fixture), [(Severity::Advice, "dns-unverified".to_owned())]);
+}
+
+// Promise: dns-probes
+#[test]
+fn proxy_that_reaches_no_task_is_a_problem_without_dns_failover() {
+    let (mut fixture, mut web) = (Fixture::new(2), service("web"));
+    web.spec.routes = vec!["a.org".parse().unwrap()];
+    let fault = model::ProxyFault::MissesTasks { services: [web.id.clone()].into(), is_outdone: true };
+    fixture.cluster.spec.policy.route_nodes = Some(Vec::new());
+    fixture.cluster.route_dns.faults.insert(fixture.nodes[1].id.clone(), fault);
+    fixture.services.push(web);
+    let is_named = |text: &String| text.contains("the proxy on h2 reaches none of its tasks");
+    let found = fixture.findings();
+    assert!(
+        found.iter().any(|finding| finding.severity == Severity::Problem && is_named(&finding.message)),
+        "{found:?}"
+    );
+    assert!(route_list::list(&fixture.snapshot(), |_| None, NOW)[0].problems.iter().any(is_named));
+}
+
 #[test]
 fn foreign_dns_record_of_a_proxy_node_is_reported() {
     let (mut fixture, name) = (Fixture::new(2), "edge.example.org");

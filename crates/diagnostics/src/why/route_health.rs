@@ -3,7 +3,7 @@
 
 use super::format::{DisplayNames, join_list};
 use control::routing;
-use model::{Listeners, NodeState, Service, ServiceId, Task, TaskState, Timestamp};
+use model::{Listeners, NodeState, ProxyFault, Service, ServiceId, Task, TaskState, Timestamp};
 use routes::Route;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +72,8 @@ impl<'a> RouteHealth<'a> {
         if ports.is_empty() {
             return Vec::new();
         }
-        let of_nodes = self.node_faults().iter().map(|fault| lasting(fault));
+        let cut_off = self.cut_off_proxies(service);
+        let of_nodes = self.node_faults().iter().chain(&cut_off).map(|fault| lasting(fault));
         // Routes from Traefik labels do not need the built-in proxy if Traefik itself runs on port 80 or 443.
         let needs_proxy =
             || !service.spec.routes.is_empty() || !*self.has_traefik.get_or_init(|| has_traefik(self.snapshot));
@@ -84,6 +85,23 @@ impl<'a> RouteHealth<'a> {
     /// Returns the faults of the proxy nodes, which affect every route.
     pub(super) fn node_faults(&self) -> &[String] {
         self.node_faults.get_or_init(|| node_faults(self.snapshot))
+    }
+
+    /// Describes the proxies that get visitors, but reach none of the service's tasks although other proxies do.
+    pub(super) fn cut_off_proxies(&self, service: &Service) -> Option<String> {
+        let cluster = self.snapshot.cluster()?;
+        let state = &cluster.route_dns;
+        let nodes = state.faults.iter().filter(|(id, fault)| {
+            matches!(fault, ProxyFault::MissesTasks { services, .. } if services.contains(&service.id))
+                && (cluster.spec.policy.route_dns.is_none() || state.nodes_in_use().any(|used| used == *id))
+        });
+        let names: Vec<String> = nodes.map(|(id, _)| DisplayNames(self.snapshot).node(id)).collect();
+        (!names.is_empty()).then(|| {
+            let names = join_list(&names, "and", NAMED_MAX);
+            format!(
+                "the proxy on {names} reaches none of its tasks, unlike other proxies: run `swarmlite network check`"
+            )
+        })
     }
 
     pub(super) fn port_fault(&self, service: &Service, port: Option<u16>) -> Option<RouteFault> {

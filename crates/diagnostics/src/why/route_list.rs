@@ -248,6 +248,7 @@ impl RouteLister<'_> {
 
     fn add_reachability(&self, status: &mut RouteStatus, is_active: bool) {
         status.problems.extend_from_slice(self.health.node_faults());
+        status.problems.extend(self.health.cut_off_proxies(&status.service));
         if !is_active {
             status.problems.push(match has_own_network(&status.service) {
                 true => format!(

@@ -24,6 +24,7 @@ impl HealthSource for FakeManager {
             since_leader_contact: Some(Duration::ZERO),
             engine_lost: false,
             has_networks: true,
+            is_unreachable: false,
         }
     }
 

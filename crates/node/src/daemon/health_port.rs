@@ -83,6 +83,7 @@ impl HealthSource for NodeSource {
         NodeHealth {
             state: standing,
             availability: session.availability,
+            is_unreachable: session.is_unreachable,
             since_leader_contact: session.disconnected_for(),
             engine_lost: networks.is_some_and(|networks| *networks.engine_lost.borrow()),
             has_networks: networks.is_some_and(|networks| {

@@ -2,14 +2,17 @@
 
 use crate::addr::Interfaces;
 use crate::image_rpc;
-use crate::member::host_facts;
 use crate::member::probe::Prober;
+use crate::member::{host_facts, proxy_probe};
 use crate::storage::state::Membership;
 use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use ca::Identity;
 use images::ImagePeer;
-use model::{DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, Role, VolumeFailure};
+use model::{
+    DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, ProxyProbe, ProxyProbeReport, Role, VolumeFailure,
+};
+use network::linux::IngressNet;
 use parking_lot::Mutex;
 use rpc::Channels;
 use seams::{BoxStream, DedicatedRuntime, Env, RandExt as _};
@@ -159,6 +162,12 @@ impl ManagerConnector for ManagerLink {
             Some(prober) => Some(prober.probe(&request, &*self.interfaces).await),
             None => None,
         }
+    }
+
+    async fn probe_proxies(&self, probe: ProxyProbe) -> Option<ProxyProbeReport> {
+        // A node with the embedded engine sends nothing, because its swarm has neither proxies nor containers.
+        self.prober.as_ref()?.networks.proxy_ports.get()?;
+        Some(proxy_probe::run(&probe, &*self.env.net, &IngressNet, &*self.interfaces).await)
     }
 
     async fn host_facts(&self) -> Option<HostFacts> {

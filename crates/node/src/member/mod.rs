@@ -10,6 +10,7 @@ pub(crate) mod join;
 pub(crate) mod manager_link;
 mod moved_managers;
 pub(crate) mod probe;
+mod proxy_probe;
 mod raft_group;
 mod session;
 

@@ -21,6 +21,13 @@ pub(super) async fn note(ctx: &Context) {
     }
 }
 
+/// Prints only the warnings, after a change of the settings. That change has succeeded, so an error is ignored.
+pub(crate) async fn warn(ctx: &Context) {
+    for warning in fetch(ctx).await.unwrap_or_default().warnings {
+        ctx.note(format_args!("WARNING: {}", printable(&warning)));
+    }
+}
+
 async fn fetch(ctx: &Context) -> Result<RouteDns, ClientError> {
     // The audit log would record the denied request of a limited user.
     let user: AccessGrant = ctx.client.get("/swarmlite/whoami", &[]).await?;

@@ -1,7 +1,7 @@
 //! The `swarmlite route` commands, for the routes of the built-in reverse proxy.
 
 mod check;
-mod dns;
+pub(super) mod dns;
 mod import_acme;
 mod list;
 mod logs;
