@@ -192,6 +192,7 @@ pub static TABLE: &[ApiRoute] = &[
     write("POST", "/swarmlite/access/{id}/revoke", Admin, |api, r, user| Box::pin(access::revoke(api, r, user))),
     write("DELETE", "/swarmlite/access/{id}", Admin, |api, _, user| Box::pin(access::remove(api, user))),
     read("GET", "/swarmlite/audit", Admin, |api, r, _| Box::pin(access::audit(api, r))),
+    read("GET", "/swarmlite/audit/full", Admin, |api, r, _| Box::pin(access::full_audit_parts(api, r))),
     read("GET", "/swarmlite/tokens", Viewer, |api, r, _| Box::pin(tokens::list(api, r))),
     write("POST", "/swarmlite/tokens", Admin, |api, r, _| Box::pin(tokens::create(api, r))),
     write("DELETE", "/swarmlite/tokens/{id}", Admin, |api, _, id| Box::pin(tokens::revoke(api, id))),

@@ -137,11 +137,24 @@ async fn audit_sends_its_filters_and_prints_the_entries() {
     let run = daemon.run(&words("audit --since 36500d --until 17 --stack shop --user ci --tail 2 --format json")).await;
     let first: Value = serde_json::from_str(run.stdout.lines().next().unwrap()).unwrap();
     assert_eq!(first["Stack"], "shop");
-    let lines: Vec<String> = daemon.requests().into_iter().map(|(line, _)| line).collect();
+    let lines: Vec<String> =
+        daemon.requests().into_iter().map(|(line, _)| line).filter(|line| !line.ends_with("/full")).collect();
     assert_eq!(
         lines,
         ["GET /v1.52/swarmlite/audit", "GET /v1.52/swarmlite/audit?since=0&until=17&stack=shop&user=ci&tail=2"]
     );
+}
+
+#[tokio::test]
+async fn audit_says_if_the_period_includes_dropped_entries() {
+    let daemon = FakeDaemon::start()
+        .on("GET /swarmlite/audit", Reply::json(json!([{"Time": "1970-01-01T00:01:00Z"}])))
+        .on("GET /swarmlite/audit/full", Reply::json(json!([{"Part": "changes", "Oldest": "1970-01-01T00:00:50Z"}])));
+    for (flags, expected) in [("", true), ("--since 49", true), ("--since 51", false), ("--tail 1", false)] {
+        let run = daemon.run(&words(&format!("audit {flags}"))).await;
+        let has_note = run.stderr.contains("no changes from before 1970-01-01T00:00:50Z");
+        assert_eq!((run.code, has_note), (Some(0), expected), "{flags}: {run:?}");
+    }
 }
 
 #[tokio::test]

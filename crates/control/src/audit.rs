@@ -2,12 +2,19 @@
 //! secret.
 
 use crate::access::stack_of;
-use model::{Cluster, Feature, Grant, Node, Service, ServiceSpec, StackCopy};
+use model::{
+    Cluster, ContainerSpec, CopyPhase, EndpointSpec, Feature, Grant, Node, Service, ServiceSpec, StackCopy, TaskSpec,
+    are_same_ports,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, Snapshot, Transaction};
 
+/// The action of the entry that a join leaves.
+pub const JOIN: &str = "node join";
 /// The maximum number of subjects of one transaction.
 const SUBJECTS_MAX: usize = 100;
+/// The detail of an update that leaves its object as it was.
+const NO_CHANGE: &str = "no change";
 
 /// An object that a request concerns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -58,7 +65,15 @@ fn is_side_effect(old: &Object, new: &Object, transaction: &Transaction) -> bool
 }
 
 fn removed(object: &Object) -> Option<Subject> {
-    Some(Subject { object: name_of(object)?, stack: stack_of(object).to_owned(), detail: String::new() })
+    let detail = match object {
+        // The entry of the node's join has only its ID.
+        Object::Node(node) => format!("ID {}", node.id),
+        Object::Image(image) if image.tags.len() > 1 => {
+            format!("tags {}", Vec::from_iter(image.tags.clone()).join(", "))
+        }
+        _ => String::new(),
+    };
+    Some(Subject { object: name_of(object)?, stack: stack_of(object).to_owned(), detail })
 }
 
 fn name_of(object: &Object) -> Option<String> {
@@ -86,7 +101,7 @@ fn describe(old: Option<&Object>, new: &Object) -> Option<Subject> {
         _ => match old.and_then(Object::dependency).zip(new.dependency()) {
             // A deployment also sends the secrets and configs that have not changed.
             Some((old, new)) if old.data_version == new.data_version && old.spec == new.spec => {
-                vec!["no change".to_owned()]
+                vec![NO_CHANGE.to_owned()]
             }
             Some((old, new)) => {
                 let data = (old.data_version != new.data_version).then(|| "data".to_owned());
@@ -116,48 +131,130 @@ fn changed_labels<'a>(
     old: &'a BTreeMap<String, String>,
     new: &'a BTreeMap<String, String>,
 ) -> impl Iterator<Item = String> {
-    changed_keys(old, new).into_iter().map(|key| format!("label {key}"))
+    let describe = |key: &String| format!("label {key}{}", if new.contains_key(key) { "" } else { " removed" });
+    changed_keys(old, new).into_iter().map(describe)
 }
 
 fn service_changes(old: &Service, new: &Service) -> Vec<String> {
-    let (old, new) = (&old.spec, &new.spec);
+    let (a, b) = (&old.spec, &new.spec);
+    // The other fields repeat labels, and a service cannot be renamed.
+    let ServiceSpec { labels, task, mode, update, rollback, endpoint, .. } = b;
+    // A client may spell out a default that the stored spec omits, or send a list in another order.
+    let (old_task, new_task) = (a.task.normalized(), task.normalized());
     let mut all = Vec::new();
-    all.extend((old.task.image_reference() != new.task.image_reference()).then(|| image(new)));
-    all.extend(new.replicas().filter(|_| old.mode != new.mode).map(|count| format!("replicas {count}")));
-    if let Some((old, new)) = old.task.container().zip(new.task.container()) {
-        all.extend(changed([
-            ("environment", old.env != new.env),
-            ("command", (&old.command, &old.args) != (&new.command, &new.args)),
-            ("mounts", old.mounts != new.mounts),
-            ("secrets", old.secrets != new.secrets),
-            ("configs", old.configs != new.configs),
-            ("privileges", (&old.cap_add, &old.privileges, &old.user) != (&new.cap_add, &new.privileges, &new.user)),
-            ("dropped capabilities", old.cap_drop != new.cap_drop),
-            ("sysctls", old.sysctls != new.sysctls),
-            ("health check", old.healthcheck != new.healthcheck),
-        ]));
-    }
+    all.extend((old_task.image_reference() != new_task.image_reference()).then(|| image(b)));
+    let count = || b.replicas().map_or_else(|| "mode".to_owned(), |count| format!("replicas {count}"));
+    all.extend((a.mode != *mode).then(count));
+    all.extend(task_changes(&old_task, &new_task));
+    let (ends, none) = ([&a.endpoint, endpoint], EndpointSpec::default());
+    let [before, after] = ends.map(|endpoint| endpoint.as_ref().unwrap_or(&none));
     all.extend(changed([
-        ("ports", old.endpoint != new.endpoint),
-        ("networks", old.task.networks != new.task.networks),
-        ("resources", old.task.resources != new.task.resources),
-        ("placement", old.task.placement != new.task.placement),
-        ("log driver", old.task.log_driver != new.task.log_driver),
-        ("forced", old.task.force_update != new.task.force_update),
+        ("ports", !are_same_ports(&before.ports, &after.ports)),
+        ("endpoint mode", before.mode != after.mode),
+        ("update settings", a.update != *update),
+        ("rollback settings", a.rollback != *rollback),
     ]));
-    all.extend(changed_labels(&old.labels, &new.labels));
-    if all.is_empty() && old != new {
-        all.push("other settings".to_owned());
+    all.extend(changed_labels(&a.labels, labels));
+    all.extend(changed([
+        ("new run", old.progress.job != new.progress.job),
+        ("canaries ended", old.progress.canary.is_some() && new.progress.canary.is_none()),
+    ]));
+    if all.is_empty() && old.progress == new.progress {
+        all.push(NO_CHANGE.to_owned());
     }
     all
 }
 
+fn task_changes(old: &TaskSpec, new: &TaskSpec) -> Vec<String> {
+    let TaskSpec { runtime, resources, restart, placement, log_driver, networks, force_update } = new;
+    let mut all: Vec<String> = match old.container().zip(new.container()) {
+        Some((old, new)) => container_changes(old, new),
+        None => changed([("plugin", old.runtime != *runtime)]).collect(),
+    };
+    all.extend(changed([
+        ("networks", old.networks != *networks),
+        ("resources", old.resources != *resources),
+        ("restart policy", old.restart != *restart),
+        ("placement", old.placement != *placement),
+        ("log driver", old.log_driver != *log_driver),
+        ("forced", old.force_update != *force_update),
+    ]));
+    all
+}
+
+/// Destructures the spec without `..`, so that a new field does not compile until it has a name here.
+fn container_changes(old: &ContainerSpec, new: &ContainerSpec) -> Vec<String> {
+    let ContainerSpec {
+        // `service_changes` describes these two.
+        image: _,
+        is_image_pushed: _,
+        labels,
+        command,
+        args,
+        hostname,
+        env,
+        dir,
+        user,
+        groups,
+        stop_signal,
+        stop_grace_period,
+        tty,
+        open_stdin,
+        read_only,
+        init,
+        mounts,
+        healthcheck,
+        hosts,
+        dns,
+        sysctls,
+        cap_add,
+        cap_drop,
+        ulimits,
+        registry_auth,
+        secrets,
+        configs,
+        oom_score_adj,
+        privileges,
+        host_access,
+    } = new;
+    let all = changed([
+        ("environment", old.env != *env),
+        ("command", (&old.command, &old.args) != (command, args)),
+        ("mounts", old.mounts != *mounts),
+        ("secrets", old.secrets != *secrets),
+        ("configs", old.configs != *configs),
+        ("privileges", (&old.cap_add, &old.privileges) != (cap_add, privileges)),
+        ("host access", old.host_access != *host_access),
+        ("user", (&old.user, &old.groups) != (user, groups)),
+        ("dropped capabilities", old.cap_drop != *cap_drop),
+        ("read-only root", old.read_only != *read_only),
+        ("sysctls", old.sysctls != *sysctls),
+        ("ulimits", old.ulimits != *ulimits),
+        ("OOM score", old.oom_score_adj != *oom_score_adj),
+        ("health check", old.healthcheck != *healthcheck),
+        ("container labels", old.labels != *labels),
+        ("hostname", old.hostname != *hostname),
+        ("hosts", old.hosts != *hosts),
+        ("DNS", old.dns != *dns),
+        ("working directory", old.dir != *dir),
+        ("stop settings", (&old.stop_signal, &old.stop_grace_period) != (stop_signal, stop_grace_period)),
+        ("terminal", (old.tty, old.open_stdin) != (*tty, *open_stdin)),
+        ("init", old.init != *init),
+        ("registry credentials", old.registry_auth != *registry_auth),
+    ]);
+    all.collect()
+}
+
 fn node_changes(old: &Node, new: &Node) -> Vec<String> {
     let (old, new) = (&old.spec, &new.spec);
+    if old == new {
+        return vec![NO_CHANGE.to_owned()];
+    }
     let role = (old.role != new.role).then(|| format!("role {}", new.role.as_str()));
     let availability =
         (old.availability != new.availability).then(|| format!("availability {}", new.availability.as_str()));
-    role.into_iter().chain(availability).chain(changed_labels(&old.labels, &new.labels)).collect()
+    let name = changed([("name", old.name != new.name)]);
+    role.into_iter().chain(availability).chain(name).chain(changed_labels(&old.labels, &new.labels)).collect()
 }
 
 /// Returns `None` if only the swarm's own bookkeeping changed.
@@ -168,7 +265,8 @@ fn cluster_change(old: &Cluster, new: &Cluster) -> Option<Subject> {
         return Some(Subject { object: user.clone(), stack: String::new(), detail });
     }
     if let Some(stack) = changed_keys(&old.stack_copies, &new.stack_copies).pop_first() {
-        let detail = new.stack_copies.get(stack).map(copy_summary).unwrap_or_default();
+        let copy = new.stack_copies.get(stack).filter(|copy| copy.phase != CopyPhase::Removing);
+        let detail = copy.map(copy_summary).unwrap_or_default();
         return Some(Subject { object: stack.clone(), stack: stack.clone(), detail });
     }
     // Creating a login also drops the expired ones, so look for a new one first.
@@ -190,8 +288,15 @@ fn cluster_change(old: &Cluster, new: &Cluster) -> Option<Subject> {
         ("external CAs", a.external_cas != b.external_cas),
         ("root CA", old.signing_root() != new.signing_root()),
         ("unlock key", before.unlock_key != after.unlock_key),
-        ("join tokens", old.join_tokens != new.join_tokens || before.tokens != after.tokens),
+        ("worker join token", old.join_tokens.worker != new.join_tokens.worker),
+        ("manager join token", old.join_tokens.manager != new.join_tokens.manager),
+        ("name", a.name != b.name),
     ]));
+    // Creating a token also drops the expired ones.
+    let tokens = changed_keys(&before.tokens, &after.tokens);
+    let has_new = tokens.iter().any(|id| after.tokens.contains_key(*id));
+    let kept = if has_new { &after.tokens } else { &before.tokens };
+    all.extend(tokens.into_iter().filter_map(|id| Some(format!("{} join token {id}", kept.get(id)?.role.as_str()))));
     (!all.is_empty()).then(|| Subject { object: "swarm".to_owned(), stack: String::new(), detail: all.join(", ") })
 }
 
@@ -206,7 +311,8 @@ fn copy_summary(copy: &StackCopy) -> String {
 /// Returns the role and the differences. A whole grant can be longer than an entry, which would then omit the change.
 fn grant_change(old: Option<&Grant>, new: &Grant) -> String {
     let (before, after) = (old.map(grant_items).unwrap_or_default(), grant_items(new));
-    let mut all = vec![format!("role {}", new.role.as_str())];
+    let was = old.filter(|old| old.role != new.role).map(|old| format!(" (was {})", old.role.as_str()));
+    let mut all = vec![format!("role {}{}", new.role.as_str(), was.unwrap_or_default())];
     for (verb, items) in [("added", after.difference(&before)), ("removed", before.difference(&after))] {
         let items: Vec<&str> = items.map(String::as_str).collect();
         all.extend((!items.is_empty()).then(|| format!("{verb} {}", items.join(", "))));

@@ -61,4 +61,12 @@ bodies! {
         /// The number of this user's earlier rejections that the rate limit left out.
         "Omitted" omitted: u64, "omit";
     }
+
+    /// A part of the audit log that is full, and so drops its oldest entries.
+    pub struct FullAuditPart {
+        /// `changes`, `commands` or `rejections`.
+        "Part" part: String;
+        /// The time of the oldest entry that the part still has.
+        "Oldest" oldest: GoTime;
+    }
 }

@@ -211,6 +211,10 @@ impl dyn Transport + '_ {
     }
 }
 
+/// With this header, `GET /swarm` returns only the join token that its parameter `token` names. The audit log records
+/// each response with a token, and most commands need none.
+pub const TOKENS_ON_REQUEST_HEADER: &str = "x-swarmlite-tokens-on-request";
+
 /// Returns a request without its body. An invalid path or header is reported when the body is added.
 pub fn request_head(method: &str, path: &str, query: Query<'_>, headers: Headers<'_>) -> Builder {
     let mut head = Builder::new()
@@ -218,6 +222,9 @@ pub fn request_head(method: &str, path: &str, query: Query<'_>, headers: Headers
         .uri(format!("/v{API_VERSION}{path}{}", query_string(query)))
         .header(header::HOST, "swarmlite")
         .header(header::USER_AGENT, concat!("swarmlite/", env!("CARGO_PKG_VERSION")));
+    if path == "/swarm" {
+        head = head.header(TOKENS_ON_REQUEST_HEADER, "1");
+    }
     if method == "POST" {
         head = head.header(header::CONTENT_TYPE, "application/json");
     }

@@ -61,7 +61,7 @@ mod validation;
 mod volume;
 mod watch;
 
-pub use access::{AccessGrant, AuditRecord};
+pub use access::{AccessGrant, AuditRecord, FullAuditPart};
 pub use address::is_ip_address;
 pub use alert::{AlertList, AlertSummary, WebhookStatus};
 pub use autoscale::AUTOSCALE_LABEL;

@@ -110,7 +110,7 @@ impl CaService {
         Signer::for_cluster(cluster).map_err(internal)?;
         let tx = match existing {
             Some(node) => tokens::readmission_transaction(cluster, node, availability, now),
-            None => tokens::admission_transaction(&state, cluster, &grant, id.clone(), availability, now)?,
+            None => tokens::admission_transaction(&state, cluster, &grant, id.clone(), availability, remote, now)?,
         };
         let index = match self.store.propose(tx).await {
             Err(ProposeError::Conflict(Conflict::Changed { .. } | Conflict::Exists(_) | Conflict::Missing(_))) => {

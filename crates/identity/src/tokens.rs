@@ -1,7 +1,9 @@
 //! Join token handling on a manager: rate-limited validation, use counting, and creation of the node.
 
 use ca::{JoinGrant, JoinTokenLimiter};
-use model::{Availability, Cluster, Meta, Node, NodeId, NodeSpec, NodeStatus, Timestamp, limits};
+use model::{
+    AuditEntry, AuditSection, Availability, Cluster, Meta, Node, NodeId, NodeSpec, NodeStatus, Timestamp, limits,
+};
 use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -124,6 +126,7 @@ pub(crate) fn admission_transaction(
     grant: &JoinGrant,
     id: NodeId,
     availability: Availability,
+    remote: IpAddr,
     now: Timestamp,
 ) -> Result<Transaction, Status> {
     if state.nodes().len() >= limits::NODES_MAX {
@@ -148,6 +151,10 @@ pub(crate) fn admission_transaction(
             tx.update(cluster)
         }
     };
+    let token = grant.token_id.as_ref().map_or_else(|| "permanent token".to_owned(), |id| format!("token {id}"));
+    let detail = format!("{}, ID {id}, {token}", grant.role.as_str());
+    let (from, action) = (format!("join-token {}", remote.to_canonical()), control::audit::JOIN.to_owned());
+    audit(state, &mut tx, AuditEntry { from, action, object: id.to_string(), detail, ..AuditEntry::default() });
     tx.create(Node {
         id,
         meta: Meta::default(),
@@ -157,6 +164,13 @@ pub(crate) fn admission_transaction(
         manager: None,
     });
     Ok(tx)
+}
+
+/// Adds an entry to the audit log. It counts as a command, so that the holder of a token cannot displace the changes.
+fn audit(state: &Snapshot, tx: &mut Transaction, entry: AuditEntry) {
+    if control::audit::is_kept(state) {
+        tx.audit.push(AuditEntry { at: tx.at, section: AuditSection::Commands, ..entry }.pack());
+    }
 }
 
 /// Builds the transaction that rolls back a join: it removes the node and refunds the token use. `admitted_at` is the
@@ -171,6 +185,8 @@ pub(crate) fn rollback_transaction(
     let node = state.node(id).filter(|node| node.meta.version == admitted_at)?;
     let mut tx = Transaction::new(now);
     tx.remove(id, node.meta.version);
+    let (action, detail) = ("node remove".to_owned(), "its join was not completed".to_owned());
+    audit(state, &mut tx, AuditEntry { action, object: id.to_string(), detail, ..AuditEntry::default() });
     if let (Some(token), Some(cluster)) = (token_id, state.cluster()) {
         let mut cluster = Cluster::clone(cluster);
         if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
@@ -277,6 +293,19 @@ mod tests {
     }
 
     const WRONG: &str = "A valid join token is necessary to join this cluster";
+
+    // Promise: audit-log
+    #[tokio::test]
+    async fn join_and_its_withdrawal_are_audited() {
+        let fixture = Fixture { secret: "s".repeat(25), ..Fixture::new().await };
+        let token = fixture.token("one", |_| ()).await;
+        let id = fixture.join(7, &token).await.expect("the node joins");
+        fixture.withdraw(&token).await;
+        let row = |e: AuditEntry| format!("{}|{}|{}", e.from, e.action, e.detail);
+        let rows: Vec<String> = fixture.store.local().audit_entries().map(row).collect();
+        let join = format!("join-token 10.0.0.7|node join|worker, ID {id}, token one");
+        assert_eq!(rows, [join.as_str(), "|node remove|its join was not completed"]);
+    }
 
     // Promise: join-guess
     #[tokio::test(start_paused = true)]

@@ -32,7 +32,7 @@ pub struct AuditEntry {
     pub stack: String,
     /// The changed fields, or the reason for a denial.
     pub detail: String,
-    /// The HTTP status of a rejected request, [`AuditEntry::CANCELED`], or 0.
+    /// The HTTP status of a rejected request, [`AuditEntry::UNKNOWN`], or 0.
     pub status: u16,
     /// The number of this user's earlier rejections that the rate limit left out.
     pub omitted: u64,
@@ -58,8 +58,8 @@ pub enum AuditSection {
 // === impl AuditEntry ===
 
 impl AuditEntry {
-    /// The status of a request whose client disconnected before the outcome was known.
-    pub const CANCELED: u16 = 499;
+    /// The status of a request whose outcome is unknown, because its client disconnected or its commit timed out.
+    pub const UNKNOWN: u16 = 499;
 
     /// Returns the stored form. It shortens the texts to their limits, and replaces control characters, which could forge
     /// output in a terminal.
@@ -82,7 +82,7 @@ impl AuditEntry {
         match self.status {
             0 => "ok",
             403 => "denied",
-            AuditEntry::CANCELED => "unknown",
+            AuditEntry::UNKNOWN => "unknown",
             _ => "failed",
         }
     }
@@ -109,6 +109,15 @@ impl PackedAuditEntry {
 // === impl AuditSection ===
 
 impl AuditSection {
+    /// Returns the name in the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            AuditSection::Changes => "changes",
+            AuditSection::Commands => "commands",
+            AuditSection::Rejections => "rejections",
+        }
+    }
+
     /// Returns the number of entries that the section keeps. Managers apply this limit with each log entry, so a
     /// release that changes it would disagree with the others.
     pub const fn capacity(self) -> usize {

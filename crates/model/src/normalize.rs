@@ -44,7 +44,7 @@ impl TaskSpec {
     }
 
     /// Returns the spec in canonical form.
-    fn normalized(&self) -> TaskSpec {
+    pub fn normalized(&self) -> TaskSpec {
         TaskSpec {
             runtime: match &self.runtime {
                 Runtime::Container(c) => Runtime::Container(normalize_container(c.clone())),

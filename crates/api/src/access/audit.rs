@@ -36,6 +36,8 @@ pub(crate) struct RequestAudit {
     pub(crate) subject: Subject,
     /// Whether the request ended in a transaction, or needed none.
     pub(crate) is_committed: bool,
+    /// Whether a transaction of the request may still commit.
+    pub(crate) is_unknown: bool,
     /// Whether the request's outcome has been considered for the log.
     pub(crate) is_finished: bool,
 }

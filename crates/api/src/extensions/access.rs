@@ -8,9 +8,10 @@ use crate::transport::request::{Request, unix_ns};
 use control::access::grants::{self, GrantError};
 use convert::access::{audit_record, parse_grant};
 use convert::rejection::no_cluster;
-use docker_api::{AccessGrant, Failure};
+use docker_api::{AccessGrant, Failure, FullAuditPart};
 use http::StatusCode;
-use model::{AccessRole, AuditEntry, Feature, Grant};
+use model::{AccessRole, AuditEntry, AuditSection, Feature, Grant, Timestamp};
+use std::collections::BTreeMap;
 use store::Snapshot;
 
 /// `GET /swarmlite/access`
@@ -91,6 +92,31 @@ fn concerns_stack(entry: &AuditEntry, stack: &str) -> bool {
     entry.stack == stack || (entry.action.starts_with("volume ") && has_prefix())
 }
 
+/// Names a joined node by its hostname, which the swarm learns only after the join.
+fn with_hostname(state: &Snapshot, mut entry: AuditEntry) -> AuditEntry {
+    let id = entry.object.parse().ok().filter(|_| entry.action == control::audit::JOIN);
+    if let Some(description) = id.and_then(|id| state.node(&id)?.description.as_ref()) {
+        entry.object.clone_from(&description.hostname);
+    }
+    entry
+}
+
+/// `GET /swarmlite/audit/full`
+pub(crate) async fn full_audit_parts(api: &Api, request: &Request) -> Result<Reply, Failure> {
+    let state = api.read(request).await?;
+    api.compute(move || {
+        let mut parts: BTreeMap<AuditSection, (Timestamp, usize)> = BTreeMap::new();
+        state.audit_entries().for_each(|entry| parts.entry(entry.section).or_insert((entry.at, 0)).1 += 1);
+        parts.retain(|section, (_, count)| *count >= section.capacity());
+        let part = |(section, (oldest, _)): (AuditSection, (Timestamp, usize))| FullAuditPart {
+            part: section.as_str().to_owned(),
+            oldest: convert::time(oldest),
+        };
+        json(&parts.into_iter().map(part).collect::<Vec<_>>())
+    })
+    .await
+}
+
 /// `GET /swarmlite/audit`
 pub(crate) async fn audit(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let query = request.query.clone();
@@ -108,7 +134,8 @@ pub(crate) async fn audit(api: &Api, request: &Request) -> Result<Reply, Failure
                 && (stack.is_empty() || concerns_stack(entry, stack))
                 && (user.is_empty() || entry.user == user)
         };
-        let mut entries: Vec<AuditEntry> = state.audit_entries().filter(is_selected).collect();
+        let mut entries: Vec<AuditEntry> =
+            state.audit_entries().filter(is_selected).map(|entry| with_hostname(&state, entry)).collect();
         entries.sort_by_key(|entry| entry.at);
         let skipped = entries.len().saturating_sub(limit);
         json(&entries.iter().skip(skipped).map(audit_record).collect::<Vec<_>>())

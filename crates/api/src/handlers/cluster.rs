@@ -5,10 +5,12 @@ use crate::swarm::{InitOptions, JoinOptions, LocalState};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, handlers::swarm_ca};
+use control::audit::Subject;
 use control::backup_settings::{REPOSITORY_LABEL, SwarmBackup};
 use control::change;
 use control::change::cluster::ClusterUpdate;
 use convert::rejection::no_cluster;
+use docker_api::client::TOKENS_ON_REQUEST_HEADER;
 use docker_api::errors::LeaveRisk;
 use docker_api::{Failure, InitRequest, JoinRequest, SwarmSpec, SwarmUpdate};
 use http::header;
@@ -157,9 +159,26 @@ pub(crate) async fn inspect(api: &Api, request: &Request) -> Result<Reply, Failu
     let snapshot = api.read(request).await?;
     let cluster = snapshot.cluster().ok_or_else(no_cluster)?;
     let mut shown = convert::swarm(cluster, &api.tls());
-    if !api.is_admin() {
-        // Hide the join tokens from read-only users, who could use them to add a worker or manager.
-        shown.join_tokens = docker_api::JoinTokens::default();
+    let tokens = std::mem::take(&mut shown.join_tokens);
+    let role = request.query.get("token");
+    // Hide the join tokens from read-only users, who could use them to add a worker or manager.
+    if !api.is_admin() || role.is_empty() && request.headers.contains_key(TOKENS_ON_REQUEST_HEADER) {
+        return Ok(json(&shown));
+    }
+    match role {
+        "" => shown.join_tokens = tokens,
+        "worker" => shown.join_tokens.worker = tokens.worker,
+        "manager" => shown.join_tokens.manager = tokens.manager,
+        _ => return Err(Failure::bad_request(format_args!("unknown token {role:.64}: use worker or manager"))),
+    }
+    // Docker's clients receive both tokens whenever they read the swarm's settings, and some poll them.
+    let detail = if role.is_empty() { "worker and manager, with the swarm's settings" } else { role }.to_owned();
+    api.set_audit_action("join-token read");
+    api.set_audit_subject(Subject { object: "swarm".to_owned(), stack: String::new(), detail });
+    if role.is_empty() {
+        api.record_repeated_request()
+    } else {
+        api.record_request(200, None)
     }
     Ok(json(&shown))
 }

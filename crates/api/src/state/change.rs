@@ -100,7 +100,10 @@ impl Api {
                 }
                 Err(ProposeError::Conflict(conflict))
                     if attempt < MAX_ATTEMPTS + cluster_retries && is_retryable(&conflict) => {}
-                Err(e) => return Err(propose_failure(e)),
+                Err(e) => {
+                    self.1.audit.lock().is_unknown = matches!(e, ProposeError::Unknown { .. });
+                    return Err(propose_failure(e));
+                }
             }
         }
         unreachable!("the last attempt returns")

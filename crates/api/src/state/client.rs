@@ -116,7 +116,7 @@ impl Api {
     pub(crate) fn record_canceled_request(&self) {
         let is_committed = self.1.audit.lock().is_committed;
         if !is_committed {
-            self.0.audit_queue.push(AuditEntry { status: AuditEntry::CANCELED, ..self.command_entry() });
+            self.0.audit_queue.push(AuditEntry { status: AuditEntry::UNKNOWN, ..self.command_entry() });
         }
     }
 
@@ -127,6 +127,7 @@ impl Api {
         if status >= 400 {
             let reason = denial.map(|text| text.trim_start_matches("permission denied: ").to_owned());
             let detail = reason.unwrap_or_else(|| format!("status {status}"));
+            let status = if self.1.audit.lock().is_unknown { AuditEntry::UNKNOWN } else { status };
             entry = AuditEntry { section: AuditSection::Rejections, status, detail, ..entry };
         }
         self.0.audit_queue.push(entry);

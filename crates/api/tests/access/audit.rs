@@ -3,8 +3,10 @@
 use super::fake_engine::HANGING;
 use super::{PATIENCE, Team, bind_mount, container, encode, merged, object, service, text};
 use docker_api::{AuditRecord, GoTime};
+use model::{AuditEntry, AuditSection, Timestamp};
 use serde_json::json;
 use std::time::Duration;
+use store::{StoreClient as _, Transaction};
 use tokio::time::{sleep, timeout};
 
 /// A value that must not reach the log.
@@ -164,10 +166,43 @@ async fn entry_of_a_changed_service_has_a_detail() {
     for (name, fields, expected) in [
         ("shop_a", json!({"Sysctls": {"net.core.somaxconn": "9"}}), "sysctls"),
         ("shop_b", json!({"Healthcheck": {"Test": ["CMD", "true"]}}), "health check"),
-        ("shop_c", json!({"Dir": "/srv"}), "other settings"),
+        ("shop_c", json!({"Dir": "/srv", "Image": "nginx:2"}), "image nginx:2, working directory"),
+        ("shop_d", json!({"User": "7", "ReadOnly": true}), "user, read-only root"),
+        ("shop_e", json!({"Init": false, "StopSignal": "SIGTERM"}), "no change"),
     ] {
         root.create(name, json!({})).await.ok(201);
         root.update("services", &service(name, container(fields)), "").await.ok(200);
         assert_eq!(team.audit("user=root&tail=1").await[0].detail, expected);
     }
+}
+
+// Promise: audit-log
+#[tokio::test]
+async fn each_requested_join_token_is_recorded_but_polling_only_once() {
+    let team = Team::new().await;
+    let root = team.root();
+    for path in ["/swarm", "/swarm", "/swarm?token=worker", "/swarm?token=worker"] {
+        let tokens = root.get(path).await.ok(200).json()["JoinTokens"].clone();
+        assert_eq!((tokens["Worker"] != "", tokens["Manager"] != ""), (true, path == "/swarm"));
+    }
+    root.get("/swarm?token=x").await.ok(400);
+    assert_eq!(team.user("ci").get("/swarm?token=worker").await.ok(200).json()["JoinTokens"]["Worker"], "");
+    team.wait_for_audit().await;
+    let entries = team.audit("user=root").await;
+    assert_eq!(rows(&entries), ["join-token read|swarm||ok"; 3]);
+    assert_eq!(entries[2].detail, "worker");
+    assert!(team.audit("user=ci").await.is_empty());
+}
+
+// Promise: audit-log
+#[tokio::test]
+async fn full_part_is_reported_with_its_oldest_entry() {
+    let team = Team::new().await;
+    assert_eq!(team.root().get("/swarmlite/audit/full").await.ok(200).json(), json!([]));
+    let section = AuditSection::Rejections;
+    let entry = |second: u64| AuditEntry { section, at: Timestamp(second * 1_000_000_000), ..Default::default() };
+    let audit = (0..section.capacity() as u64 + 5).map(|second| entry(second).pack()).collect();
+    team.world.store.propose(Transaction { audit, ..Transaction::default() }).await.unwrap();
+    let full = team.root().get("/swarmlite/audit/full").await.ok(200).json();
+    assert_eq!(full, json!([{"Part": "rejections", "Oldest": "1970-01-01T00:00:05Z"}]));
 }

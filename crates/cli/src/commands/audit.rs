@@ -1,13 +1,14 @@
 //! The `swarmlite audit` command, which prints the audit log.
 
 use super::access::unsupported;
+use crate::client::ClientError;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::count;
 use crate::format::view::{Row, TableView, row};
 use crate::opts;
 use clap::Args;
-use docker_api::AuditRecord;
+use docker_api::{AuditRecord, FullAuditPart, GoTime};
 use std::time::Duration;
 
 const VIEW: TableView = TableView {
@@ -52,8 +53,10 @@ pub(crate) struct AuditArgs {
 
 /// Prints the matching entries, oldest first.
 pub(crate) async fn run(ctx: &Context, args: AuditArgs) -> Result<(), CliError> {
+    let since = timestamp("since", &args.since.unwrap_or_default(), ctx.now()).map_err(CliError::Text)?;
+    let mut start: f64 = since.parse().unwrap_or_default();
     let mut query = vec![
-        ("since", timestamp("since", &args.since.unwrap_or_default(), ctx.now()).map_err(CliError::Text)?),
+        ("since", since),
         ("until", timestamp("until", &args.until.unwrap_or_default(), ctx.now()).map_err(CliError::Text)?),
         ("stack", args.stack.unwrap_or_default()),
         ("user", args.user.unwrap_or_default()),
@@ -61,8 +64,31 @@ pub(crate) async fn run(ctx: &Context, args: AuditArgs) -> Result<(), CliError> 
     ];
     query.retain(|(_, value)| !value.is_empty());
     let records: Vec<AuditRecord> = ctx.client.get("/swarmlite/audit", &query).await.map_err(unsupported)?;
+    let full: Vec<FullAuditPart> = match ctx.client.get("/swarmlite/audit/full", &[]).await {
+        // Release 0.3.0 does not report them.
+        Err(ClientError::Daemon { status: 404, .. }) => Vec::new(),
+        parts => parts?,
+    };
+    if let Some(first) = records.first().filter(|_| args.tail == Some(records.len() as u64)) {
+        start = seconds(first.time);
+    }
     let rows: Vec<Row> = records.into_iter().map(to_row).collect();
-    ctx.out(&VIEW.render(&rows, args.format.as_deref(), false)?)
+    ctx.out(&VIEW.render(&rows, args.format.as_deref(), false)?)?;
+    for FullAuditPart { part, oldest } in full.into_iter().filter(|part| start < seconds(part.oldest)) {
+        ctx.note(format_args!(
+            "Note: the audit log has no {part} from before {}, because it is full and older entries were dropped.",
+            format_time(oldest)
+        ));
+    }
+    Ok(())
+}
+
+fn seconds(time: GoTime) -> f64 {
+    time.timestamp().as_duration().as_secs_f64()
+}
+
+fn format_time(time: GoTime) -> String {
+    time.timestamp().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// Like `opts::timestamp`, but a time before the Unix epoch becomes 0.
@@ -77,7 +103,7 @@ fn to_row(record: AuditRecord) -> Row {
         omitted => format!("{} ({} not recorded)", record.detail, count(omitted as usize, "earlier rejection")),
     };
     row! {
-        "Time": record.time.timestamp().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+        "Time": format_time(record.time),
         "User": record.user,
         "From": record.from,
         "Node": record.node,

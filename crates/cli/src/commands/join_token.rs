@@ -132,13 +132,12 @@ async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) ->
         }
     }
     // Always request `/swarm` before `/info`. On a worker or a locked manager, only `/swarm` fails with a useful error.
-    let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
-    let token = swarm::token(&swarm, role)?;
+    let token = swarm::request_token(ctx, role).await?;
     if quiet {
         return ctx.line(token);
     }
     let info: Info = ctx.client.get("/info", &[]).await?;
-    swarm::print_join_command(ctx, &info.swarm.node_id, role).await
+    swarm::print_join_command(ctx, &info.swarm.node_id, role, &token).await
 }
 
 async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {

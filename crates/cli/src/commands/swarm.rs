@@ -229,7 +229,7 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
     let response = ctx.client.post("/swarm/init", &[], &request).await.map_err(with_address_hint)?;
     let id: String = decode("POST /swarm/init", &response)?;
     ctx.line(format!("Swarm initialized: current node ({id}) is now a manager.\n"))?;
-    print_join_command(ctx, &id, "worker").await?;
+    print_join_command(ctx, &id, "worker", &request_token(ctx, "worker").await?).await?;
     ctx.line("To add a manager to this swarm, run 'swarmlite swarm join-token manager' and follow the instructions.")?;
     if autolock {
         ctx.line("")?;
@@ -303,11 +303,15 @@ pub(crate) fn token<'a>(swarm: &'a Swarm, role: &str) -> Result<&'a str, CliErro
     }
 }
 
-pub(crate) async fn print_join_command(ctx: &Context, node_id: &str, role: &str) -> Result<(), CliError> {
+/// Requests a role's permanent join token. The audit log records that.
+pub(crate) async fn request_token(ctx: &Context, role: &str) -> Result<String, CliError> {
+    let swarm: Swarm = ctx.client.get("/swarm", &[("token", role.to_owned())]).await?;
+    token(&swarm, role).map(str::to_owned)
+}
+
+pub(crate) async fn print_join_command(ctx: &Context, node_id: &str, role: &str, token: &str) -> Result<(), CliError> {
     let node: Node = ctx.client.get(&format!("/nodes/{node_id}"), &[]).await?;
-    let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
     if let Some(manager) = &node.manager_status {
-        let token = token(&swarm, role)?;
         ctx.line(format!(
             "To add a {role} to this swarm, run the following command:\n\n    swarmlite swarm join --token {token} {}\n",
             manager.addr
