@@ -94,7 +94,7 @@ async fn services_and_containers_cannot_gain_privileges() {
     ci.create("shop_web", stopped.clone()).await.ok(201);
     for (fields, name) in [
         (json!({"CapabilityAdd": ["ALL"]}), "capabilit"),
-        (json!({"Sysctls": {"kernel.shmmax": "1"}}), "sysctl"),
+        (json!({"Sysctls": {"kernel.core_pattern": "1"}}), "sysctl"),
         (json!({"Privileges": {"Seccomp": {"Mode": "custom", "Profile": encode("{}")}}}), "seccomp"),
         (json!({"Privileges": {"SELinuxContext": {"Type": "spc_t"}}}), "SELinux"),
     ] {

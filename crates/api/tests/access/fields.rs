@@ -70,7 +70,7 @@ async fn denied_fields_are_denied_in_create_update_rollback_and_deployment() {
             json!({"Type": "volume", "Source": format!("shop_{name}"), "Target": "/v", "VolumeOptions": options});
         field("Mounts", json!([mount]), json!({"volumes": [format!("{name}:/v")]}))
     };
-    let sysctls = json!({"net.ipv4.ip_forward": "1"});
+    let sysctls = json!({"net.netfilter.nf_conntrack_max": "1"});
     let options = json!({"com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.forwarding=1"});
     let attachment = json!([{"Target": "shop_default", "DriverOpts": options}]);
     let ulimits = json!([{"Name": "rtprio", "Soft": 9, "Hard": 9}]);

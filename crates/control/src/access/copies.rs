@@ -22,7 +22,7 @@ impl Scope<'_> {
     /// Checks that the user may start a backup of `source`, which can stop its tasks and displace older backups.
     pub(crate) fn check_fresh_backup(&self, source: &str) -> Result<(), Denial> {
         if source.is_empty() || self.has_stack(source) {
-            return Ok(());
+            return self.check_backup_of(source).map_err(|denial| denial.or("omit --fresh"));
         }
         Err(Denial::needs_name(format!("back up stack {source}"), GrantedName::Stack, source).or("omit --fresh"))
     }

@@ -2,7 +2,7 @@
 
 use model::GrantedName;
 
-/// A denied request: the field or object, and the flags of `access grant` that would allow it. The text goes to the
+/// A denied request: the field or object, and the ways to proceed. The text goes to the
 /// user and to the audit log, so it names no object of another stack that the request did not name, and no value that
 /// could be secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,19 +11,35 @@ pub struct Denial {
     act: String,
     /// An alternative that needs no grant, such as "rename it".
     alternative: Option<String>,
-    /// The flags that would allow the act.
-    flags: String,
+    help: Help,
+}
+
+/// The help that the user can ask of an administrator. It is never the role `admin`, which would give the user more
+/// than any single request does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Help {
+    /// Running `access grant` with these flags.
+    Grant(String),
+    /// Making the request.
+    Request,
+    /// None, because the act would harm another stack whoever performs it.
+    Nothing,
 }
 
 impl Denial {
     /// Denies an act that `flags` would allow. `act` completes "user NAME may not …".
     pub fn new(act: impl Into<String>, flags: impl Into<String>) -> Denial {
-        Denial { act: act.into(), alternative: None, flags: flags.into() }
+        Denial { act: act.into(), alternative: None, help: Help::Grant(flags.into()) }
     }
 
     /// Denies an act that only an administrator may perform.
     pub fn needs_admin(act: impl Into<String>) -> Denial {
-        Denial::new(act, "--role admin")
+        Denial { act: act.into(), alternative: None, help: Help::Request }
+    }
+
+    /// Denies an act that would harm another stack. `remedy` is in the imperative.
+    pub(super) fn with_remedy(act: impl Into<String>, remedy: impl Into<String>) -> Denial {
+        Denial { act: act.into(), alternative: Some(remedy.into()), help: Help::Nothing }
     }
 
     /// Denies an act that needs `name` in the grant.
@@ -45,14 +61,15 @@ impl Denial {
 
     /// Returns the error message for `user`.
     pub fn message(&self, user: &str) -> String {
-        let alternative = self.alternative.as_ref().map(|text| format!("{text}, or ")).unwrap_or_default();
-        format!(
-            "permission denied: user {user} may not {}; {alternative}ask an administrator to run `swarmlite access \
-             grant {} {}`",
-            self.act,
-            quoted(user),
-            self.flags
-        )
+        let help = match &self.help {
+            Help::Grant(flags) => {
+                Some(format!("ask an administrator to run `swarmlite access grant {} {flags}`", quoted(user)))
+            }
+            Help::Request => Some("ask an administrator to do it".to_owned()),
+            Help::Nothing => None,
+        };
+        let advice: Vec<&str> = self.alternative.iter().chain(&help).map(String::as_str).collect();
+        format!("permission denied: user {user} may not {}; {}", self.act, advice.join(", or "))
     }
 }
 

@@ -7,6 +7,7 @@
 mod copies;
 mod denial;
 pub mod grants;
+mod hardening;
 mod ownership;
 mod routes;
 mod spec;
@@ -14,6 +15,7 @@ mod spec;
 mod tests;
 mod transaction;
 mod view;
+mod volumes;
 
 pub(crate) use self::routes::copies::check as check_copy_routes;
 pub use denial::Denial;

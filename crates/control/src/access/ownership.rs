@@ -6,7 +6,7 @@
 
 use super::denial::Denial;
 use model::{
-    Dependency, DependencyKind, Grant, GrantedName, NamePattern, STACK_LABEL, StackCopy, Task, VolumeName,
+    Dependency, DependencyKind, Grant, GrantedName, NamePattern, STACK_LABEL, ServiceName, StackCopy, Task, VolumeName,
     familiar_name,
 };
 use std::cell::OnceCell;
@@ -60,6 +60,12 @@ fn has_prefix(name: &str, stack: &str) -> bool {
     name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'))
 }
 
+/// Returns the stack whose volume it would be if the service wrote to it. The stack may have been removed, but its name
+/// is a prefix of both names.
+fn claim<'v>(volume: &'v str, service: &str) -> Option<&'v str> {
+    prefixes(volume, '_').find(|stack| has_prefix(service, stack))
+}
+
 impl<'a> Scope<'a> {
     /// Applies a grant to a state.
     pub fn new(state: &'a Snapshot, grant: &'a Grant) -> Scope<'a> {
@@ -111,6 +117,16 @@ impl<'a> Scope<'a> {
         stack.is_some_and(|stack| self.has_stack(stack))
     }
 
+    /// Returns true if `name` starts with the name of another stack, and with no longer granted one.
+    pub(super) fn is_foreign_name(&self, name: &str) -> bool {
+        !self.owns_name(name, '_') && prefixes(name, '_').any(|stack| self.known_stacks().contains(stack))
+    }
+
+    /// Returns true if `name` starts with a granted stack and `separator`, whether or not another stack claims it.
+    pub(super) fn looks_own(&self, name: &str, separator: char) -> bool {
+        prefixes(name, separator).any(|stack| self.has_stack(stack))
+    }
+
     /// Checks that an object with these labels belongs to a granted stack.
     pub(super) fn check_stack(&self, kind: &str, name: &str, labels: &BTreeMap<String, String>) -> Result<(), Denial> {
         match stack_in(labels) {
@@ -133,7 +149,7 @@ impl<'a> Scope<'a> {
         }
         if !self.owns_name(name, '_') {
             let act = format!("create {kind} {name}, whose name starts with that of another stack");
-            return Err(Denial::needs_admin(act).or("use another name"));
+            return Err(Denial::with_remedy(act, "use another name"));
         }
         Ok(())
     }
@@ -141,9 +157,13 @@ impl<'a> Scope<'a> {
     /// Returns true if services may mount the volume.
     pub(super) fn may_mount(&self, volume: &VolumeName) -> bool {
         let name = volume.as_str();
-        if self.grant.allows(GrantedName::Volume, name) && !name.starts_with(StackCopy::DRILL_PREFIX) {
-            return true;
-        }
+        self.grant.allows(GrantedName::Volume, name) && !name.starts_with(StackCopy::DRILL_PREFIX)
+            || self.owns_volume(volume)
+    }
+
+    /// Returns true if services may mount the volume without `--volume`.
+    fn owns_volume(&self, volume: &VolumeName) -> bool {
+        let name = volume.as_str();
         // The name of a copy has no underscore.
         let stack = name.split('_').next().unwrap_or_default();
         let copy = self.state.cluster().and_then(|cluster| cluster.stack_copies.get(stack));
@@ -151,18 +171,39 @@ impl<'a> Scope<'a> {
             return self.has_stack(stack);
         }
         let id = volume.into();
-        let users: Vec<bool> = self.state.services_referencing(&id).map(|user| self.owns(&user.spec.labels)).collect();
-        if !users.is_empty() {
-            return users.contains(&true) && prefixes(name, '_').any(|stack| self.has_stack(stack));
+        let users: Vec<&str> = self.state.services_referencing(&id).map(|user| stack_in(&user.spec.labels)).collect();
+        if users.iter().any(|stack| self.has_stack(stack)) {
+            return self.looks_own(name, '_');
         }
-        // The stack that wrote the data may have been removed. Its name is a prefix of both the volume and the service.
-        let copies =
-            self.state.volume(volume).into_iter().flat_map(|record| record.copies.iter().chain(&record.forgotten));
-        let is_own_writer = |service: &str| {
-            prefixes(name, '_').find(|stack| has_prefix(service, stack)).is_some_and(|stack| self.has_stack(stack))
-        };
+        let claims: Vec<Option<&str>> = self.writers(volume).map(|service| claim(name, service)).collect();
+        let is_unused = users.is_empty() && claims.is_empty();
+        // A stack keeps a volume that it has written to, also while only other stacks mount it.
         self.owns_name(name, '_')
-            && copies.flat_map(|copy| &copy.services).all(|service| is_own_writer(service.as_str()))
+            && (is_unused || claims.iter().any(Option::is_some))
+            && claims.iter().flatten().all(|stack| self.has_stack(stack))
+            && !users.iter().any(|stack| has_prefix(name, stack))
+    }
+
+    /// Returns the names of the services that have used the volume, including removed ones.
+    fn writers(&self, volume: &VolumeName) -> impl Iterator<Item = &'a str> + use<'a> {
+        let record = self.state.volume(volume);
+        let copies = record.into_iter().flat_map(|record| record.copies.iter().chain(&record.forgotten));
+        copies.flat_map(|copy| &copy.services).map(ServiceName::as_str)
+    }
+
+    /// Returns true if the volume is not the grant's own, and another stack uses it, has used it or has its name.
+    pub(super) fn is_foreign_volume(&self, volume: &VolumeName) -> bool {
+        let (name, id) = (volume.as_str(), volume.into());
+        let mut claims = self.writers(volume).filter_map(|service| claim(name, service));
+        let is_claimed = claims.any(|stack| !self.has_stack(stack))
+            || prefixes(name, '_').any(|stack| !self.has_stack(stack) && self.known_stacks().contains(stack));
+        // An ambiguous name counts as the grant's own once a service mounts it, which `--volume` may have allowed.
+        if self.owns_volume(volume) {
+            return is_claimed && self.grant.allows(GrantedName::Volume, name);
+        }
+        is_claimed
+            || self.state.services_referencing(&id).any(|user| !self.owns(&user.spec.labels))
+            || self.writers(volume).any(|service| !self.owns_name(service, '_'))
     }
 
     /// Returns true if services may mount every volume whose name starts with `start`.
@@ -176,6 +217,16 @@ impl<'a> Scope<'a> {
         self.owns_name(start, '_')
             && !self.known_stacks().iter().any(is_foreign)
             && recorded.chain(mounted).filter(|name| name.as_str().starts_with(start)).all(|name| self.may_mount(&name))
+    }
+
+    /// Returns the denial of `act` on a pushed image that is not the grant's own.
+    pub(super) fn image_denial(&self, act: &str, reference: &str) -> Denial {
+        let name = image_name(reference);
+        if !name.contains('/') && self.looks_own(&name, '-') {
+            let act = format!("{act} {name}, whose name also belongs to another stack");
+            return Denial::with_remedy(act, "give the image another name");
+        }
+        Denial::needs_name(format!("{act} {name}"), GrantedName::Image, &name)
     }
 
     /// Returns true if the user may push and run the image that `reference` names. A pushed image replaces a registry's

@@ -4,13 +4,14 @@
 //! compile until it is classified here. A field that is bound to `_` affects only the service's own containers.
 
 use super::denial::Denial;
+use super::hardening::{self, is_tmpfs_volume};
 use super::ownership::{Scope, granted_name, image_name, stack_in};
 use super::routes;
 use crate::{backup_settings, canary};
 use model::{
-    AppArmor, ContainerSpec, EndpointSpec, GrantedName, HostAccess, LogDriver, Mount, MountKind, NetworkRequest,
-    NetworkTarget, PUSHED_IMAGE_PREFIX, PortConfig, Privileges, ResourceRequirements, Runtime, STACK_LABEL, SeLinux,
-    Seccomp, Service, ServiceName, ServiceSpec, Task, TaskSpec, VolumeName,
+    AppArmor, ContainerSpec, EndpointSpec, GrantedName, HostAccess, Mount, MountKind, NetworkRequest, NetworkTarget,
+    PUSHED_IMAGE_PREFIX, PortConfig, Privileges, ResourceRequirements, Runtime, STACK_LABEL, SeLinux, Seccomp, Service,
+    ServiceName, ServiceSpec, Task, TaskSpec, VolumeName,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,30 +43,13 @@ const ALLOWED_LABELS: [&str; 22] = [
 ];
 /// The prefixes of container and volume labels that the swarm, the engine or Traefik act on.
 const RESERVED_LABELS: [&str; 4] = ["com.swarmlite.", "com.docker.swarm.", "com.docker.volume.", "traefik."];
-/// The log drivers that contact no server and run no plugin. The empty name selects the engine's default.
-const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
-/// The log options that name no address or file.
-const LOG_OPTIONS: [&str; 10] = [
-    "max-size",
-    "max-file",
-    "compress",
-    "mode",
-    "max-buffer-size",
-    "tag",
-    "labels",
-    "labels-regex",
-    "env",
-    "env-regex",
-];
-/// The process limits that cannot raise a scheduling priority.
-const ULIMITS: [&str; 5] = ["nofile", "nproc", "memlock", "stack", "core"];
 /// The placeholders that a volume name may use besides `.Service.Name`. The user does not choose their values.
 const VOLUME_PLACEHOLDERS: [&str; 6] =
     [".Task.Slot", ".Task.ID", ".Task.Name", ".Service.ID", ".Node.ID", ".Node.Hostname"];
 
-/// Denies `act` to everyone but administrators if `is_requested` holds.
+/// Denies a setting to everyone but administrators if `is_requested` holds.
 fn admin_only(is_requested: bool, act: &str) -> Result<(), Denial> {
-    if is_requested { Err(Denial::needs_admin(act)) } else { Ok(()) }
+    if is_requested { Err(Denial::needs_admin(act).or("remove the setting")) } else { Ok(()) }
 }
 
 impl Scope<'_> {
@@ -98,6 +82,7 @@ impl Scope<'_> {
                 admin_only(stack.is_some_and(|stack| stack != stack_in(labels)), &act)?;
                 self.check_image(container, old)?;
             }
+            task.networks.iter().try_for_each(|network| self.check_aliases(network, old))?;
             endpoint.iter().try_for_each(|endpoint| self.check_ports(endpoint))?;
             after.keys().try_for_each(|dependency| self.check_dependency(dependency))
         };
@@ -133,15 +118,7 @@ impl Scope<'_> {
             Runtime::Container(container) => self.check_container(service, container)?,
             Runtime::Plugin(_) => return Err(Denial::needs_admin("run an engine plugin")),
         }
-        if let Some(LogDriver { name, options }) = log_driver {
-            admin_only(!LOG_DRIVERS.contains(&name.as_str()), &format!("use the log driver {name:.64}"))?;
-            if let Some(option) = options.keys().find(|option| !LOG_OPTIONS.contains(&option.as_str())) {
-                return Err(Denial::needs_admin(format!("set the log option {option:.64}")));
-            }
-            // The engine runs the template, whose functions can exhaust its memory.
-            let has_code = options.get("tag").is_some_and(|tag| !has_only_fields(tag));
-            admin_only(has_code, "use more than fields such as {{.Name}} in the log option tag")?;
-        }
+        log_driver.iter().try_for_each(hardening::check_log_driver)?;
         networks.iter().try_for_each(|network| self.check_network(network))
     }
 
@@ -181,12 +158,10 @@ impl Scope<'_> {
             host_access,
         } = container;
         check_reserved_labels("container", labels)?;
-        admin_only(!sysctls.is_empty(), "set sysctls")?;
-        admin_only(!cap_add.is_empty(), "add capabilities")?;
+        sysctls.keys().try_for_each(|name| hardening::check_sysctl(name))?;
+        cap_add.iter().try_for_each(|name| hardening::check_capability(name))?;
+        ulimits.iter().try_for_each(hardening::check_ulimit)?;
         admin_only(*oom_score_adj < 0, "set a negative OOM score adjustment")?;
-        if let Some(ulimit) = ulimits.iter().find(|ulimit| !ULIMITS.contains(&ulimit.name.as_str())) {
-            return Err(Denial::needs_admin(format!("set the ulimit {:.64}", ulimit.name)));
-        }
         if let Some(Privileges { selinux, seccomp, apparmor, no_new_privileges: _ }) = privileges {
             admin_only(selinux.as_ref().is_some_and(|labels| *labels != SeLinux::default()), "set SELinux options")?;
             admin_only(seccomp.as_ref().is_some_and(|profile| *profile != Seccomp::Default), "set a seccomp profile")?;
@@ -249,18 +224,18 @@ impl Scope<'_> {
             }
             MountKind::Volume => {
                 // The options of the `local` driver can bind any path of the node.
-                admin_only(has_driver(mount), &format!("set a volume driver or its options at {target:.100}"))?;
+                if has_driver(mount) && !is_tmpfs_volume(mount) {
+                    return Err(Denial::needs_admin(format!("set a volume driver or its options at {target:.100}"))
+                        .or("use a plain volume, or a tmpfs volume with options such as size, mode, uid and gid"));
+                }
                 check_reserved_labels("volume", volume_labels)?;
-                if source.is_empty() { Ok(()) } else { self.check_volume(service, source) }
+                if source.is_empty() { Ok(()) } else { self.check_volume(service, mount) }
             }
         }
     }
 
-    fn check_volume(&self, service: &ServiceName, source: &str) -> Result<(), Denial> {
-        let denial = |pattern: &str| {
-            Denial::needs_name(format!("mount volume {source:.100}"), GrantedName::Volume, pattern)
-                .or("use a volume of the stack")
-        };
+    fn check_volume(&self, service: &ServiceName, mount: &Mount) -> Result<(), Denial> {
+        let source = mount.source.as_str();
         let Some((start, is_complete)) = known_start(source, service) else {
             let placeholders = VOLUME_PLACEHOLDERS.join(", ");
             return Err(Denial::needs_admin(format!("use the template in the name of volume {source:.100}"))
@@ -275,29 +250,58 @@ impl Scope<'_> {
             false => (format!("{start}*"), self.may_mount_all(&start)),
         };
         let is_granted = self.grant.allows(GrantedName::Volume, &pattern);
-        if is_own && (is_granted || !self.may_have_driver(&start, is_complete)) {
-            Ok(())
-        } else {
-            Err(denial(&pattern))
+        // The user most likely means a new volume, so a grant would hand over another stack's data by mistake.
+        if !is_own && self.looks_own(&start, '_') {
+            let act = format!("mount volume {source:.100}, whose name is also in use outside the granted stacks,");
+            return Err(Denial::with_remedy(act, "give the volume another name"));
         }
+        if !is_own || !is_granted && self.may_have_driver(&start, is_complete) {
+            return Err(Denial::needs_name(format!("mount volume {source:.100}"), GrantedName::Volume, &pattern)
+                .or("use a volume of the stack"));
+        }
+        // The first task on a node creates the volume, so the owner's data could end up in memory.
+        let may_be_foreign = || match is_complete {
+            true => start.parse::<VolumeName>().is_ok_and(|volume| self.is_foreign_volume(&volume)),
+            false => is_granted,
+        };
+        if has_driver(mount) && (!self.owns_name(&start, '_') || may_be_foreign()) {
+            let act = format!("set the options of volume {source:.100}, which is outside the granted stacks,");
+            return Err(Denial::with_remedy(act, "remove the options"));
+        }
+        Ok(())
     }
 
     /// Returns true if a service gives a driver or options to a volume that a result of [`known_start`] may name. The
     /// engine reuses an existing volume with those settings. The store's index has only volumes on local disks.
     fn may_have_driver(&self, start: &str, is_complete: bool) -> bool {
-        self.state.services().flat_map(|service| volumes_with_driver(service)).any(|(other, is_other_complete)| {
+        self.state.services().flat_map(|service| self.volumes_with_driver(service)).any(|(other, is_other_complete)| {
             other == start
                 || !is_complete && other.starts_with(start)
                 || !is_other_complete && other.contains('_') && start.starts_with(&other)
         })
     }
 
+    /// Returns the [`known_start`] of each named volume to which a version of the service gives a driver or options,
+    /// unless the user could have given them.
+    fn volumes_with_driver(&self, service: &Service) -> Vec<(String, bool)> {
+        let is_own = self.owns(&service.spec.labels);
+        let mounts = service.specs().filter_map(|spec| spec.task.container()).flat_map(|container| &container.mounts);
+        let named = mounts.filter(|mount| has_driver(mount) && !mount.source.is_empty());
+        let starts = named.filter(|mount| !(is_own && is_tmpfs_volume(mount))).map(|mount| {
+            let before_template = || (mount.source.split("{{").next().unwrap_or_default().to_owned(), false);
+            known_start(&mount.source, &service.spec.name).unwrap_or_else(before_template)
+        });
+        starts.collect()
+    }
+
     /// Checks that a removal leaves no volume with a driver or options that the user could then mount unnoticed.
     pub(super) fn check_removal(&self, service: &Service) -> Result<(), Denial> {
-        for (start, is_complete) in volumes_with_driver(service) {
+        for (start, is_complete) in self.volumes_with_driver(service) {
             let pattern = if is_complete { start } else { format!("{start}*") };
             let act = format!("remove service {}, which has a volume with a driver or options", service.spec.name);
-            admin_only(!self.grant.allows(GrantedName::Volume, &pattern), &act)?;
+            if !self.grant.allows(GrantedName::Volume, &pattern) {
+                return Err(Denial::needs_admin(act));
+            }
         }
         Ok(())
     }
@@ -311,14 +315,17 @@ impl Scope<'_> {
             named.filter(joins).is_some_and(|service| !self.owns(&service.spec.labels))
         };
         if let Some(alias) = aliases.iter().find(is_foreign) {
-            return Err(Denial::needs_admin(format!("use the network alias {alias}, which names another service,")));
+            return Err(Denial::needs_admin(format!("use the network alias {alias}, which names another service,"))
+                .or("use another alias"));
         }
         // The options can set sysctls.
         admin_only(!options.is_empty(), "set driver options of a network attachment")?;
         match network {
             NetworkTarget::None => Ok(()),
-            NetworkTarget::Host => Err(Denial::needs_admin("use the host network")),
-            NetworkTarget::Bridge => Err(Denial::needs_admin("use the bridge network")),
+            NetworkTarget::Host => Err(Denial::needs_admin("use the host network").or("publish the ports")),
+            NetworkTarget::Bridge => {
+                Err(Denial::needs_admin("use the bridge network").or("use a network of the stack"))
+            }
             NetworkTarget::Swarm(id) => match self.state.network(id).filter(|network| !self.may_join(network)) {
                 Some(foreign) => {
                     let name = foreign.spec.name.as_str();
@@ -327,6 +334,29 @@ impl Scope<'_> {
                 None => Ok(()),
             },
         }
+    }
+
+    /// Checks the new aliases on a network of another stack. An alias is also the answer to that stack's queries, so it
+    /// must be neither a domain nor the name that a service of another stack has or may get.
+    fn check_aliases(&self, request: &NetworkRequest, old: Option<&Arc<Service>>) -> Result<(), Denial> {
+        let NetworkTarget::Swarm(id) = &request.network else { return Ok(()) };
+        let Some(network) = self.state.network(id).filter(|network| !self.owns(&network.spec.labels)) else {
+            return Ok(());
+        };
+        let earlier = old.into_iter().flat_map(|old| &old.spec.task.networks);
+        let kept: Vec<&String> =
+            earlier.filter(|old| old.network == request.network).flat_map(|old| &old.aliases).collect();
+        for alias in request.aliases.iter().filter(|alias| !kept.contains(alias)) {
+            let name = alias.to_ascii_lowercase();
+            let act = || format!("use the alias {alias:.100} on the shared network {}", network.spec.name);
+            if self.is_foreign_name(&name) {
+                return Err(Denial::with_remedy(act(), "use a name that does not start with that of another stack"));
+            }
+            if name.contains('.') && !self.grant.allows(GrantedName::Host, &name) {
+                return Err(Denial::needs_name(act(), GrantedName::Host, &name).or("use an alias without dots"));
+            }
+        }
+        Ok(())
     }
 
     fn check_image(&self, container: &ContainerSpec, old: Option<&Arc<Service>>) -> Result<(), Denial> {
@@ -340,10 +370,7 @@ impl Scope<'_> {
         let tagged = self.state.image(&id).filter(|image| !image.tags.is_empty());
         let is_own =
             self.owns_image(reference) && tagged.is_none_or(|image| image.tags.iter().any(|tag| self.owns_image(tag)));
-        let name = image_name(reference);
-        is_own
-            .then_some(())
-            .ok_or_else(|| Denial::needs_name(format!("run the pushed image {name}"), GrantedName::Image, &name))
+        is_own.then_some(()).ok_or_else(|| self.image_denial("run the pushed image", reference))
     }
 
     fn check_ports(&self, endpoint: &EndpointSpec) -> Result<(), Denial> {
@@ -372,23 +399,6 @@ impl Scope<'_> {
 
 fn has_driver(mount: &Mount) -> bool {
     !matches!(mount.volume_driver.as_str(), "" | "local") || !mount.volume_driver_opts.is_empty()
-}
-
-/// Returns the [`known_start`] of each named volume to which a version of the service gives a driver or options.
-fn volumes_with_driver(service: &Service) -> impl Iterator<Item = (String, bool)> {
-    let mounts = service.specs().filter_map(|spec| spec.task.container()).flat_map(|container| &container.mounts);
-    mounts.filter(|mount| has_driver(mount) && !mount.source.is_empty()).map(move |mount| {
-        let before_template = || (mount.source.split("{{").next().unwrap_or_default().to_owned(), false);
-        known_start(&mount.source, &service.spec.name).unwrap_or_else(before_template)
-    })
-}
-
-/// Returns true if each action of a Go template only prints a field.
-fn has_only_fields(template: &str) -> bool {
-    template.split("{{").skip(1).all(|part| {
-        let field = part.split_once("}}").and_then(|(action, _)| action.trim().strip_prefix('.'));
-        field.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric()))
-    })
 }
 
 /// Returns true if a volume name has only the local driver's characters outside its placeholders. The engine offers a
@@ -439,7 +449,7 @@ fn check_service_labels(labels: &BTreeMap<String, String>) -> Result<(), Denial>
     labels
         .keys()
         .find(|key| !is_allowed(key))
-        .map_or(Ok(()), |key| Err(Denial::needs_admin(format!("set the label {key:.100}"))))
+        .map_or(Ok(()), |key| Err(Denial::needs_admin(format!("set the label {key:.100}")).or("remove it")))
 }
 
 /// Denies the labels of containers, volumes and networks that would mislead the swarm, the engine or Traefik.
@@ -448,5 +458,5 @@ pub(super) fn check_reserved_labels(kind: &str, labels: &BTreeMap<String, String
     labels
         .keys()
         .find(is_reserved)
-        .map_or(Ok(()), |key| Err(Denial::needs_admin(format!("set the {kind} label {key:.100}"))))
+        .map_or(Ok(()), |key| Err(Denial::needs_admin(format!("set the {kind} label {key:.100}")).or("remove it")))
 }

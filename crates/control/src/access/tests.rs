@@ -2,8 +2,9 @@
 
 use super::{Purpose, Scope};
 use model::{
-    ContainerSpec, Digest, FileMode, FileTarget, Grant, GrantedName, Image, LogDriver, Mount, MountKind, STACK_LABEL,
-    SecretReference, Service, Timestamp, testing,
+    ContainerSpec, Digest, FileMode, FileTarget, Grant, GrantedName, Image, LogDriver, Mount, MountKind,
+    NetworkRequest, NetworkTarget, OnNodeLoss, STACK_LABEL, SecretReference, Service, Timestamp, Volume, VolumeCopy,
+    testing,
 };
 use std::sync::Arc;
 use store::{Object, Snapshot, Store, Transaction};
@@ -153,4 +154,167 @@ fn unchanged_secret_can_be_sent_although_another_stack_uses_it() {
     assert_eq!(subjects[0].detail, "no change");
     secret.data_version += 1;
     assert!(!may_store(&state, secret));
+}
+
+/// Returns the message with which the object is denied to a user of the stack `shop` who may mount `volume`.
+fn denial(state: &Snapshot, volume: &str, object: impl Into<Object>) -> String {
+    let mut grant = grant();
+    grant.names.insert(GrantedName::Volume, [volume.parse().unwrap()].into());
+    let checked = Scope::new(state, &grant).check(Transaction::new(Timestamp(2)).update(object));
+    checked.err().map(|denial| denial.message("ci")).unwrap_or_default()
+}
+
+fn mounting(name: &str, volumes: &[&str], labels: &[(&str, &str)]) -> Service {
+    let mount = |source: &&str| Mount { source: (*source).into(), target: format!("/{source}"), ..Mount::default() };
+    let mut service = service(name, |c| c.mounts = volumes.iter().map(mount).collect());
+    service.spec.labels.extend(labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+    service
+}
+
+fn written(volume: &str, services: &[&str]) -> Object {
+    let (hostname, engine_id, since) = Default::default();
+    let services = services.iter().map(|name| name.parse().unwrap()).collect();
+    let copy = VolumeCopy { node: testing::id(1), hostname, engine_id, since, services };
+    Volume { copies: vec![copy], ..Volume::new(volume.parse().unwrap()) }.into()
+}
+
+const KEEP: (&str, &str) = ("swarmlite.backup.keep", "last=1");
+
+// Promise: access-roles
+#[test]
+fn backup_labels_do_not_reach_a_granted_volume() {
+    let owner = || Object::from(mounting("bank_db", &["bank_rows"], &[]));
+    let is_denied = |objects: Vec<Object>, service| denial(&state(objects), "*", service).contains("backup label");
+    let reader = |labels: &[(&str, &str)]| mounting("shop_app", &["shop_out", "bank_rows"], labels);
+    let writer = |volume| mounting("shop_job", &[volume], &[KEEP]);
+    assert_eq!(denial(&state(vec![owner()]), "*", reader(&[])), "");
+    for key in crate::backup_settings::SERVICE_LABELS.into_iter().filter(|key| key.contains(".backup.")) {
+        assert!(is_denied(vec![owner()], reader(&[(key, "x")])), "{key}");
+    }
+    assert!(is_denied(vec![written("bank_rows", &["bank_db"])], reader(&[KEEP])), "the owner is removed");
+    assert!(is_denied(vec![owner(), reader(&[]).into()], writer("shop_out")), "linked to the reader");
+    assert!(is_denied(vec![owner(), writer("shop_out").into()], reader(&[])), "the reader makes the link");
+    assert!(!is_denied(vec![owner(), reader(&[]).into()], writer("shop_other")), "not linked");
+    assert!(!is_denied(Vec::new(), writer("imported")), "nobody else uses the volume");
+    assert!(!is_denied(vec![mounting("bank_app", &["shop_out"], &[]).into(), writer("shop_out").into()], {
+        mounting("shop_job", &["shop_out"], &[(KEEP.0, "all")])
+    }));
+
+    let by_administrator = || vec![owner(), reader(&[KEEP]).into()];
+    assert!(!is_denied(by_administrator(), reader(&[KEEP, ("a", "b")])));
+    assert!(is_denied(by_administrator(), reader(&[(KEEP.0, "last=2")])));
+    let (state, grant) = (state(by_administrator()), grant());
+    assert!(Scope::new(&state, &grant).check_fresh_backup("shop").is_err());
+}
+
+// Promise: access-roles
+#[test]
+fn mount_of_a_granted_volume_leaves_its_failover_and_settings_alone() {
+    let (restore, empty) = ((OnNodeLoss::LABEL, "restore"), (OnNodeLoss::LABEL, "start-empty"));
+    let (wait, late) = ((OnNodeLoss::LABEL, "wait"), ("swarmlite.volume.restore-after", "1h"));
+    for (owner, guest, expected) in [
+        (wait, vec![wait], true),
+        (wait, vec![empty], false),
+        (restore, vec![], false),
+        (restore, vec![restore], true),
+        (restore, vec![restore, late], false),
+    ] {
+        let state = state(vec![mounting("bank_db", &["bank_rows"], &[owner]).into()]);
+        let denial = denial(&state, "bank_rows", mounting("shop_app", &["bank_rows"], &guest));
+        assert!(if expected { denial.is_empty() } else { denial.contains(&format!("={}", owner.1)) }, "{denial}");
+    }
+    let state = state(vec![mounting("bank_db", &["bank_rows"], &[]).into()]);
+    let plain = Mount { source: "bank_rows".to_owned(), target: "/rows".to_owned(), ..Mount::default() };
+    let labeled = Mount { volume_labels: [("a".to_owned(), "b".to_owned())].into(), ..plain.clone() };
+    let in_memory = Mount { volume_driver_opts: [("type".to_owned(), "tmpfs".to_owned())].into(), ..plain };
+    for (mount, expected) in [(labeled, "volume label"), (in_memory, "remove the options")] {
+        assert!(denial(&state, "bank_rows", service("shop_app", |c| c.mounts.push(mount))).contains(expected));
+    }
+}
+
+#[test]
+fn owner_keeps_a_volume_that_another_stack_mounts() {
+    let guest = Object::from(mounting("blog_app", &["shop_rows"], &[]));
+    let db = mounting("shop_db", &["shop_rows"], &[KEEP]);
+    assert!(may_store(&state(vec![guest.clone(), written("shop_rows", &["shop_db", "blog_app"])]), db.clone()));
+    assert!(!may_store(&state(vec![guest, written("shop_rows", &["blog_app"])]), db));
+}
+
+#[test]
+fn ambiguous_name_is_neither_offered_as_a_grant_nor_taken_over_by_one() {
+    let owner = mounting("shop_db_main", &["shop_db_data"], &[(STACK_LABEL, "shop_db")]);
+    let guest = |labels: &[(&str, &str)]| mounting("shop_web", &["shop_db_data"], labels);
+    let denied = denial(&state(vec![owner.clone().into()]), "other", guest(&[]));
+    assert!(denied.ends_with("; give the volume another name"), "{denied}");
+    let shared = state(vec![owner.into(), guest(&[]).into()]);
+    assert!(denial(&shared, "shop_db_data", guest(&[KEEP])).contains("backup label"));
+}
+
+#[test]
+fn alias_on_a_shared_network_answers_for_no_other_stack_or_domain() {
+    let network = model::Network {
+        id: testing::id(1),
+        meta: Default::default(),
+        spec: model::NetworkSpec::named("edge".parse().unwrap()),
+        vni: model::Vni::FIRST,
+        subnets: Vec::new(),
+    };
+    let (state, mut grant) = (state(vec![network.into(), service("bank_web", |_| ()).into()]), grant());
+    grant.names.insert(GrantedName::Network, ["edge".parse().unwrap()].into());
+    for (alias, expected) in [("web", true), ("shop_api", true), ("BANK_db", false), ("pay.example.org", false)] {
+        let (mut web, network) = (service("shop_web", |_| ()), NetworkTarget::Swarm(testing::id(1)));
+        let request = NetworkRequest { network, aliases: vec![alias.to_owned()], options: Default::default() };
+        Arc::make_mut(&mut web.spec.task).networks.push(request);
+        let checked = Scope::new(&state, &grant).check(Transaction::new(Timestamp(2)).update(web));
+        assert_eq!(checked.is_ok(), expected, "{alias}");
+    }
+}
+
+// Promise: access-roles
+#[test]
+fn hardening_is_allowed_as_far_as_it_stays_in_the_container() {
+    let state = state(Vec::new());
+    let check = |service: Service, expected: bool, input: &str| {
+        let denial = denial(&state, "none", service);
+        assert!(denial.is_empty() == expected && !denial.contains("--role"), "{input}: {denial}");
+    };
+    for (name, expected) in [("CAP_CHOWN", true), ("net_bind_service", true), ("NET_ADMIN", false), ("ALL", false)] {
+        check(service("shop_web", |c| c.cap_add.push(name.to_owned())), expected, name);
+    }
+    for (name, expected) in [
+        ("net.core.somaxconn", true),
+        ("net.ipv6.conf.all.disable_ipv6", true),
+        ("kernel.shmmax", true),
+        ("vm.overcommit_memory", false),
+        ("net.netfilter.nf_conntrack_max", false),
+        ("net.ipv4.tcp_congestion_control", false),
+        ("net.ipv4.conf./../../../kernel/core_pattern", false),
+    ] {
+        check(service("shop_web", |c| c.sysctls = [(name.to_owned(), "1".to_owned())].into()), expected, name);
+    }
+    for (option, value, expected) in [
+        ("tag", "{{.Name}}", true),
+        ("labels", "team,com.example.tier", true),
+        ("labels", "team,_container.id-full", false),
+        ("env-regex", ".", false),
+    ] {
+        let (mut web, options) = (service("shop_web", |_| ()), [(option.to_owned(), value.to_owned())].into());
+        Arc::make_mut(&mut web.spec.task).log_driver = Some(LogDriver { name: "journald".to_owned(), options });
+        check(web, expected, value);
+    }
+    for (kind, device, flags, expected) in [
+        ("tmpfs", "tmpfs", "size=64m,uid=1000,mode=0700,noexec", true),
+        ("tmpfs", "tmpfs", "size=64m,bind", false),
+        ("tmpfs", "tmpfs", "remount", false),
+        ("tmpfs", "/", "", false),
+        ("proc", "tmpfs", "", false),
+    ] {
+        let options = [("type", kind), ("device", device), ("o", flags)].map(|(k, v)| (k.to_owned(), v.to_owned()));
+        let mount = Mount { source: "shop_tmp".to_owned(), volume_driver_opts: options.into(), ..Mount::default() };
+        let web = service("shop_web", |c| c.mounts.push(mount));
+        check(web.clone(), expected, flags);
+        let (state, grant) = (self::state(vec![web.clone().into()]), grant());
+        let removal = Scope::new(&state, &grant).check(Transaction::new(Timestamp(2)).remove(&web.id, 1));
+        assert_eq!((may_store(&state, web), removal.is_ok()), (expected, expected), "{flags}");
+    }
 }

@@ -1,10 +1,10 @@
 //! Checks every object that a limited user's transaction would store or remove.
 
 use super::denial::Denial;
-use super::ownership::{Scope, image_name, stack_in};
+use super::ownership::{Scope, stack_in};
 use super::spec::check_reserved_labels;
 use crate::images::STACK_RECORD_PREFIX;
-use model::{Cluster, Dependency, DependencySpec, GrantedName, Image, Network, NetworkSpec, Service, UpdateBy};
+use model::{Cluster, Dependency, DependencySpec, Image, Network, NetworkSpec, Service, UpdateBy};
 use std::collections::BTreeSet;
 use store::{Change, Object, ObjectId, Transaction};
 
@@ -88,6 +88,7 @@ impl Scope<'_> {
             }
             _ => denial,
         })?;
+        self.check_volume_settings(service)?;
         // An automatic rollback is not checked. The user could provoke one, after changing a config that an
         // administrator's version of the service executes.
         let mut earlier = service.specs().skip(1).chain(old.map(|old| &old.spec));
@@ -155,8 +156,7 @@ impl Scope<'_> {
         let (old, none) = (self.state.image(&image.id), BTreeSet::new());
         let (before, after) = (old.map_or(&none, |old| &old.tags), if is_removal { &none } else { &image.tags });
         if let Some(tag) = before.symmetric_difference(after).find(|tag| !self.owns_image(tag)) {
-            let name = image_name(tag);
-            return Err(Denial::needs_name(format!("push or remove image {name}"), GrantedName::Image, &name));
+            return Err(self.image_denial("push or remove image", tag));
         }
         let replaces_data = old.is_some_and(|old| old.manifest != image.manifest);
         let is_used_by_others = || {
