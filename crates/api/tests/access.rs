@@ -10,6 +10,7 @@ mod grants;
 mod history;
 mod logs;
 mod roles;
+mod steps;
 mod visibility;
 
 use crate::support::{self, TestResponse, World, manager_with_engine, minimal, node_id};
@@ -34,8 +35,8 @@ use tokio::time::timeout;
 
 /// The name of a stack that no grant covers. All of its objects contain this text.
 const OTHER: &str = "marker7c1e";
-/// The flags that a denial suggests if only an administrator may make the request.
-const ADMIN: &str = "--role admin";
+/// The advice of a denial if only an administrator may make the request.
+const ADMIN: &str = "ask an administrator to do it";
 /// The limit on each wait.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -159,7 +160,7 @@ fn exec_id(on_engine: &str) -> String {
 #[track_caller]
 fn assert_names(message: &str, field: &str, flags: &str) {
     let has_field = message.to_lowercase().contains(&field.to_lowercase());
-    let has_grant = message.contains("swarmlite access grant") && message.contains(flags);
+    let has_grant = (flags == ADMIN || message.contains("swarmlite access grant")) && message.contains(flags);
     assert!(has_field && has_grant, "expected {field:?} and {flags:?} in {message:?}");
 }
 

@@ -107,3 +107,21 @@ async fn removal_does_not_wait_for_a_new_copy_of_the_same_name() {
     let run = daemon.run(&["stack", "rm", "--volumes", "--timeout", "1s", "a"]).await;
     assert_eq!(run.code, Some(0), "{run:?}");
 }
+
+#[tokio::test]
+async fn nothing_is_removed_if_a_step_would_fail() {
+    let services = [service("a", "a_db", &[("a_rows", true)])];
+    let errors = json!({"Errors": [{"Kind": "network", "Name": "a_default", "Message": "it is in use"}]});
+    let refusing = daemon(&services, &[]).on("POST /swarmlite/validate", Reply::json(errors));
+    let run = refusing.run(&["stack", "rm", "a"]).await;
+    assert!(run.code == Some(1) && run.stderr.contains("a_default: it is in use\nNothing was removed"), "{run:?}");
+    assert!(deleted(&refusing).is_empty());
+
+    let copy = json!({"Services": ["a_db"], "Node": {"Hostname": "h2", "State": "down"}});
+    let unreachable = FakeDaemon::start()
+        .on("GET /services", Reply::json(json!(services)))
+        .on("GET /swarmlite/volumes", Reply::json(json!([{"Name": "a_rows", "Copies": [copy]}])));
+    let run = unreachable.run(&["stack", "rm", "--volumes", "--force", "a"]).await;
+    assert!(run.code == Some(1) && run.stderr.contains("node h2 is down"), "{run:?}");
+    assert!(deleted(&unreachable).is_empty());
+}

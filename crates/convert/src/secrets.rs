@@ -131,6 +131,16 @@ pub fn build_update(
     }
 }
 
+/// Builds the transaction that removes a secret or config.
+///
+/// # Errors
+/// Fails if a service, a route or a setting of the swarm needs it.
+pub fn build_removal(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Transaction, ChangeError> {
+    let mut tx = secret::remove(state, old, now)?;
+    control::route_settings::check_removal(state, old, &mut tx).map_err(Failure::invalid)?;
+    Ok(secret::keep_https(state, old, None, certificate_scope, now, tx)?)
+}
+
 /// Extracts the new labels and data from a spec, and rejects changes to any other field.
 fn changes(old: &Dependency, sent: &SecretOrConfigSpec) -> Result<(BTreeMap<String, String>, Option<Data>), Failure> {
     let kind = old.id.kind();

@@ -1,6 +1,6 @@
-//! `POST /swarmlite/validate`: checks all changes of a stack deployment on a copy of the swarm's state. The client can
-//! then abort an invalid deployment before any change is made. [`offline`] runs the checks that need no swarm, for
-//! `stack config`.
+//! `POST /swarmlite/validate`: checks all changes of a stack's deployment or removal on a copy of the swarm's state.
+//! The client can then abort an invalid command before any change is made. [`offline`] runs the checks that need no
+//! swarm, for `stack config`.
 
 use crate::body_size::check_body_size;
 use crate::rejection::{ChangeError, propose_failure};
@@ -10,12 +10,12 @@ use control::change::{image, network, secret, service};
 use control::stack_copies::{self, CopyError};
 use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidationError};
 use ipnet::IpNet;
-use model::{DependencyKind, Meta, Network, STACK_LABEL, Service, Timestamp, Vni, limits};
+use model::{DependencyKind, Digest, Image, Meta, Network, STACK_LABEL, Service, Timestamp, Vni, image_key, limits};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use store::{Kind, Snapshot, Store, Transaction};
+use store::{Kind, Object, Snapshot, Store, Transaction};
 
 /// The maximum number of errors that one validation reports.
 const ERRORS_MAX: usize = 20;
@@ -128,8 +128,23 @@ impl<'a> DryRun<'a> {
     }
 
     fn run(mut self, changes: ValidateRequest) -> Vec<ValidationError> {
-        let ValidateRequest { networks, secrets, configs, removed_services, services, skip_canaries, copy_name, copy } =
-            changes;
+        let ValidateRequest {
+            networks,
+            secrets,
+            configs,
+            removed_services,
+            services,
+            skip_canaries,
+            copy_name,
+            copy,
+            images,
+            removed_secrets,
+            removed_configs,
+            removed_networks,
+        } = changes;
+        for name in images {
+            self.check("image", name.clone(), |run| run.authorize_push(&name));
+        }
         for network in networks {
             self.check("network", network.name.clone(), |run| run.create_network(network));
         }
@@ -149,6 +164,18 @@ impl<'a> DryRun<'a> {
         }
         for spec in services {
             self.check("service", spec.name.clone(), |run| run.put_service(spec, skip_canaries));
+        }
+        // A service that stays would only add "in use" errors.
+        if !self.errors.is_empty() {
+            return self.errors;
+        }
+        for (kind, names) in [(DependencyKind::Secret, removed_secrets), (DependencyKind::Config, removed_configs)] {
+            for name in names {
+                self.check(kind.as_str(), name.clone(), |run| run.remove_dependency(kind, &name));
+            }
+        }
+        for name in removed_networks {
+            self.check("network", name.clone(), |run| run.remove_network(&name));
         }
         if let Some(copy) = copy.filter(|_| self.errors.is_empty()) {
             self.check(ValidationError::STACK_COPY, copy_name.clone(), |run| run.start_copy(&copy_name, copy.fresh));
@@ -212,6 +239,27 @@ impl<'a> DryRun<'a> {
             subnets: Vec::new(),
         });
         Ok((self.authorize)(&self.store.snapshot(), &change)?)
+    }
+
+    /// Authorizes the push of an image whose data the swarm does not have yet.
+    fn authorize_push(&self, name: &str) -> Result<(), ChangeError> {
+        let id: Digest = format!("sha256:{:064}", 0).parse().expect("zeros are a valid digest");
+        let (meta, platform, other_platforms, size, pushed_at) = Default::default();
+        let (tags, mut change) = ([image_key(name)].into(), Transaction::new(self.now));
+        change.create(Image { manifest: id.clone(), id, meta, tags, platform, other_platforms, size, pushed_at });
+        Ok((self.authorize)(&self.store.snapshot(), &change)?)
+    }
+
+    fn remove_dependency(&self, kind: DependencyKind, name: &str) -> Result<(), ChangeError> {
+        let state = self.store.snapshot();
+        let Some(old) = state.named(kind.into(), name).and_then(|object| object.dependency()) else { return Ok(()) };
+        self.apply(&secrets::build_removal(&state, &old, self.now)?)
+    }
+
+    fn remove_network(&self, name: &str) -> Result<(), ChangeError> {
+        let Some(Object::Network(old)) = self.store.snapshot().named(Kind::Network, name) else { return Ok(()) };
+        self.apply(&network::prepare_removal(&self.store.snapshot(), &old, self.now)?)?;
+        self.apply(&network::remove(&self.store.snapshot(), &old, self.now)?)
     }
 
     /// Reserves a subnet, or rejects it if it overlaps an earlier one. The reserved subnets are disjoint, so it is

@@ -406,8 +406,11 @@ impl<'a> Deployment<'a> {
             skip_canaries: self.is_rollback(),
             copy_name: self.copy.as_ref().map(|_| self.stack.to_owned()).unwrap_or_default(),
             copy: self.copy.as_ref().map(|copy| copy.request.clone()),
+            images: validate::built_images(stack),
+            ..ValidateRequest::default()
         };
         validate::against_swarm(self.ctx, stack, changes.clone(), exists).await?;
+        self.check_grant(steps).await?;
         Ok(changes)
     }
 

@@ -290,6 +290,14 @@ impl DeploymentRecord {
         self.versions.insert(0, RecordedVersion { stamp: VersionStamp { number, at, user, kind }, specs });
     }
 
+    /// Makes a dry run of [`DeploymentRecord::write`].
+    pub(super) async fn check_write(self, ctx: &dyn Context, stack: &str) -> Result<(), CommandError> {
+        let name = DeploymentRecord::name(stack);
+        let is_valid = name.len() <= MAX_NAME_LEN && !name.ends_with(['-', '_', '.']);
+        let Some((data, _)) = encode(&self.versions).filter(|_| is_valid) else { return Ok(()) };
+        self.send(ctx, stack, data, vec![("plan", "1".to_owned())]).await
+    }
+
     /// Stores the record. Fails if another client has written it since it was read, because that would repeat a number.
     pub(super) async fn write(self, ctx: &dyn Context, stack: &str) -> Result<(), CommandError> {
         let name = DeploymentRecord::name(stack);
@@ -317,12 +325,22 @@ impl DeploymentRecord {
             }
             return Ok(());
         };
-        let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
+        self.send(ctx, stack, data, Vec::new()).await
+    }
+
+    async fn send(
+        self,
+        ctx: &dyn Context,
+        stack: &str,
+        data: Vec<u8>,
+        mut query: Vec<(&'static str, String)>,
+    ) -> Result<(), CommandError> {
+        let (name, labels) = (DeploymentRecord::name(stack), [(STACK_LABEL.to_owned(), stack.to_owned())].into());
         let config = SecretOrConfigSpec { name, labels, data: Data(data), ..SecretOrConfigSpec::default() };
         match self.config {
-            None => ctx.client().post("/configs/create", &[], &config).await?,
+            None => ctx.client().post("/configs/create", &query, &config).await?,
             Some((id, version)) => {
-                let query = [("version", version.to_string())];
+                query.push(("version", version.to_string()));
                 ctx.client().post(&format!("/configs/{id}/update"), &query, &config).await?
             }
         };

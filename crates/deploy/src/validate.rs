@@ -31,11 +31,8 @@ pub fn validate_offline(stack: &Stack, unix_now: Duration) -> Vec<Diagnostic> {
         networks: stack.networks.clone(),
         secrets: secrets_to_check(stack, |_| false),
         configs: stack.configs.clone(),
-        removed_services: Vec::new(),
         services: stack.services.iter().map(|service| service.spec.clone()).collect(),
-        skip_canaries: false,
-        copy_name: String::new(),
-        copy: None,
+        ..ValidateRequest::default()
     };
     offline(changes, unix_now).into_iter().map(|error| to_diagnostic(stack, "invalid", error)).collect()
 }
@@ -73,7 +70,11 @@ pub(super) async fn against_swarm(
         return Ok(());
     }
     let line = |error: ValidationError| {
-        let action = if exists(&error.kind, &error.name) { "failed to update" } else { "failed to create" };
+        let action = match error.kind.as_str() {
+            "image" => "failed to push",
+            kind if exists(kind, &error.name) => "failed to update",
+            _ => "failed to create",
+        };
         format!("{}\n", to_diagnostic(stack, action, error))
     };
     Err(CommandError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
@@ -114,6 +115,14 @@ pub(super) fn secrets_to_check(stack: &Stack, exists: impl Fn(&str) -> bool) -> 
         false => Some(secret.clone()),
     };
     stack.secrets.iter().filter_map(to_check).collect()
+}
+
+/// Returns the names of the images that the deployment has built, and will push.
+pub(super) fn built_images(stack: &Stack) -> Vec<String> {
+    let built = stack.services.iter().filter(|service| service.build.is_some());
+    let containers = built.filter_map(|service| service.spec.task_template.container_spec.as_ref());
+    let names = containers.filter_map(|container| container.image.split('@').next()).map(str::to_owned);
+    names.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns a secret or config whose data is valid both in a file and in a variable. It keeps the label that a

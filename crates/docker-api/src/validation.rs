@@ -11,6 +11,8 @@ bodies! {
         "CopyName" copy_name: String, "omit";
         /// The request that begins the deployment of a stack copy. If it is refused, the whole validation fails.
         "Copy" copy: Option<StackCopyRequest>, "omit";
+        /// The names of the images to push.
+        "Images" images: Vec<String>, "omit";
         /// Networks to create.
         "Networks" networks: Vec<NetworkCreate>, "omit";
         /// Secrets to create, or to update if the name exists.
@@ -21,6 +23,12 @@ bodies! {
         "RemovedServices" removed_services: Vec<String>, "omit";
         /// Services to create, or to update if the name exists. They may refer to secrets and configs by name alone.
         "Services" services: Vec<ServiceSpec>, "omit";
+        /// Names of the secrets to remove.
+        "RemovedSecrets" removed_secrets: Vec<String>, "omit";
+        /// Names of the configs to remove.
+        "RemovedConfigs" removed_configs: Vec<String>, "omit";
+        /// Names of the networks to remove.
+        "RemovedNetworks" removed_networks: Vec<String>, "omit";
         /// Whether the services are updated with `canary=skip`, which bypasses canary deployments.
         "SkipCanaries" skip_canaries: bool, "omit";
     }
@@ -34,7 +42,7 @@ bodies! {
 
     /// A change that would be rejected.
     pub struct ValidationError {
-        /// `network`, `secret`, `config`, `service` or `stack copy`.
+        /// `image`, `network`, `secret`, `config`, `service` or `stack copy`.
         "Kind" kind: String;
         /// The object's name.
         "Name" name: String;

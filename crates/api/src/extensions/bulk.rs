@@ -14,7 +14,7 @@ use docker_api::{Failure, ImportRequest, ValidateRequest, ValidateResponse, Vali
 use model::{AccessRole, STACK_LABEL};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use store::{Snapshot, Transaction};
+use store::{Kind, Snapshot, Transaction};
 
 /// `POST /swarmlite/validate`
 pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, Failure> {
@@ -73,10 +73,13 @@ fn stacks_by_object(changes: &ValidateRequest) -> BTreeMap<String, String> {
     stacks.chain([(changes.copy_name.clone(), changes.copy_name.clone())]).collect()
 }
 
-/// Drops the removals of services that a limited user does not see, and the digests of such pushed images. Another
+/// Drops the removals of objects that a limited user does not see, and the digests of such pushed images. Another
 /// stack may have built the same image, which becomes the user's too when the deployment pushes it.
 pub(super) fn without_hidden(mut changes: ValidateRequest, state: &Snapshot, view: &Snapshot) -> ValidateRequest {
     changes.removed_services.retain(|name| lookup::service_exact(view, name).is_some());
+    changes.removed_secrets.retain(|name| view.named(Kind::Secret, name).is_some());
+    changes.removed_configs.retain(|name| view.named(Kind::Config, name).is_some());
+    changes.removed_networks.retain(|name| view.named(Kind::Network, name).is_some());
     for container in changes.services.iter_mut().filter_map(|spec| spec.task_template.container_spec.as_mut()) {
         if let Some(at) = container.image.find('@')
             && image::find(state, &container.image).is_some()

@@ -7,7 +7,7 @@ use crate::transport::request::{ApiVersion, Request};
 use control::certificate_use::{CertificateScope, HttpsHosts};
 use control::change::secret;
 use convert::lookup;
-use convert::secrets::{build_update, certificate_scope, parse_new};
+use convert::secrets::{build_removal, build_update, certificate_scope, parse_new};
 use docker_api::{Failure, Filters, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 use http::StatusCode;
 use model::{Dependency, DependencyKind, Timestamp};
@@ -134,13 +134,7 @@ pub(crate) async fn update(
 /// `DELETE /secrets/{id}`, `DELETE /configs/{id}`
 pub(crate) async fn remove(api: &Api, request: &Request, kind: DependencyKind, target: &str) -> Result<Reply, Failure> {
     check_version(kind, request)?;
-    api.change(|state, now| {
-        let old = find(kind, state, target)?;
-        let mut tx = secret::remove(state, &old, now)?;
-        control::route_settings::check_removal(state, &old, &mut tx).map_err(Failure::invalid)?;
-        Ok(secret::keep_https(state, &old, None, certificate_scope, now, tx)?)
-    })
-    .await?;
+    api.change(|state, now| build_removal(state, &find(kind, state, target)?, now)).await?;
     let mut reply = empty();
     *reply.status_mut() = StatusCode::NO_CONTENT;
     Ok(reply)

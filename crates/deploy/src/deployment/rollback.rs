@@ -1,13 +1,14 @@
 //! Rolls back a stack, and maintains the history that this requires.
 
-use super::MAX_CONFLICT_RETRIES;
+use super::{DeploySteps, MAX_CONFLICT_RETRIES, ResolvedService, is_equivalent};
 use super::{DeployedSpecs, Deployment, DeploymentRecord, Options, Outcome, PREDEFINED_NETWORKS, ResolveImage, names};
 use crate::context::Context;
 use crate::copy::{CopyDeployment, CopyFlags};
 use crate::drift::LiveStack;
 use crate::error::CommandError;
-use crate::grant::{hidden_object_advice, user_name};
+use crate::grant::{hidden_object_advice, is_limited, user_name};
 use crate::lookup::find_secret_or_config;
+use crate::plan;
 use crate::record::{RecordedVersion, VersionKind};
 use docker_api::client::{ClientError, escape};
 use docker_api::{Network, StackRollbackRequest};
@@ -101,26 +102,58 @@ impl Deployment<'_> {
         self.restores.is_some()
     }
 
-    /// Records a deployment, after the state that it replaces if the record lacks that. A repeated deployment is
-    /// recorded only if it undoes the change of another client.
+    /// Records a deployment.
     pub(super) async fn record_deployment(&self, now: DeployedSpecs) -> Result<(), CommandError> {
         let user = user_name(self.ctx).await;
         let live = LiveStack::read(self.ctx, &self.existing).await?;
-        let add = |record: &mut DeploymentRecord| {
-            if let Some(last) = record.now() {
-                let changed = live.changed(record);
-                if *last == now && !now.services.iter().any(|spec| changed.contains(spec.name.as_str())) {
-                    return false;
-                }
-                let found = live.replaced_by(last.clone(), &(&names(&now.services) | &self.to_remove));
-                if found != *last {
-                    record.push(self.ctx, VersionKind::Found, String::new(), found);
-                }
+        self.update_record(|record| self.add_deployment(record, &live, &user, &now)).await
+    }
+
+    /// Fails if a grant denies a step that the validation of the changes leaves out, because it concerns services that
+    /// stay as they are or are removed: recording them, or renewing their credentials.
+    pub(super) async fn check_grant(&self, steps: &DeploySteps<'_>) -> Result<(), CommandError> {
+        if !is_limited(self.ctx).await {
+            return Ok(());
+        }
+        let unless_denied = |step: String, result: Result<(), CommandError>| match result {
+            Err(CommandError::Client(error @ ClientError::Daemon { status: 403, .. })) => {
+                Err(CommandError::text(format!("failed to {step}: {error}\nNothing was changed.")))
             }
-            record.push(self.ctx, VersionKind::Deploy, user.clone(), now.clone());
-            true
+            // Any other error is the step's own to handle.
+            _ => Ok(()),
         };
-        self.update_record(add).await
+        for ResolvedService { spec, auth, .. } in steps.resolved.iter().filter(|service| !service.auth.is_empty()) {
+            let Some(old) = self.existing.get(&spec.name).filter(|old| is_equivalent(&old.spec, spec)) else {
+                continue;
+            };
+            let path = format!("/swarmlite/services/{}/registry-auth", old.id);
+            let (version, body) = ([("version", old.version.index.to_string())], serde_json::json!({}));
+            let tried = plan::request(self.ctx, &path, &version, &body, auth).await;
+            unless_denied(format!("update service {}", spec.name), tried.map(drop))?;
+        }
+        let mut record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
+        let live = LiveStack::read(self.ctx, &self.existing).await?;
+        if self.is_rollback() || !self.add_deployment(&mut record, &live, "", &steps.deployed) {
+            return Ok(());
+        }
+        unless_denied(format!("record stack {}", self.stack), record.check_write(self.ctx, self.stack).await)
+    }
+
+    /// Adds a deployment to the record, after the state that it replaces if the record lacks that. A repeated
+    /// deployment is added only if it undoes the change of another client. Returns whether the record changed.
+    fn add_deployment(&self, record: &mut DeploymentRecord, live: &LiveStack, user: &str, now: &DeployedSpecs) -> bool {
+        if let Some(last) = record.now() {
+            let changed = live.changed(record);
+            if last == now && !now.services.iter().any(|spec| changed.contains(spec.name.as_str())) {
+                return false;
+            }
+            let found = live.replaced_by(last.clone(), &(&names(&now.services) | &self.to_remove));
+            if found != *last {
+                record.push(self.ctx, VersionKind::Found, String::new(), found);
+            }
+        }
+        record.push(self.ctx, VersionKind::Deploy, user.to_owned(), now.clone());
+        true
     }
 
     /// Applies `change` to the record, and stores it if that returns true. Starts over if another client wrote first.

@@ -4,11 +4,16 @@ mod copy;
 mod volumes;
 
 use super::{list_in_stack, stack_name};
+use crate::client::{ClientError, decode};
 use crate::commands::volume;
 use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
-use docker_api::{GoDuration, Network, Node, SecretOrConfig, Service, Task};
+use docker_api::client::without_rpc_prefix;
+use docker_api::{
+    GoDuration, Network, Node, SecretOrConfig, Service, StackCopy, Task, ValidateRequest, ValidateResponse,
+    ValidationError,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -36,41 +41,148 @@ pub(crate) struct RmArgs {
     stacks: Vec<String>,
 }
 
-pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
-    if args.volumes {
-        let mut result = Ok(());
-        for stack in &args.stacks {
-            match remove_with_volumes(ctx, stack, args).await {
-                Ok(()) => {}
-                // Ctrl-C, at the prompt or later, also keeps the remaining stacks.
-                Err(interrupted @ CliError::Silent(0 | EXIT_INTERRUPTED)) => return Err(interrupted),
-                Err(error) => {
-                    if !matches!(error, CliError::Silent(_)) {
-                        ctx.note(error);
-                    }
-                    result = Err(CliError::Silent(1));
-                }
-            }
-        }
-        return result;
-    }
-    each!(ctx, &args.stacks, async |stack: &String| {
-        remove(ctx, stack, args, false).await?;
-        copy::note_remaining_volumes(ctx, stack).await;
-        Ok::<_, CliError>(())
-    })
+/// An object of a stack.
+struct StackObject {
+    kind: &'static str,
+    name: String,
+    id: String,
 }
 
-async fn remove_with_volumes(ctx: &Context, stack: &str, args: &RmArgs) -> Result<(), CliError> {
-    if let Some(found) = copy::find(ctx, stack).await? {
-        confirm(ctx, stack, found.volumes.iter().map(|volume| volume.name.as_str()).collect(), args).await?;
-        return copy::remove(ctx, stack, &found, args.timeout).await;
+/// The steps that remove one stack.
+struct Removal<'a> {
+    stack: &'a str,
+    objects: Vec<StackObject>,
+    volumes: volumes::StackVolumes,
+    /// Present if the leader removes the stack, as a copy with its volumes.
+    copy: Option<StackCopy>,
+}
+
+/// Checks all steps for all stacks before it removes anything.
+pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
+    let mut removals: Vec<Removal<'_>> = Vec::new();
+    for stack in &args.stacks {
+        if removals.iter().all(|removal| removal.stack != stack) {
+            removals.push(find(ctx, stack, args).await?);
+        }
     }
-    let own = volumes::find(ctx, stack).await?;
-    confirm(ctx, stack, own.volumes.iter().map(|volume| volume.name.as_str()).collect(), args).await?;
-    remove(ctx, stack, args, !own.volumes.is_empty()).await?;
-    volume::delete_all(ctx, &own.volumes).await?;
-    if own.is_complete { Ok(()) } else { Err(CliError::Silent(1)) }
+    let mut objects: Vec<&StackObject> = removals.iter().flat_map(|removal| &removal.objects).collect();
+    // A service may use an object of another of the stacks.
+    objects.sort_by_key(|object| object.kind != "service");
+    validate(ctx, &objects).await?;
+    for Removal { stack, volumes, copy, .. } in &removals {
+        let of_copy = copy.iter().flat_map(|copy| &copy.volumes).map(|volume| volume.name.as_str());
+        let names = volumes.volumes.iter().map(|volume| volume.name.as_str()).chain(of_copy);
+        confirm(ctx, stack, names.collect(), args).await?;
+    }
+
+    let mut remaining: BTreeSet<String> = objects.iter().map(|object| object.id.clone()).collect();
+    let mut result = each!(ctx, objects, async |StackObject { kind, name, id }: &StackObject| {
+        ctx.line(format!("Removing {kind} {name}"))?;
+        let failed = |error| CliError::text(format!("failed to remove {kind} {name}: {error}"));
+        ctx.client.delete(&format!("/{kind}s/{id}"), &[]).await.map_err(failed)?;
+        remaining.remove(id);
+        Ok::<_, CliError>(())
+    });
+    for removal in &removals {
+        match finish(ctx, removal, &remaining, args).await {
+            Ok(()) => {}
+            // Ctrl-C also keeps the volumes of the remaining stacks.
+            Err(interrupted @ CliError::Silent(0 | EXIT_INTERRUPTED)) => return Err(interrupted),
+            Err(error) => {
+                if !matches!(error, CliError::Silent(_)) {
+                    ctx.note(error);
+                }
+                result = Err(CliError::Silent(1));
+            }
+        }
+    }
+    result
+}
+
+async fn find<'a>(ctx: &Context, stack: &'a str, args: &RmArgs) -> Result<Removal<'a>, CliError> {
+    let volumes = volumes::StackVolumes { volumes: Vec::new(), is_complete: true };
+    let mut removal = Removal { stack, objects: Vec::new(), volumes, copy: None };
+    if args.volumes {
+        removal.copy = copy::find(ctx, stack).await?;
+        if removal.copy.is_some() {
+            return Ok(removal);
+        }
+        removal.volumes = volumes::find(ctx, stack).await?;
+    }
+    let mut add = |kind, name, id| removal.objects.push(StackObject { kind, name, id });
+    let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;
+    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    services.into_iter().for_each(|service| add("service", service.spec.name, service.id));
+    for kind in ["secret", "config"] {
+        let found: Vec<SecretOrConfig> = list_in_stack(ctx, &format!("/{kind}s"), stack).await?;
+        found.into_iter().for_each(|object| add(kind, object.spec.name, object.id));
+    }
+    let networks: Vec<Network> = list_in_stack(ctx, "/networks", stack).await?;
+    networks.into_iter().for_each(|network| add("network", network.name, network.id));
+    Ok(removal)
+}
+
+/// Fails if the swarm would refuse to remove one of the objects.
+async fn validate(ctx: &Context, objects: &[&StackObject]) -> Result<(), CliError> {
+    if objects.is_empty() {
+        return Ok(());
+    }
+    let names = |kind: &str| objects.iter().filter(|object| object.kind == kind).map(|o| o.name.clone()).collect();
+    let request = ValidateRequest {
+        removed_services: names("service"),
+        removed_secrets: names("secret"),
+        removed_configs: names("config"),
+        removed_networks: names("network"),
+        ..ValidateRequest::default()
+    };
+    let errors = match ctx.client.post("/swarmlite/validate", &[], &request).await {
+        // Docker has no such endpoint.
+        Err(ClientError::Daemon { status: 404, .. }) => return Ok(()),
+        response => decode::<ValidateResponse>("POST /swarmlite/validate", &response?)?.errors,
+    };
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let line = |ValidationError { kind, name, message }: ValidationError| {
+        format!("failed to remove {kind} {name}: {}\n", without_rpc_prefix(&message))
+    };
+    Err(CliError::text(format!(
+        "{}Nothing was removed. To remove only some services, use `swarmlite service rm`.",
+        errors.into_iter().map(line).collect::<String>()
+    )))
+}
+
+/// Waits for the stack's tasks and deletes its volumes, as far as requested. `remaining` has the IDs of the objects
+/// that could not be removed.
+async fn finish(
+    ctx: &Context,
+    Removal { stack, objects, volumes, copy }: &Removal<'_>,
+    remaining: &BTreeSet<String>,
+    args: &RmArgs,
+) -> Result<(), CliError> {
+    if let Some(found) = copy {
+        return copy::remove(ctx, stack, found, args.timeout).await;
+    }
+    if objects.is_empty() && volumes.volumes.is_empty() {
+        // As in Docker, this is not an error.
+        ctx.note(format_args!("Nothing found in stack: {stack}"));
+    } else if !args.detach || args.volumes {
+        let limit = args.timeout.to_std().unwrap_or_default();
+        tokio::time::timeout(limit, wait_for_tasks(ctx, stack, remaining)).await.map_err(|_| {
+            CliError::text(format!(
+                "some tasks of stack {stack} did not stop within {}: see `swarmlite stack ps {stack}`",
+                args.timeout
+            ))
+        })??;
+    }
+    if objects.iter().any(|object| remaining.contains(&object.id)) {
+        return Err(CliError::Silent(1));
+    }
+    if !args.volumes {
+        copy::note_remaining_volumes(ctx, stack).await;
+    }
+    volume::delete_all(ctx, &volumes.volumes).await?;
+    if volumes.is_complete { Ok(()) } else { Err(CliError::Silent(1)) }
 }
 
 /// Asks the user before volumes are deleted, and fails unless the answer is yes.
@@ -85,43 +197,6 @@ async fn confirm(ctx: &Context, stack: &str, volumes: Vec<&str>, args: &RmArgs) 
         return Ok(());
     }
     Err(CliError::text(format!("stack {stack} was not removed: answer y or use --force to delete its volumes")))
-}
-
-/// Removes the stack's objects. `has_volumes` says that its volumes are deleted next.
-async fn remove(ctx: &Context, stack: &str, args: &RmArgs, has_volumes: bool) -> Result<(), CliError> {
-    let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;
-    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
-    let mut remaining_services: BTreeSet<String> = services.iter().map(|service| service.id.clone()).collect();
-    let mut objects: Vec<(&str, String, String)> =
-        services.into_iter().map(|service| ("service", service.spec.name, service.id)).collect();
-    for kind in ["secret", "config"] {
-        let found: Vec<SecretOrConfig> = list_in_stack(ctx, &format!("/{kind}s"), stack).await?;
-        objects.extend(found.into_iter().map(|object| (kind, object.spec.name, object.id)));
-    }
-    let networks: Vec<Network> = list_in_stack(ctx, "/networks", stack).await?;
-    objects.extend(networks.into_iter().map(|network| ("network", network.name, network.id)));
-    if objects.is_empty() && !has_volumes {
-        // As in Docker, this is not an error.
-        ctx.note(format_args!("Nothing found in stack: {stack}"));
-        return Ok(());
-    }
-    let removed = each!(ctx, &objects, async |(kind, name, id): &(&str, String, String)| {
-        ctx.line(format!("Removing {kind} {name}"))?;
-        let failed = |error| CliError::text(format!("failed to remove {kind} {name}: {error}"));
-        ctx.client.delete(&format!("/{kind}s/{id}"), &[]).await.map_err(failed)?;
-        remaining_services.remove(id);
-        Ok::<_, CliError>(())
-    });
-    if !args.detach || args.volumes {
-        let limit = args.timeout.to_std().unwrap_or_default();
-        tokio::time::timeout(limit, wait_for_tasks(ctx, stack, &remaining_services)).await.map_err(|_| {
-            CliError::text(format!(
-                "some tasks of stack {stack} did not stop within {}: see `swarmlite stack ps {stack}`",
-                args.timeout
-            ))
-        })??;
-    }
-    removed
 }
 
 /// Waits until the stack's tasks have stopped. Skips the tasks of `remaining_services`, which could not be removed, and

@@ -72,6 +72,7 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
             }
         }
     }
+    found.volumes.iter().try_for_each(check_removable)?;
     let unpinned = unpinned_volumes(&own, &records, stack);
     if !unpinned.is_empty() {
         ctx.note(format_args!(
@@ -81,6 +82,23 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
         ));
     }
     Ok(found)
+}
+
+/// Fails if the volume could not be deleted even after its services are gone.
+fn check_removable(volume: &SwarmVolume) -> Result<(), CliError> {
+    let mut nodes = volume.copies.iter().chain(&volume.stale_copies).map(|copy| &copy.node);
+    let unreachable = nodes.find(|node| matches!(node.state.as_str(), "down" | "disconnected" | "unknown"));
+    let reason = match (unreachable, &volume.operation) {
+        (Some(node), _) => format!("node {} is {}; bring the node back", node.hostname, node.state),
+        (None, Some(operation)) if operation.outcome.is_empty() => {
+            format!("a {} is in progress; wait until it has ended", operation.kind)
+        }
+        (None, _) => return Ok(()),
+    };
+    Err(CliError::text(format!(
+        "cannot delete volume {}: {reason}, or omit --volumes. Nothing was removed",
+        volume.name
+    )))
 }
 
 /// Fails if a grant limits the user to some stacks. Such a user could remove the services, but not the volumes.

@@ -1,0 +1,47 @@
+//! Tests that a command with several steps learns of a denied or impossible one before it changes anything.
+
+use super::{OTHER, Team, assert_names, bind_mount, compose, merged};
+use serde_json::json;
+
+// Promise: access-roles
+#[tokio::test]
+async fn validation_finds_each_removal_that_would_fail() {
+    let (team, ..) = Team::with_stacks().await;
+    let removal = json!({
+        "RemovedServices": ["shop_web"], "RemovedSecrets": ["shop_key"], "RemovedNetworks": ["shop_default"],
+        "RemovedConfigs": ["shop_site", "swarmlite.stack.shop"]
+    });
+    let (ci, root, before) = (team.user("ci"), team.root(), team.objects());
+    assert_eq!(ci.validate(removal.clone()).await, "");
+    assert!(root.validate(json!({"RemovedSecrets": ["shop_key"]})).await.contains("in use"));
+    assert_eq!(ci.validate(json!({"RemovedSecrets": [format!("{OTHER}_key")]})).await, "");
+    assert!(team.objects() == before);
+
+    let external = json!({"default": {"external": true, "name": "shop_default"}});
+    let guest = json!({"services": {"app": {"image": "nginx:1.25"}}, "networks": external});
+    assert_eq!(root.deploy("guest", &guest, false).await.error, "");
+    assert!(root.validate(removal.clone()).await.contains("in use"));
+    assert!(ci.validate(removal).await.contains("outside the granted stacks"));
+}
+
+#[tokio::test]
+async fn validation_finds_a_push_that_would_be_denied() {
+    let team = Team::new().await;
+    let ci = team.user("ci");
+    assert_eq!(ci.validate(json!({"Images": ["shop-web"]})).await, "");
+    assert_names(&ci.validate(json!({"Images": ["shop-web", "tools/api:1"]})).await, "tools/api", "--image tools/api");
+}
+
+/// The record would have to keep the pruned service, which only an administrator may deploy.
+#[tokio::test]
+async fn deployment_whose_record_would_be_denied_creates_nothing() {
+    let (team, ..) = Team::with_stacks().await;
+    team.root().create("shop_agent", bind_mount()).await.ok(201);
+    let more = json!({"services": {"web": {"networks": ["new"]}}, "networks": {"new": {}}});
+    let request = json!({"Compose": merged(compose("shop", 8080), more).to_string(), "Prune": true});
+    let before = team.objects();
+    let response = team.user("ci").post("/swarmlite/stacks/shop/deploy", &request).await.ok(200).json();
+    let error = response["Error"].as_str().unwrap_or_default();
+    assert!(error.contains("bind mount") && error.ends_with("Nothing was changed."), "{response}");
+    assert!(team.objects() == before);
+}
