@@ -135,9 +135,12 @@ impl Snapshot {
             || self.tasks().any(|task| task.parked.is_some())
     }
 
-    /// Returns true if the state has fields of format 5 that a manager must not drop, or cannot decode.
+    /// Returns true if the state has fields of format 5 that must not be dropped: without them, a stack copy could write
+    /// to the volumes or the database of its original.
     pub fn needs_format_5(&self) -> bool {
-        false
+        self.cluster().is_some_and(|cluster| {
+            !cluster.expired_copies.is_empty() || cluster.stack_copies.values().any(|copy| !copy.shared.is_empty())
+        })
     }
 
     /// Returns the features that a manager needs in order to hold this state without endangering data, newest first.

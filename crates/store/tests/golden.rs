@@ -32,12 +32,13 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 4] {
+fn samples() -> [Sample; 5] {
     [
         Sample { number: 1, transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: 2, transaction: sample::stated::transaction(), objects: sample::stated::objects() },
         Sample { number: 3, transaction: sample::volumes::transaction(), objects: sample::volumes::objects() },
         Sample { number: 4, transaction: sample::local_data::transaction(), objects: sample::local_data::objects() },
+        Sample { number: 5, transaction: sample::faults::transaction(), objects: sample::faults::objects() },
     ]
 }
 
@@ -127,12 +128,26 @@ fn snapshot_has_format_3_only_with_volume_records() {
 
 // Promise: store-old
 #[test]
-fn snapshot_has_format_4_only_if_needed_and_every_manager_reads_it() {
-    assert_eq!(snapshot_of(sample::volumes::objects_with_operation())[8], 3);
-    let mut objects = sample::local_data::objects();
-    assert_eq!(snapshot_of(objects.clone())[8], 4);
-    objects.push(sample::node().into());
-    assert_eq!(snapshot_of(objects)[8], 3);
+fn snapshot_has_a_newer_format_only_if_needed_and_every_manager_reads_it() {
+    let format = |objects: Vec<Object>, reads_format| {
+        let mut manager = sample::node();
+        manager.description.as_mut().expect("the sample has a description").reads_format = reads_format;
+        snapshot_of([objects, vec![manager.into()]].concat())[8]
+    };
+    assert_eq!(format(sample::volumes::objects_with_operation(), 5), 3);
+    assert_eq!([3, 4, 5].map(|reads| format(sample::faults::objects(), reads)), [3, 4, 5]);
+
+    let with_copies = |is_shared: bool, has_expired: bool| {
+        let mut objects = sample::faults::objects();
+        for object in &mut objects {
+            let Object::Cluster(cluster) = object else { continue };
+            let cluster = std::sync::Arc::make_mut(cluster);
+            cluster.stack_copies.values_mut().for_each(|copy| copy.shared.retain(|_| is_shared));
+            cluster.expired_copies.retain(|_| has_expired);
+        }
+        format(objects, 5)
+    };
+    assert_eq!([with_copies(false, false), with_copies(true, false), with_copies(false, true)], [4, 5, 5]);
 }
 
 #[test]
