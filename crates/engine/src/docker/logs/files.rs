@@ -217,6 +217,12 @@ impl Follower {
             if length > 0 {
                 break length;
             }
+            // Someone has truncated the file to free space. The engine appends to it, so new records are at its start.
+            if open.file.metadata()?.len() < open.offset {
+                open.offset = 0;
+                self.partial.clear();
+                continue;
+            }
             if self.files.len() == 1 {
                 return Ok(None);
             }
@@ -343,6 +349,17 @@ mod tests {
             follower.open_new_files().unwrap();
         }
         assert!(read(&mut follower).starts_with("gap 11 12 "));
+    }
+
+    #[test]
+    fn truncated_file_is_followed_from_its_start() {
+        let log = Writer::new("truncated");
+        (1..=3).for_each(|n| log.write(n));
+        let mut follower = log.follower(None, 0);
+        assert_eq!(read(&mut follower), "1 2 3 ");
+        File::create(&log.0).unwrap();
+        log.write(4);
+        assert_eq!(read(&mut follower), "4 ");
     }
 
     #[test]
