@@ -2,9 +2,10 @@
 //! copies give way to other services.
 use crate::common::*;
 use crate::volume_holds::{database, hold, release};
-use crate::volumes::{explain, hosts, mounting, only_on};
+use crate::volumes::{explain, hosts, mounting, node, only_on};
 use model::*;
 use std::sync::Arc;
+use swarmlite_control::volume_operations::start_move;
 use swarmlite_control::{Budget, reconcile_services};
 
 const GIB: i64 = 1 << 30;
@@ -62,6 +63,88 @@ fn backup_keeps_the_reservation_whatever_the_history_limit() {
         world.run();
         assert_eq!(hosts(&world, &rival), "a");
     }
+}
+
+// Promise: kept-place
+#[test]
+fn waiting_service_with_data_on_the_node_does_not_get_the_place() {
+    for limit in [5, 0] {
+        let (mut world, db, _) = database();
+        world.set_history_limit(limit);
+        let rival = world.create_service("rival", 1, large(only_on("a", mounting(&["files"]))));
+        world.settle();
+        world.scale(&rival, 0);
+        world.settle();
+        world.change_service(&db, |spec| spec.task = Arc::new(large(mounting(&["rows"]))));
+        world.settle();
+        world.scale(&rival, 1);
+        world.run();
+        // Each round gives the database's task another ID, and so another position among the waiting tasks.
+        for _ in 0..8 {
+            world.pass(SECOND);
+            let backup = hold(&mut world, None);
+            world.run();
+            release(&mut world, &backup, OperationOutcome::Succeeded);
+            world.run();
+            assert_eq!([&db, &rival].map(|service| hosts(&world, service)), ["a", ""]);
+        }
+    }
+}
+
+// Promise: kept-place
+#[test]
+fn service_keeps_no_place_from_its_dependency() {
+    let (mut world, old) = large_database();
+    world.remove_service(&old);
+    world.settle();
+    let db = world.create_service_with("db", 1, large(mounting(&["rows"])), |spec| {
+        spec.after.insert("migrate".parse().unwrap(), DependencyCondition::Running);
+    });
+    world.edit_service(&db, |service| service.progress.waits = Some(PendingChange { before: None }));
+    world.run();
+    let migrate = world.create_service("migrate", 1, large(only_on("a", image("migrate"))));
+    world.run();
+    assert_eq!(hosts(&world, &migrate), "a");
+}
+
+// Promise: kept-place
+#[test]
+fn sleeping_services_that_do_not_fit_together_take_turns() {
+    let (mut world, ..) = database();
+    let set_replicas = |world: &mut World, id: &ServiceId, replicas: u64| {
+        world.edit_service(id, |service| service.spec.mode = Mode::Replicated { replicas });
+        world.settle();
+    };
+    let services = ["wiki", "blog"].map(|name| {
+        let task = with_reservation(only_on("b", mounting(&[name])), 0, 3 * GIB);
+        let id = world.create_service_with(name, 1, task, |spec| {
+            spec.labels.insert(AUTOSCALE_LABEL.into(), "min=0,max=1,idle=10s".into());
+        });
+        world.settle();
+        set_replicas(&mut world, &id, 0);
+        id
+    });
+    let b = node(&world, "b");
+    world.change_node(&b, |node| node.description.as_mut().unwrap().resources.memory_bytes = 4 * GIB);
+    for id in &services {
+        set_replicas(&mut world, id, 1);
+        assert_eq!(hosts(&world, id), "b");
+        set_replicas(&mut world, id, 0);
+    }
+}
+
+// Promise: copy-yields
+#[test]
+fn copy_gives_way_to_a_volume_that_moves() {
+    let (mut world, db) = large_database();
+    let copy = create_copy(&mut world, "pr-1", large(only_on("b", image("web"))));
+    let (b, id) = (node(&world, "b"), world.id().parse().unwrap());
+    assert!(start_move(&world.snapshot(), &"rows".parse().unwrap(), Some(&b), None, id, world.now).is_ok());
+    let moving = hold(&mut world, Some("b"));
+    world.run();
+    release(&mut world, &moving, OperationOutcome::Succeeded);
+    world.run();
+    assert_eq!([&db, &copy].map(|service| hosts(&world, service)), ["b", ""]);
 }
 
 // Promise: kept-place

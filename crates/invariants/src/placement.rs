@@ -110,7 +110,10 @@ pub(crate) fn check_kept_places(before: &Snapshot, after: &Snapshot, out: &mut V
             let service = after.service(&task.service_id);
             let is_like_earlier = |t: &Arc<Task>| !t.holds_resources() && t.spec.resources == task.spec.resources;
             service.is_some_and(|s| s.spec.mode.has_single_slot() && !after.is_of_stack_copy(s))
+                && service.is_some_and(|s| s.progress.waits.is_none())
                 && task.node_id.is_none()
+                // An older task was already waiting when the backup began.
+                && operation.stopped_at.is_some_and(|at| at <= task.meta.created_at)
                 && before.task(&task.id).is_some_and(|t| t.is_active())
                 && before.tasks_of_slot(task).all(is_like_earlier)
                 && has_data_there(task)

@@ -10,8 +10,20 @@ use crate::autoscale_settings::can_sleep;
 use crate::planning::slot::Slot;
 use crate::scheduler::{ClusterView, HeldResources, reserves};
 use crate::volume_location::{VolumeLocator, pinned_volumes};
-use model::{NodeId, Service, Task};
+use model::{NodeId, Service, Task, Timestamp, VolumeName};
+use std::cmp::Reverse;
 use store::Snapshot;
+
+/// Why a slot claims a place. If a node has no room for all claims, the first kind wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    /// The slot had the place, and needs it again now.
+    Interrupted,
+    /// The slot had the place, and needs it when its service wakes.
+    Asleep,
+    /// The slot has its data or its history on the node, but did not hold these resources there.
+    New,
+}
 
 /// Returns the scheduler's view of the nodes with all kept places.
 pub fn view(snapshot: &Snapshot) -> ClusterView {
@@ -30,29 +42,48 @@ pub fn view(snapshot: &Snapshot) -> ClusterView {
 /// Like [`view`], but without the places on the target of a move or a restore.
 pub(crate) fn view_without_transfers(snapshot: &Snapshot) -> ClusterView {
     let (mut view, mut locator) = (ClusterView::new(snapshot), VolumeLocator::new(snapshot));
+    let mut claims = Vec::new();
     for task in snapshot.interrupted_tasks() {
         let (Some(service), Some(node)) = (keeper(snapshot, task), &task.node_id) else { continue };
-        if task.should_run() || can_sleep(&service.spec) && !snapshot.tasks_of_slot(task).any(|t| t.should_run()) {
-            keep(snapshot, &mut view, task, node);
+        let held_at = Reverse(Some(task.meta.updated_at));
+        if task.should_run() {
+            claims.push(((Claim::Interrupted, held_at), task, node.clone()));
+        } else if can_sleep(&service.spec) && !snapshot.tasks_of_slot(task).any(|t| t.should_run()) {
+            claims.push(((Claim::Asleep, held_at), task, node.clone()));
         }
     }
-    let mut changed = Vec::new();
     for task in snapshot.unplaced_tasks() {
-        let Some(service) = keeper(snapshot, task) else { continue };
+        // A dependency may need the place first, for example a migration job.
+        let Some(service) = keeper(snapshot, task).filter(|s| !awaits_dependencies(s, task)) else { continue };
         let earlier = snapshot.tasks_of_slot(task).filter(|t| t.node_id.is_some()).max_by_key(|t| t.meta.created_at);
         // The volume's record knows the node even if the earlier task has been deleted, or the volume has moved.
         let by_volume = pinned_volumes(task, &service.spec.mode)
             .find_map(|name| Some(locator.volume(&name).copy_of(&service.spec.name)?.node.clone()));
         let Some(node) = by_volume.or_else(|| earlier?.node_id.clone()) else { continue };
-        // A task that asks for other resources than its predecessor must not get the place of another slot.
-        if earlier.is_some_and(|old| old.spec.resources != task.spec.resources || old.host_ports != task.host_ports) {
-            changed.push((task, node));
-        } else {
-            keep(snapshot, &mut view, task, &node);
-        }
+        let held_at = earlier.map(|old| old.meta.updated_at).or_else(|| stopped_by_operation(snapshot, service, task));
+        let is_changed =
+            earlier.is_some_and(|old| old.spec.resources != task.spec.resources || old.host_ports != task.host_ports);
+        let claim = if is_changed || held_at.is_none() { Claim::New } else { Claim::Interrupted };
+        claims.push(((claim, Reverse(held_at)), task, node));
     }
-    changed.iter().for_each(|(task, node)| keep(snapshot, &mut view, task, node));
+    // Among equal claims, the slot that had a place most recently wins over one that was already waiting then.
+    claims.sort_by_key(|(rank, ..)| *rank);
+    claims.iter().for_each(|(_, task, node)| keep(snapshot, &mut view, task, node));
     view
+}
+
+/// Returns when a volume operation stopped the task's predecessor, which the history may no longer have.
+fn stopped_by_operation(snapshot: &Snapshot, service: &Service, task: &Task) -> Option<Timestamp> {
+    let of_volume = |name: VolumeName| {
+        let stops = snapshot.operations_of(&name).filter_map(|operation| operation.stopped_at);
+        stops.filter(|at| (service.meta.created_at..=task.meta.created_at).contains(at)).max()
+    };
+    pinned_volumes(task, &service.spec.mode).filter_map(of_volume).max()
+}
+
+/// Returns true if the task may not be assigned until its service's dependencies are met.
+pub(super) fn awaits_dependencies(service: &Service, task: &Task) -> bool {
+    task.spec_version == service.spec_version && service.progress.waits.is_some()
 }
 
 /// Returns the resources that the slot's unplaced task can take over: those kept for the slot, and those of its earlier

@@ -42,6 +42,13 @@ pub(crate) fn services_of_copies(snapshot: &Snapshot) -> impl Iterator<Item = &S
     services.filter(|service| snapshot.is_of_stack_copy(service))
 }
 
+/// Counts the resources of all stack copies as free, and returns the nodes on which they are.
+pub(crate) fn release_copies(snapshot: &Snapshot, view: &mut ClusterView) -> BTreeSet<NodeId> {
+    let nodes = occupants(snapshot);
+    nodes.values().flatten().for_each(|occupant| view.release(&occupant.held));
+    nodes.into_keys().collect()
+}
+
 // === impl Preemption ===
 
 impl Preemption {
@@ -96,11 +103,12 @@ impl Search {
         let stays = |slot: &Slot, task: &Task| slot.handover().is_none_or(|handover| handover.old.id != task.id);
         let tasks = slots.values().flat_map(|s| s.present().map(|i| i.task.as_ref()).filter(move |t| stays(s, t)));
         let mut spread = TaskDistribution::of(tasks, service.spec_version, service.meta.updated_at);
+        let mut fresh: Vec<&Task> = Vec::new();
         for slot in slots.values() {
             let Some(task) = slot.present().rfind(|item| item.is_unplaced()).map(|item| item.task.as_ref()) else {
                 continue;
             };
-            let is_blocked = task.spec_version == service.spec_version && service.progress.waits.is_some()
+            let is_blocked = kept_places::awaits_dependencies(service, task)
                 || matches!(task.status.cause, Some(TaskCause::NoAddress | TaskCause::StaleCopy));
             if is_blocked || !reserves(task) || !self.view.kept_for(task).is_empty() {
                 continue;
@@ -111,9 +119,22 @@ impl Search {
                 PlacementTarget::Any => task.for_node.clone(),
             };
             let old = kept_places::reusable(&self.view, slot);
-            // If one task fits on no node, neither do the service's other tasks, unless they reuse resources.
-            if !self.place(task, &mut spread, only.as_ref(), &old) && only.is_none() && old.is_empty() {
-                return;
+            if only.is_none() && old.is_empty() {
+                fresh.push(task);
+            } else {
+                self.place(task, &mut spread, only.as_ref(), &old);
+            }
+        }
+        // Equal tasks share one pass over the nodes. If one of them fits nowhere, neither do the rest.
+        for equal in fresh.chunk_by(|a, b| a.spec == b.spec && a.host_ports == b.host_ports) {
+            let request = TaskRequirements::new(&equal[0].spec, &equal[0].host_ports);
+            let placed = self.view.place(&request, &mut spread, equal.len()).assignments;
+            let rest = &equal[placed.len()..];
+            self.result.promised.extend(placed.into_iter().map(|found| HeldResources::expected(&request, found)));
+            for task in rest {
+                if !self.place(task, &mut spread, None, &[]) {
+                    break;
+                }
             }
         }
     }

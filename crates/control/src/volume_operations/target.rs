@@ -3,7 +3,7 @@
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate};
 use crate::node_fault;
-use crate::planning::kept_places;
+use crate::planning::{kept_places, preemption};
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::node_name;
 use model::{Feature, Node, NodeId, NodeState, Service, Volume, VolumeOperation};
@@ -20,6 +20,8 @@ pub(super) struct Targets<'a> {
     source: Option<&'a NodeId>,
     volumes: Vec<Volume>,
     view: ClusterView,
+    /// The nodes on which stack copies may have to give way to the services.
+    with_copies: BTreeSet<NodeId>,
 }
 
 impl<'a> Targets<'a> {
@@ -33,6 +35,8 @@ impl<'a> Targets<'a> {
     ) -> Targets<'a> {
         let mut view = kept_places::view_without_transfers(snapshot);
         view.release_kept(|id| group.services.iter().any(|service| service.id == *id));
+        let may_preempt = !group.services.iter().any(|service| snapshot.is_of_stack_copy(service));
+        let with_copies = if may_preempt { preemption::release_copies(snapshot, &mut view) } else { BTreeSet::new() };
         for other in snapshot.volume_operations().filter(|o| o.is_in_progress() && o.target != o.source && counts(o)) {
             let is_own = other.volumes.keys().any(|name| group.volumes.contains(name));
             let Some(target) = other.target.as_ref().filter(|_| !is_own) else { continue };
@@ -41,7 +45,7 @@ impl<'a> Targets<'a> {
             }
         }
         let volumes = group.volumes.iter().map(|name| locate(snapshot, name)).collect();
-        Targets { snapshot, group, source, volumes, view }
+        Targets { snapshot, group, source, volumes, view, with_copies }
     }
 
     /// Fails unless the node can hold the volumes and run all their services.
@@ -55,12 +59,15 @@ impl<'a> Targets<'a> {
         )))
     }
 
-    /// Returns the suitable node with the fewest tasks. Nodes in `avoid` and failing nodes are the last choice.
+    /// Returns the suitable node with the fewest tasks. Nodes in `avoid` and failing nodes are the last choice, after
+    /// those on which stack copies have reservations.
     pub(super) fn choose(mut self, avoid: &BTreeSet<NodeId>) -> Result<NodeId, OperationError> {
         let snapshot = self.snapshot;
         let mut nodes: Vec<_> = snapshot.nodes().filter(|node| Some(&node.id) != self.source).collect();
         let is_avoided = |node: &Node| avoid.contains(&node.id) || node_fault::is_avoided(snapshot, node);
-        nodes.sort_by_cached_key(|node| (is_avoided(node), self.view.active_on(&node.id)));
+        nodes.sort_by_cached_key(|node| {
+            (is_avoided(node), self.with_copies.contains(&node.id), self.view.active_on(&node.id))
+        });
         let mut reasons = Vec::new();
         for node in nodes {
             let is_shown = reasons.len() < REJECTIONS_SHOWN;
