@@ -96,11 +96,13 @@ async fn bring_up(api: &DevClient, cluster_dir: &ClusterDir, cluster: &mut Clust
         .await
         .map_err(request_failed(&first, "failed to initialize the swarm"))?;
     cluster.nodes[0].node_id = wait_for_membership(api, &first).await?;
-    let swarm = api.get(&first, "/swarm").await.map_err(request_failed(&first, "failed to read the join tokens"))?;
     for index in 1..cluster.nodes.len() {
         let node = &cluster.nodes[index];
         eprintln!("joining {} …", node.name);
-        let token = &swarm["JoinTokens"][if node.manager { "Manager" } else { "Worker" }];
+        let (path, field) =
+            if node.manager { ("/swarm?token=manager", "Manager") } else { ("/swarm?token=worker", "Worker") };
+        let swarm = api.get(&first, path).await.map_err(request_failed(&first, "failed to read the join token"))?;
+        let token = &swarm["JoinTokens"][field];
         api.post(node, "/swarm/join", &join_request(node, &first, token))
             .await
             .map_err(request_failed(node, "failed to join the swarm"))?;
