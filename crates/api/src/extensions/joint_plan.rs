@@ -27,7 +27,10 @@ pub(crate) async fn plan(api: &Api, mut request: Request) -> Result<Reply, Failu
     let record = move || {
         let recorded = RefCell::new(Vec::new());
         let authorize = |state: &Snapshot, change: &Transaction| {
-            recorded.borrow_mut().push(change.clone());
+            // Validation authorizes a push without applying it, and the later changes rely on the resulting versions.
+            if !matches!(change.changes.as_slice(), [Change::Put(Object::Image(_))]) {
+                recorded.borrow_mut().push(change.clone());
+            }
             limited.as_ref().map_or(Ok(()), |caller| changes::authorize(caller, AccessRole::Plan, state, change))
         };
         convert::validate::against(whole, sent, now, &authorize).is_empty().then(|| recorded.take())
@@ -58,6 +61,7 @@ fn assume_filled(changes: &mut Vec<Transaction>, visible: &Cluster, stack: &str,
     (copy.phase, copy.unchecked) = (CopyPhase::Deployed, Default::default());
     copy.volumes.values_mut().for_each(|volume| volume.data = CopiedData::Ready(None));
     let mut fill = Transaction::new(api.now());
-    fill.update(cluster);
+    // A new network has changed the cluster's version, so the step must not check it.
+    fill.changes.push(Change::Put(cluster.into()));
     changes.push(fill);
 }

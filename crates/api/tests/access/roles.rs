@@ -22,7 +22,8 @@ const VIEWER: &str = "
         /system/df /swarmlite/routes/dns";
 const PLAN: &str = "
     GET /configs /configs/X /distribution/X/json /swarmlite/stacks/X/history
-    POST /swarmlite/validate /swarmlite/stacks/X/deploy /swarmlite/stacks/X/rollback /swarmlite/images/known-layers";
+    POST /swarmlite/validate /swarmlite/plan /swarmlite/stacks/X/deploy /swarmlite/stacks/X/rollback
+         /swarmlite/images/known-layers";
 /// The changes for which `plan` may request a dry run.
 const PLANNABLE: &str = "
     POST /services/create /services/X/update /secrets/create /secrets/X/update /configs/create /configs/X/update

@@ -1,6 +1,6 @@
 //! Tests that a command with several steps learns of a denied or impossible one before it changes anything.
 
-use super::{OTHER, Team, assert_names, bind_mount, compose, merged};
+use super::{OTHER, Team, assert_names, bind_mount, compose, merged, object, text};
 use serde_json::json;
 
 // Promise: access-roles
@@ -30,6 +30,27 @@ async fn validation_finds_a_push_that_would_be_denied() {
     let ci = team.user("ci");
     assert_eq!(ci.validate(json!({"Images": ["shop-web"]})).await, "");
     assert_names(&ci.validate(json!({"Images": ["shop-web", "tools/api:1"]})).await, "tools/api", "--image tools/api");
+}
+
+// Promise: plan-true
+#[tokio::test]
+async fn joint_plan_accepts_pushes_and_new_networks_within_the_grant() {
+    let (team, ..) = Team::with_stacks().await;
+    let networks = |stack: &str| ["a", "b"].map(|name| object("networks", &format!("{stack}_{name}"), stack));
+    let stack = json!({"Images": ["shop-web", "shop-job"], "Networks": networks("shop")});
+    let copy = json!({
+        "CopyName": "shop-pr-1", "Copy": {"TTL": 3_600_000_000_000_u64}, "Networks": networks("shop-pr-1"),
+        "Services": [object("services", "shop-pr-1_web", "shop-pr-1")]
+    });
+    let (ci, before) = (team.user("ci"), team.objects());
+    for changes in [&stack, &copy] {
+        team.root().post("/swarmlite/plan", changes).await.ok(200);
+        let plan = ci.post("/swarmlite/plan", changes).await.ok(200);
+        assert!(!text(&plan).contains(OTHER), "{}", text(&plan));
+    }
+    ci.post("/swarmlite/plan", &json!({"Images": ["tools/api:1"]})).await.ok(409);
+    team.user("viewer").post("/swarmlite/plan", &stack).await.ok(403);
+    assert!(team.objects() == before);
 }
 
 /// The record would have to keep the pruned service, which only an administrator may deploy.
