@@ -33,6 +33,8 @@ pub struct ProbeRound {
     pub(super) hosts: BTreeMap<NodeId, BTreeSet<IpAddr>>,
     /// For each service with routes, the nodes in `hosts` that run its tasks.
     pub(super) services: BTreeMap<ServiceId, BTreeSet<NodeId>>,
+    /// Whether the swarm has a certificate for routes, so that visitors need the HTTPS port.
+    pub(super) has_certificate: bool,
 }
 
 /// Returns the proxies that could get visitors. Without DNS failover, they have no addresses to probe. The result is
@@ -53,7 +55,8 @@ pub fn probed_proxies(snapshot: &Snapshot) -> ProbedProxies {
 
 /// Plans a round for the result of [`probed_proxies`].
 pub fn plan_probes(snapshot: &Snapshot, proxies: ProbedProxies) -> ProbeRound {
-    let mut round = ProbeRound { proxies, ..ProbeRound::default() };
+    let has_certificate = !proxies.is_empty() && snapshot.secrets().any(|secret| secret.spec.is_certificate());
+    let mut round = ProbeRound { proxies, has_certificate, ..ProbeRound::default() };
     // The result of a single proxy could not be compared.
     if round.proxies.len() > 1 {
         round.choose_tasks(snapshot);
@@ -83,11 +86,15 @@ fn web_ports<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> BTreeSet<Socket
 
 impl ProbeRound {
     /// Chooses among the tasks that get requests. The proxies' own nodes are always included, because a proxy that is
-    /// cut off still serves from its local tasks.
+    /// cut off still serves from its local tasks. Stack copies must not outvote other services, so they count only if
+    /// there are no others.
     fn choose_tasks(&mut self, snapshot: &Snapshot) {
         let Some(ingress) = ingress(snapshot) else { return };
         let mut room = HOSTS_MAX - self.proxies.len();
-        for service in snapshot.services().filter(|service| service.spec.has_routes()) {
+        let routed = snapshot.services().filter(|service| service.spec.has_routes());
+        let (copies, others): (Vec<_>, Vec<_>) = routed.partition(|service| snapshot.is_of_stack_copy(service));
+        let services = if others.is_empty() { copies } else { others };
+        for service in services {
             let tasks = snapshot.tasks_of_service(&service.id);
             for task in tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running) {
                 let attachment = task.attachments.iter().find(|attachment| attachment.network == ingress.id);

@@ -142,22 +142,27 @@ impl<'a> Evidence<'a> {
                 }
             }
         }
-        // A proxy is better if it serves more services, or as many but the same ones as more of the other proxies.
-        let score =
-            |own: &BTreeSet<&ServiceId>| (own.len(), self.served.values().filter(|other| *other == own).count());
         let gets_visitors = |id: &NodeId| !faults.get(id).is_some_and(ProxyFault::is_address_lost) && !self.is_lost(id);
-        let best = self.served.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| score(own)).max();
+        let rivals: BTreeSet<_> = self.served.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect();
         let working: BTreeSet<&ServiceId> = self.served.values().flatten().copied().collect();
         for (id, own) in &self.served {
             let services: BTreeSet<_> = working.difference(own).take(SERVICES_MAX).map(|id| (*id).clone()).collect();
             if !services.is_empty() {
-                let fault = ProxyFault::MissesTasks { services, is_outdone: Some(score(own)) < best };
+                let is_outdone = rivals.iter().any(|rival| self.outdoes(rival, own));
+                let fault = ProxyFault::MissesTasks { services, is_outdone };
                 if faults.get(id).is_none_or(|other| other.effect() < fault.effect()) {
                     faults.insert(*id, fault);
                 }
             }
         }
         faults
+    }
+
+    /// Compares the services that two proxies serve. A node that is cut off may run most services itself, so a smaller
+    /// group of proxies wins only if visitors lose no service.
+    fn outdoes(&self, rival: &BTreeSet<&'a ServiceId>, own: &BTreeSet<&'a ServiceId>) -> bool {
+        let [rival_group, own_group] = [rival, own].map(|set| self.served.values().filter(|of| *of == set).count());
+        (rival.len(), rival_group) > (own.len(), own_group) && (rival_group >= own_group || rival.is_superset(own))
     }
 
     fn address_faults(&self, address: IpAddr) -> Vec<ProxyFault> {
@@ -169,8 +174,10 @@ impl<'a> Evidence<'a> {
             let witnesses = history.and_then(|history| history.witnesses.get(&port.port()));
             let is_witness = |id: &NodeId| witnesses.is_some_and(|nodes| nodes.contains(id));
             let missed_by = || results.missed_by.iter().copied().filter(|id| !self.is_lost(id));
-            // No router has to turn packets around for an address that the node has itself.
-            if missed_by().any(|id| (is_local || is_witness(id)) && self.is_connected(id, *port)) {
+            // No router has to turn packets around for an address that the node has itself. But without a certificate,
+            // a firewall may close the HTTPS port on purpose.
+            let must_answer = is_local && (port.port() == WEB_PORTS[0] || self.round.has_certificate);
+            if missed_by().any(|id| (must_answer || is_witness(id)) && self.is_connected(id, *port)) {
                 Some(ProxyFault::Unreachable(*port))
             } else if missed_by().any(is_witness) {
                 Some(ProxyFault::Doubtful(*port))

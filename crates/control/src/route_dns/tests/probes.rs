@@ -111,7 +111,7 @@ impl Lab {
 // Promise: dns-probes
 #[test]
 fn proxy_that_serves_fewer_services_leaves() {
-    let cases: [(u8, &[&[u8]], u8, &[u8]); 7] = [
+    let cases: [(u8, &[&[u8]], u8, &[u8]); 9] = [
         (3, &[&[1]], 3, &[1, 2]),
         (2, &[&[2]], 1, &[2]),
         // Visitors are served by the node with the task, even if its firewall is at fault.
@@ -120,6 +120,9 @@ fn proxy_that_serves_fewer_services_leaves() {
         (3, &[&[1], &[3]], 3, &[1, 2]),
         (3, &[&[1, 2, 3]], 3, &[1, 2, 3]),
         (2, &[&[1], &[2]], 2, &[1, 2]),
+        (2, &[&[1], &[1], &[2]], 2, &[1]),
+        // The node that is cut off runs most services, but the others would take one with them.
+        (3, &[&[1], &[3], &[3]], 3, &[1, 2, 3]),
     ];
     for (nodes, services, cut_off, expected) in cases {
         let mut lab = Lab::probed(nodes, services);
@@ -132,6 +135,35 @@ fn proxy_that_serves_fewer_services_leaves() {
         lab.cut_off = None;
         assert_eq!((lab.run(CONFIRMATIONS + 7), lab.effects()), (all, Vec::new()), "{services:?}");
     }
+}
+
+// Promise: dns-probes
+#[test]
+fn stack_copies_do_not_outvote_their_original() {
+    let mut lab = Lab::probed(2, &[&[1], &[2], &[2]]);
+    lab.swarm.change_cluster(|cluster| _ = cluster.stack_copies.insert("pr".into(), model::StackCopy::default()));
+    let (snapshot, mut transaction) = (lab.swarm.snapshot(), Transaction::new(lab.swarm.now));
+    for service in snapshot.services().filter(|service| service.spec.name.as_str() != "web0") {
+        let mut service = model::Service::clone(service);
+        service.spec.labels.insert(model::STACK_LABEL.into(), "pr".into());
+        transaction.update(service);
+    }
+    lab.swarm.commit(Some(transaction));
+    lab.cut_off = Some(2);
+    assert_eq!(lab.run(CONFIRMATIONS), v4(&[1]));
+}
+
+// Promise: dns-probes
+#[test]
+fn https_port_that_was_never_open_counts_only_with_a_certificate() {
+    let mut lab = Lab::new(3, &[]);
+    lab.connects = |_, to| (owner(to.ip()), to.port()) != (1, 443);
+    assert_eq!((lab.run(20), lab.effects()), (v4(&[1, 2, 3]), Vec::new()));
+    let (mut secret, mut transaction) = (testing::secret("site"), Transaction::new(lab.swarm.now));
+    secret.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), String::new());
+    transaction.create(secret);
+    lab.swarm.commit(Some(transaction));
+    assert_eq!(lab.run(CONFIRMATIONS), v4(&[2, 3]));
 }
 
 // Promise: dns-probes
