@@ -70,8 +70,8 @@ head -c 1024 /dev/zero | docker import - "$1" || exit
 docker rmi --no-prune "$1""#;
 
 impl PrivateTag {
-    /// Chooses a tag, which the caller then gives to an image. With `deletes_image`, the image goes with the tag, unless
-    /// it has another name or a container.
+    /// Chooses a tag, which the caller then gives to an image. With `deletes_image`, the image goes with the tag,
+    /// unless it has another name or a container.
     pub(crate) fn new(deletes_image: bool) -> io::Result<PrivateTag> {
         let tag = format!("localhost/swarmlite-temporary:{}", seams::real::env().rand.id25());
         let mut command = std::process::Command::new("sh");

@@ -69,6 +69,7 @@ fn prerequisites_come_from_the_package_manager() {
         ("fake dnf; echo docker 25 >packages", "docker nftables"),
         ("fake dnf nft; printf 'podman-docker 5\\ndocker-ce 28\\n' >packages", "docker-ce"),
         ("fake dnf dockerd docker", "nftables"),
+        ("fake dnf dockerd docker; touch start-limit-hit", "nftables"),
         ("fake dockerd docker nft", ""),
     ] {
         let run = run(setup, PREREQUISITES, &[]);

@@ -33,6 +33,8 @@ case $call in
     "rpm --query"*) echo swarmlite ;;
     # Like RPM 6, reject an unsigned package.
     "rpm --upgrade"*) echo "$call" | grep -q -e --nosignature ;;
+    "systemctl reset-failed docker.service") rm -f start-limit-hit ;;
+    "systemctl start docker.service") [ ! -e start-limit-hit ] ;;
     modprobe*) [ -e modules ] ;;
     "docker --version") cat docker-version 2>/dev/null || echo "Docker version 28.2.2" ;;
     curl*) while [ "$1" != --output ]; do shift; done && cat served >"$2" ;;

@@ -44,4 +44,7 @@ esac
 for program in dockerd docker nft; do
     has "$program" || fail "$program is missing: install Docker Engine, its CLI and nftables manually"
 done
+# While its prerequisites were missing, each `docker` command started the engine through its socket. After a few such
+# failures, systemd refuses to start it for a minute.
+systemctl reset-failed docker.service 2>/dev/null || true
 systemctl start docker.service || fail "Docker Engine did not start: see 'journalctl -u docker'"
