@@ -6,6 +6,7 @@
 
 use crate::logging::{self, LogFormat};
 use crate::supervision::{self, Restart};
+use crate::systemd;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use docker_api::access_socket::SSH_USER;
@@ -19,9 +20,7 @@ use seams::Disk as _;
 use serde::Deserialize;
 use std::ffi::OsString;
 use std::io;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -411,7 +410,7 @@ pub(crate) async fn run(args: DaemonArgs, debug: bool) -> ExitCode {
 
 /// Runs the host's data path until it is signaled or no longer needed.
 pub(crate) async fn run_data_path(args: DataPathArgs, debug: bool) -> ExitCode {
-    match start_data_path(args, debug, || notify_systemd(sd_notify::NotifyState::Ready)).await {
+    match start_data_path(args, debug, || systemd::notify(sd_notify::NotifyState::Ready)).await {
         // A daemon from a different build asked this process to exit. This exit code makes systemd restart the process
         // from the new binary (see swarmlite-network.service).
         Ok(DataPathExit::Replaced) => ExitCode::from(EXIT_REPLACED),
@@ -502,7 +501,7 @@ async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::
     let ready = || {
         was_ready = true;
         tracing::info!(socket = %socket.display(), version = env!("CARGO_PKG_VERSION"), "the daemon is ready");
-        notify_systemd(sd_notify::NotifyState::Ready);
+        systemd::notify(sd_notify::NotifyState::Ready);
     };
     let ended = seams::catch_panic(node::daemon::run_with_socket(activated, resolved.node, ready, stop)).await;
     let ended = ended.ok_or_else(|| "internal error: the daemon has panicked; please report this bug".into());
@@ -550,7 +549,7 @@ fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
         };
         supervision::set_stopping();
         tracing::info!(signal, "received signal, shutting down");
-        notify_systemd(sd_notify::NotifyState::Stopping);
+        systemd::notify(sd_notify::NotifyState::Stopping);
     })
 }
 
@@ -562,25 +561,6 @@ fn activated_socket() -> Result<Option<UnixListener>, SettingsError> {
         1 => given.take_unix_listener(0).map_err(|e| SettingsError::SocketActivation(e.to_string())),
         many => Err(SettingsError::SocketActivation(format!("received {many} sockets"))),
     }
-}
-
-fn notify_systemd(state: sd_notify::NotifyState<'_>) {
-    let result = match std::env::var_os("NOTIFY_SOCKET") {
-        Some(name) if name.as_bytes().starts_with(b"@") => notify_abstract_socket(&name.as_bytes()[1..], &state),
-        _ => sd_notify::notify(&[state]),
-    };
-    // Without systemd, notifying is a no-op and succeeds. Under systemd, a lost notification makes `systemctl start`
-    // hang, so log the failure.
-    if let Err(error) = result {
-        tracing::warn!(%error, "failed to report startup or shutdown to systemd; `systemctl start` may hang");
-    }
-}
-
-/// Sends a notification to an abstract socket (a name starting with `@`, see sd_notify(3)). The `sd_notify` crate would
-/// treat such a name as a file path.
-fn notify_abstract_socket(name: &[u8], state: &sd_notify::NotifyState<'_>) -> io::Result<()> {
-    let address = SocketAddr::from_abstract_name(name)?;
-    UnixDatagram::unbound()?.send_to_addr(state.to_string().as_bytes(), &address).map(drop)
 }
 
 async fn read_file(path: Option<&Path>) -> Result<Settings, SettingsError> {
@@ -685,16 +665,6 @@ mod tests {
         assert_eq!(resolved("health-addr = \"[::]:2378\"").unwrap().as_deref(), Some("[::]:2378"));
         let error = resolved("health-addr = \"2378\"").unwrap_err().to_string();
         assert_eq!(error, "invalid health-addr \"2378\": expected <ip>:<port>, such as 0.0.0.0:2378");
-    }
-
-    #[test]
-    fn abstract_socket_is_notified() {
-        let name = format!("swarmlite-test-{}", std::process::id());
-        let systemd = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-        notify_abstract_socket(name.as_bytes(), &sd_notify::NotifyState::Ready).unwrap();
-        let mut buffer = [0; 32];
-        let length = systemd.recv(&mut buffer).unwrap();
-        assert_eq!(&buffer[..length], b"READY=1");
     }
 
     #[tokio::test]

@@ -29,6 +29,8 @@ mod release;
 mod ssh;
 #[cfg(feature = "daemon")]
 mod supervision;
+#[cfg(feature = "daemon")]
+mod systemd;
 mod target;
 mod terminal;
 mod tls;

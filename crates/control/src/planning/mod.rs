@@ -1,6 +1,7 @@
 //! The reconcile pass, which finds the affected services, edits a working copy of their tasks and builds a transaction.
 
 pub(crate) mod affected;
+mod change_group;
 pub(crate) mod context;
 pub mod kept_places;
 pub(crate) mod plan;

@@ -6,6 +6,7 @@
 use crate::InjectedBugs;
 use crate::allocator::endpoint::{AllocationError, Allocations};
 use crate::orchestrator::eligibility::is_down;
+use crate::planning::change_group::ChangeGroup;
 use crate::planning::kept_places;
 use crate::planning::preemption::Preemption;
 use crate::scheduler::ClusterView;
@@ -78,19 +79,6 @@ pub(crate) struct Planner<'a> {
     measured: Option<(Arc<TaskSpec>, usize)>,
 }
 
-/// Task changes that must be committed together.
-#[derive(Default)]
-pub(crate) struct ChangeGroup {
-    pub(crate) create: Vec<Arc<Task>>,
-    pub(crate) update: Vec<Arc<Task>>,
-    pub(crate) remove: Vec<Arc<Task>>,
-    /// The nodes on which a task of the slot may still be running. If one of them is down, drained or removed, the
-    /// changes may rely on that, so they are committed only if that node is unchanged.
-    pub(crate) nodes: BTreeSet<NodeId>,
-    /// For a global service, the node of the slot. The changes are committed only if this node is unchanged.
-    pub(crate) owner_node: Option<NodeId>,
-}
-
 /// The period during which a node can trigger a rebalance, counted from when the node starts to accept tasks.
 ///
 /// Without this limit, the node could trigger rebalances indefinitely. To prevent that, even a balanced service would
@@ -113,23 +101,6 @@ impl Budget {
     /// Returns half of the budget, but always enough for one slot.
     pub fn halved(self) -> Budget {
         Budget { changes: (self.changes / 2).max(16), bytes: (self.bytes / 2).max(64 * 1024) }
-    }
-}
-
-// === impl ChangeGroup ===
-
-impl ChangeGroup {
-    /// Returns the group's position in the transaction: 0 if it starts nothing, 1 if it both stops and starts tasks,
-    /// and 2 if it only creates or assigns tasks.
-    pub(crate) fn order(&self, snapshot: &Snapshot) -> u8 {
-        let had_node = |t: &Arc<Task>| snapshot.task(&t.id).is_some_and(|b| b.node_id.is_some());
-        let starts = !self.create.is_empty() || self.update.iter().any(|t| t.node_id.is_some() && !had_node(t));
-        let stops = !self.remove.is_empty() || self.update.iter().any(|t| !t.should_run());
-        match (stops, starts) {
-            (_, false) => 0,
-            (true, true) => 1,
-            (false, true) => 2,
-        }
     }
 }
 

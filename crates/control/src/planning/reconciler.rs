@@ -9,8 +9,9 @@ use crate::canary::lifecycle;
 use crate::orchestrator::canary;
 use crate::orchestrator::depends_on::{self, DependencyStatus};
 use crate::orchestrator::dirty::SpecMatchCache;
+use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
-use crate::planning::plan::{ChangeGroup, Planner};
+use crate::planning::plan::Planner;
 use crate::planning::slot::{self, Slots, StopMode};
 use crate::volume_location::operation_in_progress;
 use crate::{

@@ -1,8 +1,8 @@
 //! A working copy of one service's tasks, grouped by slot. A slot is one replica, with its current task and its earlier
 //! tasks. The control loops edit the copy, and the edits then become a transaction (the plan).
 
+use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
-use crate::planning::plan::ChangeGroup;
 use crate::planning::task_id::{TaskIdSeed, next_task_id};
 use model::{Meta, ServiceId, SlotId, SlotKey, StopReason, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp};
 use std::collections::BTreeMap;

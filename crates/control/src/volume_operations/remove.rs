@@ -137,7 +137,7 @@ fn require_current_copy(snapshot: &Snapshot, volume: &Volume) -> Result<(), Oper
 }
 
 /// Takes the deleted copies out of the record, and removes the record if no copy is left.
-pub(super) fn commit(
+pub(crate) fn commit(
     snapshot: &Snapshot,
     transaction: &mut Transaction,
     name: &VolumeName,

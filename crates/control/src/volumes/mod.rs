@@ -7,6 +7,7 @@
 
 mod affinity;
 pub mod anonymous_volumes;
+pub mod deleted;
 mod drain;
 pub(crate) mod local_data;
 mod record;

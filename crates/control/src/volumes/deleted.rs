@@ -4,9 +4,8 @@
 //! A volume that is missing although it has a backup, or although its service never stopped, was lost rather than
 //! deleted. Its record stays, and so does the waiting task.
 
-use super::remove;
-use super::target::require_reachable;
 use crate::volume_location::pinned_volumes;
+use crate::volume_operations::{remove, require_reachable};
 use crate::volumes::local_data::expects_data;
 use model::{NodeId, Timestamp, VolumeName};
 use std::collections::BTreeSet;
