@@ -31,6 +31,20 @@ async fn plan_counts_the_reservations_of_all_services() {
     assert_plan(&format!("{DEPLOY} --plan shop"), &file([0, 1]), true).await;
 }
 
+// Promise: plan-true
+#[tokio::test]
+async fn plan_omits_a_warning_whose_cause_the_deployment_removes() {
+    let swarm = Swarm::start("127.67.70.9").await;
+    swarm.ok("service create --no-resolve-image --quiet --update-monitor 1ms --name first app", "").await;
+    let file =
+        |name: &str| format!("services:\n  {name}: {{image: app, volumes: ['rows:/data']}}\nvolumes:\n  rows:\n");
+    swarm.ok(&format!("{DEPLOY} shop"), &file("db")).await;
+    for (flags, warns) in [("--plan", true), ("--plan --prune", false)] {
+        let plan = swarm.run(&format!("{DEPLOY} {flags} shop"), &file("renamed")).await;
+        assert_eq!((plan.code, plan.stdout.contains("both mount volume shop_rows")), (Some(2), warns), "{plan:?}");
+    }
+}
+
 #[tokio::test]
 async fn secret_with_a_newline_is_reported_when_it_becomes_a_variable() {
     let swarm = Swarm::start("127.67.70.2").await;

@@ -303,7 +303,7 @@ impl<'a> Deployment<'a> {
         let changes = self.validate(&stack, &steps).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
         if self.options.plan {
-            let mut report = plan::combine(self.ctx, [self.plan(&stack, steps).await?], &changes).await?;
+            let mut report = self.plan(&stack, steps, &changes).await?;
             report.notes.extend(self.copy.as_ref().map(CopyDeployment::describe));
             return Ok(Outcome::Planned(Box::new(report)));
         }

@@ -36,8 +36,8 @@ pub async fn request_delete(ctx: &dyn Context, path: &str, query: Query<'_>) -> 
     Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
 }
 
-/// Combines the plans of several changes into one. The changes compete for the same nodes, so the tasks and the outcome
-/// come from a dry run of all `changes` together.
+/// Combines the plans of several changes into one. The changes compete for the same nodes, and one may remove the cause
+/// of another's warning. So only the list of objects comes from `plans`, and the rest from a dry run of all `changes`.
 ///
 /// # Errors
 /// Fails if the daemon rejects the changes.
@@ -56,8 +56,7 @@ pub async fn combine(
         Some(request) => match request.await {
             Ok(body) => {
                 let joint: DryRunReport = decode(&format!("POST {JOINT_PATH}"), &body)?;
-                let DryRunReport { objects, notes, warnings, .. } = merged;
-                let mut combined = DryRunReport { changes: true, objects, notes, warnings, ..DryRunReport::default() };
+                let mut combined = DryRunReport { changes: true, objects: merged.objects, ..DryRunReport::default() };
                 merge(&mut combined, DryRunReport { objects: Vec::new(), ..joint });
                 return Ok(combined);
             }

@@ -6,14 +6,19 @@ use crate::error::CommandError;
 use crate::report::merge;
 use crate::update::ServiceUpdate;
 use crate::{plan, references, secrets};
-use docker_api::DryRunReport;
+use docker_api::{DryRunReport, ValidateRequest};
 use stack::{DEPENDS_ON_LABEL, Stack};
 use std::collections::BTreeSet;
 
 impl Deployment<'_> {
     /// Returns the plan for a deployment.
-    pub(super) async fn plan(&self, stack: &Stack, steps: DeploySteps<'_>) -> Result<DryRunReport, CommandError> {
-        let mut merged = DryRunReport::default();
+    pub(super) async fn plan(
+        &self,
+        stack: &Stack,
+        steps: DeploySteps<'_>,
+        changes: &ValidateRequest,
+    ) -> Result<DryRunReport, CommandError> {
+        let (mut merged, mut notes) = (DryRunReport::default(), Vec::new());
         let new = new_objects(&steps.new_networks, &steps.files);
         merged.objects.extend(steps.new_networks.iter().map(|network| format!("network {}: new", network.name)));
         for (kind, object, existing) in steps.files {
@@ -23,7 +28,7 @@ impl Deployment<'_> {
             };
             // Without data, the dry run compares only the labels.
             if kind == "secret" && stack.secret_commands.contains_key(&object.name) {
-                merged.notes.push(format!(
+                notes.push(format!(
                     "secret {} was not compared, because its command did not run: add --run-secret-commands if you \
                      trust the Compose file",
                     object.name
@@ -56,7 +61,7 @@ impl Deployment<'_> {
                 spec.labels.remove(DEPENDS_ON_LABEL);
             }
             if let Some(first) = service.depends_on.keys().find(|name| changed.contains(*name)) {
-                merged.notes.push(format!("service {} waits for its dependency {first}", spec.name));
+                notes.push(format!("service {} waits for its dependency {first}", spec.name));
             }
             warning.iter().for_each(|warning| self.ctx.warn(warning));
             let conflicting = holders.in_conflict_with(&spec);
@@ -87,6 +92,8 @@ impl Deployment<'_> {
             merge(&mut merged, plan::request_delete(self.ctx, &format!("/services/{}", service.id), &[]).await?);
         }
         merged.changes |= !merged.objects.is_empty();
-        Ok(merged)
+        let mut report = plan::combine(self.ctx, [merged], changes).await?;
+        report.notes.extend(notes);
+        Ok(report)
     }
 }
