@@ -164,6 +164,44 @@ async fn files_in_a_tmpfs_are_copied_while_they_exist() {
 // Promise: copy-files
 #[tokio::test]
 #[ignore = "requires root and Docker"]
+async fn impossible_uploads_are_client_errors() {
+    with_fixture("refused-copy", |fixture| async move {
+        let mut container = fixture.container("exec sleep 1000");
+        container.name.push_str("-read-only");
+        container.spec.read_only = true;
+        let id = fixture.run(&container).await;
+        let hosts = download(&fixture, &id, "/etc/hosts").await.unwrap();
+        let writable = fixture.run(&fixture.container("exec sleep 1000")).await;
+        for (id, path, archive, reason) in [
+            (&id, "/", &hosts[..], "read-only"),
+            (&writable, "/etc", &hosts[..], "mount point"),
+            (&writable, "/", &hosts[..513], "incomplete"),
+            (&writable, "/", &[0x1b_u8; 1024][..], "not a valid tar archive"),
+        ] {
+            let result = upload(&fixture, id, path, archive).await;
+            assert!(matches!(&result, Err(EngineError::Rejected(text)) if text.contains(reason)), "{result:?}");
+        }
+    })
+    .await;
+}
+
+// Promise: copy-files
+#[tokio::test]
+#[ignore = "requires root and Docker"]
+async fn archives_are_sorted_by_name() {
+    with_fixture("sorted-copy", |fixture| async move {
+        let id = run_with_tmpfs(&fixture, "echo >b; echo >c; echo >a").await;
+        let archive = download(&fixture, &id, "/data/tmp").await.unwrap();
+        let mut archive = tar::Archive::new(&archive[..]);
+        let names = archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().display().to_string());
+        assert_eq!(names.collect::<Vec<_>>(), ["tmp/", "tmp/a", "tmp/b", "tmp/c"]);
+    })
+    .await;
+}
+
+// Promise: copy-files
+#[tokio::test]
+#[ignore = "requires root and Docker"]
 async fn stalled_copies_do_not_lock_a_running_container() {
     with_fixture("stalled-copy", |fixture| async move {
         let id = run_with_tmpfs(&fixture, "busybox truncate -s 64M /large").await;

@@ -248,7 +248,10 @@ fn extract_directly(
         io::ErrorKind::NotADirectory => EngineError::Rejected("extraction point is not a directory".into()),
         _ => path_error(name, path, &error),
     })?;
-    let failed = |error| EngineError::Failed(format!("cannot copy to {path} in container {name}: {error}"));
+    let failed = |error: io::Error| {
+        let message = format!("cannot copy to {path} in container {name}: {error}");
+        if unpack::is_rejection(&error) { EngineError::Rejected(message) } else { EngineError::Failed(message) }
+    };
     let owner = (options.uses_container_user && container.has_user).then(|| tree.user()).transpose().map_err(failed)?;
     let destination = Destination { tree: &tree, path: directory, keeps_file_types: options.keeps_file_types, owner };
     destination.unpack(archive).map_err(failed)

@@ -16,6 +16,11 @@ use tar::{EntryType, Header};
 const BLOCK_BYTES: usize = 512;
 /// The limit on the remembered files that have several names. Further ones are stored once for each name.
 const LINKED_FILES_MAX: usize = 100_000;
+/// The limit on the names that are held for sorting. Each further level of directories gets half as many, and a
+/// larger directory is sorted in parts.
+const SORTED_NAMES_MAX: usize = 1 << 17;
+/// The number of names that are sorted at any depth.
+const SORTED_NAMES_MIN: usize = 1 << 10;
 /// The only extended attribute that Docker copies from a container.
 const CAPABILITIES: &str = "security.capability";
 
@@ -117,19 +122,24 @@ impl<W: Write> Packer<'_, W> {
             return Err(io::Error::other(format!("it has more than {DEPTH_MAX} levels of directories")));
         }
         let directory = tree::open(handle, ".", OFlags::RDONLY | OFlags::DIRECTORY).map_err(located)?;
-        for entry in Dir::new(directory)? {
-            let entry = entry.map_err(|errno| located(errno.into()))?;
-            let child = entry.file_name().to_bytes();
-            if matches!(child, b"." | b"..") {
-                continue;
+        let mut names = Dir::new(directory)?.map(|entry| entry.map(|entry| entry.file_name().to_bytes().to_vec()));
+        let limit = (SORTED_NAMES_MAX >> depth.min(16)).max(SORTED_NAMES_MIN);
+        loop {
+            let part: Result<Vec<Vec<u8>>, _> = names.by_ref().take(limit).collect();
+            let mut part = part.map_err(|errno| located(errno.into()))?;
+            // As with Docker, equal directories give equal archives on every node.
+            part.sort_unstable();
+            for child in part.iter().map(Vec::as_slice).filter(|child| !matches!(*child, b"." | b"..")) {
+                match tree::handle(handle, OsStr::from_bytes(child)) {
+                    // The container has deleted it meanwhile.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    found => self.append_tree(&found.map_err(located)?, &[name, b"/", child].concat(), depth + 1)?,
+                }
             }
-            match tree::handle(handle, OsStr::from_bytes(child)) {
-                // The container has deleted it meanwhile.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                found => self.append_tree(&found.map_err(located)?, &[name, b"/", child].concat(), depth + 1)?,
+            if part.len() < limit {
+                return Ok(());
             }
         }
-        Ok(())
     }
 
     fn append(&mut self, handle: &File, metadata: &Metadata, name: &[u8]) -> io::Result<()> {

@@ -5,7 +5,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid
 use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use tar::{Entry, EntryType};
 
@@ -35,7 +35,7 @@ impl Destination<'_> {
     pub(super) fn unpack(&self, archive: impl Read) -> io::Result<()> {
         let (mut archive, mut directories) = (tar::Archive::new(archive), Vec::new());
         for entry in archive.entries()? {
-            let mut entry = entry?;
+            let mut entry = entry.map_err(header_error)?;
             if entry.header().entry_type().is_pax_global_extensions() {
                 continue;
             }
@@ -44,8 +44,7 @@ impl Destination<'_> {
                 continue;
             }
             let properties = self.properties(entry.header())?;
-            // `Debug` escapes the control characters that a name may have.
-            self.extract(&mut entry, &path, &properties).map_err(|e| io::Error::other(format!("{path:?}: {e}")))?;
+            self.extract(&mut entry, &path, &properties).map_err(|error| entry_error(&path, &error))?;
             if entry.header().entry_type().is_dir() && directories.len() < TIMED_DIRECTORIES_MAX {
                 directories.push((path, properties.times));
             }
@@ -62,7 +61,7 @@ impl Destination<'_> {
     /// Returns the path in the container for a name in the archive.
     fn path_of(&self, name: &Path) -> io::Result<PathBuf> {
         let path = tree::clean(&self.path.join(name.strip_prefix("/").unwrap_or(name)));
-        let outside = || io::Error::other(format!("the archive's entry {name:?} is outside the destination"));
+        let outside = || invalid(&format!("the archive's entry {name:?} is outside the destination"));
         path.starts_with(&self.path).then_some(path).ok_or_else(outside)
     }
 
@@ -76,7 +75,7 @@ impl Destination<'_> {
         // Some programs leave these fields empty, which Docker reads as zero. The ID -1 would mean "unchanged".
         let id = |id: io::Result<u64>| u32::try_from(id.unwrap_or_default()).ok().filter(|id| *id != u32::MAX);
         let owner = self.owner.or_else(|| id(header.uid()).zip(id(header.gid())));
-        let (uid, gid) = owner.ok_or_else(|| io::Error::other("the archive has an invalid user or group ID"))?;
+        let (uid, gid) = owner.ok_or_else(|| invalid("the archive has an invalid user or group ID"))?;
         let time = Timespec { tv_sec: header.mtime().unwrap_or_default().try_into().unwrap_or_default(), tv_nsec: 0 };
         Ok(Properties {
             uid: Some(Uid::from_raw(uid)),
@@ -92,7 +91,7 @@ impl Destination<'_> {
         let is_directory = entry.header().entry_type().is_dir();
         if tree::handle(&parent, name).and_then(|old| old.metadata()).is_ok_and(|old| old.is_dir() != is_directory) {
             if self.keeps_file_types {
-                return Err(io::Error::other("a directory and another kind of file cannot replace each other"));
+                return Err(invalid("a directory and another kind of file cannot replace each other"));
             }
             rustix::fs::unlinkat(&parent, name, if is_directory { AtFlags::empty() } else { AtFlags::REMOVEDIR })?;
         }
@@ -137,7 +136,7 @@ impl Destination<'_> {
             EntryType::Fifo => node(FileType::Fifo)?,
             EntryType::Char => node(FileType::CharacterDevice)?,
             EntryType::Block => node(FileType::BlockDevice)?,
-            _ => return Err(io::Error::other("its type is unknown")),
+            _ => return Err(invalid("its type is unknown")),
         }
         rustix::fs::chownat(parent, name, properties.uid, properties.gid, AtFlags::SYMLINK_NOFOLLOW)?;
         Ok(rustix::fs::utimensat(parent, name, &properties.times, AtFlags::SYMLINK_NOFOLLOW)?)
@@ -147,7 +146,7 @@ impl Destination<'_> {
 fn write_file(entry: &mut Entry<'_, impl Read>, parent: &File, name: &str, properties: &Properties) -> io::Result<()> {
     let mut file = tree::open(parent, name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
     if io::copy(entry, &mut file)? < entry.size() {
-        return Err(io::Error::other("the archive is incomplete"));
+        return Err(invalid("the archive is incomplete"));
     }
     properties.apply(&file)?;
     // Changing the owner would remove a file's capabilities, so the attributes come last.
@@ -162,6 +161,41 @@ fn write_file(entry: &mut Entry<'_, impl Read>, parent: &File, name: &str, prope
         }
     }
     Ok(())
+}
+
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, reason)
+}
+
+/// Replaces the errors of the `tar` crate, which quote the raw bytes of the header.
+fn header_error(error: io::Error) -> io::Error {
+    if error.kind() == ErrorKind::Other { invalid("the data is not a valid tar archive") } else { error }
+}
+
+/// Adds the path to an error, and keeps its kind for [`is_rejection`].
+fn entry_error(path: &Path, error: &io::Error) -> io::Error {
+    let reason = match error.kind() {
+        ErrorKind::ReadOnlyFilesystem => "the file system is read-only; copy to a writable volume or tmpfs".to_owned(),
+        ErrorKind::ResourceBusy => "it is a mount point, which a copy cannot replace".to_owned(),
+        _ => error.to_string(),
+    };
+    // `Debug` escapes the control characters that a name may have.
+    io::Error::new(error.kind(), format!("{path:?}: {reason}"))
+}
+
+/// Returns whether the archive or its destination is the cause of an error, so that a retry would fail too.
+pub(super) fn is_rejection(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidData
+            | ErrorKind::InvalidFilename
+            | ErrorKind::ReadOnlyFilesystem
+            | ErrorKind::ResourceBusy
+            | ErrorKind::DirectoryNotEmpty
+            | ErrorKind::NotADirectory
+            | ErrorKind::IsADirectory
+            | ErrorKind::CrossesDevices
+    )
 }
 
 impl Properties {
