@@ -216,6 +216,7 @@ fn newest_copy_gives_way_and_returns_whatever_its_restart_policy() {
     assert_eq!((ids(&world, &older), ids(&world, &unrelated)), untouched);
     let reasons: Vec<_> = world.tasks(&newer).iter().filter_map(|task| task.status.stop_reason()).collect();
     assert_eq!(reasons, [StopReason::Preempted]);
+    assert_eq!(diagnostics::alerts::missing_capacity(&world.snapshot()).tasks, 0);
     world.remove_service(&shop);
     world.settle();
     assert_eq!(world.running(&newer).len(), 1);

@@ -188,6 +188,9 @@ async fn request_certificate(
     // Before sending the token, verify that the server's root CA matches the digest in the token.
     let root_pem = channels.fetch_root(&addr, &credentials.token).await.map_err(|e| match e {
         rpc::JoinError::WrongRoot(_) | rpc::JoinError::Address(_) => CertificateError::Invalid(e.to_string()),
+        rpc::JoinError::NoResponse { .. } if manager.is_ipv6() => CertificateError::Unavailable(format!(
+            "{e}; by default, a manager listens on IPv6 only if it advertises an IPv6 address"
+        )),
         rpc::JoinError::NoResponse { .. } => CertificateError::Unavailable(e.to_string()),
     })?;
     let key = NodeKey::generate().map_err(internal)?;

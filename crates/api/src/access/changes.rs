@@ -68,4 +68,4 @@ pub(crate) fn hidden_conflict(error: ChangeError) -> Failure {
 
 /// The message for a conflict whose details would reveal another stack.
 pub(crate) const HIDDEN_CONFLICT: &str = "the change conflicts with an object outside the granted stacks, such as one \
-    that has the same name or port, or that uses the changed object; ask an administrator to try it with --plan";
+    that has the same name or port, or that uses the changed object; ask an administrator to look for that object";

@@ -82,7 +82,8 @@ async fn knock(net: &dyn Net, to: SocketAddr, is_tls: bool) -> io::Result<()> {
 
 fn judge(host: &DoctorHost, outcome: &Outcome, proxies: &[IpAddr]) -> Option<DoctorFinding> {
     const POINT: &str = "Point its DNS record at a node that runs the proxy, or at a load balancer in front of them.";
-    const OPEN: &str = "Open the port in the firewalls of the host and of your provider, and see `swarmlite route ls`.";
+    const OPEN: &str = "Open the port in the firewalls of the host and of your provider, and see `swarmlite route ls`. \
+        If it answers from another network, check this machine's connection and your router's hairpin routing.";
     let name = host.host.as_str();
     let results = match outcome {
         Ok(results) => results,

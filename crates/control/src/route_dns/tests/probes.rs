@@ -111,7 +111,8 @@ impl Lab {
 // Promise: dns-probes
 #[test]
 fn proxy_that_serves_fewer_services_leaves() {
-    let cases: [(u8, &[&[u8]], u8, &[u8]); 9] = [
+    type Numbers = &'static [u8];
+    let cases: [(u8, &[Numbers], u8, Numbers); 9] = [
         (3, &[&[1]], 3, &[1, 2]),
         (2, &[&[2]], 1, &[2]),
         // Visitors are served by the node with the task, even if its firewall is at fault.
