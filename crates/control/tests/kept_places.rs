@@ -39,6 +39,11 @@ fn create_copy(world: &mut World, stack: &str, task: TaskSpec) -> ServiceId {
     id
 }
 
+fn scale(world: &mut World, id: &ServiceId, replicas: u64) {
+    world.scale(id, replicas);
+    world.settle();
+}
+
 fn ids(world: &World, service: &ServiceId) -> Vec<TaskId> {
     world.running(service).iter().map(|task| task.id.clone()).collect()
 }
@@ -111,25 +116,21 @@ fn service_keeps_no_place_from_its_dependency() {
 #[test]
 fn sleeping_services_that_do_not_fit_together_take_turns() {
     let (mut world, ..) = database();
-    let set_replicas = |world: &mut World, id: &ServiceId, replicas: u64| {
-        world.edit_service(id, |service| service.spec.mode = Mode::Replicated { replicas });
-        world.settle();
-    };
     let services = ["wiki", "blog"].map(|name| {
         let task = with_reservation(only_on("b", mounting(&[name])), 0, 3 * GIB);
         let id = world.create_service_with(name, 1, task, |spec| {
             spec.labels.insert(AUTOSCALE_LABEL.into(), "min=0,max=1,idle=10s".into());
         });
         world.settle();
-        set_replicas(&mut world, &id, 0);
+        scale(&mut world, &id, 0);
         id
     });
     let b = node(&world, "b");
     world.change_node(&b, |node| node.description.as_mut().unwrap().resources.memory_bytes = 4 * GIB);
     for id in &services {
-        set_replicas(&mut world, id, 1);
+        scale(&mut world, id, 1);
         assert_eq!(hosts(&world, id), "b");
-        set_replicas(&mut world, id, 0);
+        scale(&mut world, id, 0);
     }
 }
 
@@ -191,13 +192,11 @@ fn sleeping_service_wakes_with_its_bind_mount() {
     });
     world.settle();
     let home = hosts(&world, &wiki);
-    world.edit_service(&wiki, |service| service.spec.mode = Mode::Replicated { replicas: 0 });
-    world.settle();
+    scale(&mut world, &wiki, 0);
     let rival = world.create_service("rival", 1, large(only_on(&home, image("rival"))));
     world.create_service("more", 8, only_on(&home, image("more")));
     world.settle();
-    world.edit_service(&wiki, |service| service.spec.mode = Mode::Replicated { replicas: 1 });
-    world.settle();
+    scale(&mut world, &wiki, 1);
     assert_eq!((hosts(&world, &wiki), hosts(&world, &rival)), (home, String::new()));
 }
 

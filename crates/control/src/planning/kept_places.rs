@@ -12,6 +12,8 @@ use crate::scheduler::{ClusterView, HeldResources, reserves};
 use crate::volume_location::{VolumeLocator, pinned_volumes};
 use model::{NodeId, Service, Task, Timestamp, VolumeName};
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use store::Snapshot;
 
 /// Why a slot claims a place. If a node has no room for all claims, the first kind wins.
@@ -29,14 +31,26 @@ enum Claim {
 pub fn view(snapshot: &Snapshot) -> ClusterView {
     let mut view = view_without_transfers(snapshot);
     // The source stays reserved too, because the volumes go back if the tasks do not run on the target.
-    for operation in snapshot.volume_operations().filter(|o| !o.has_result() && o.target.is_some()) {
-        let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name));
+    let mut transfers = snapshot.volume_operations().filter(|o| !o.has_result() && o.target.is_some()).peekable();
+    let waiting = if transfers.peek().is_some() { waiting_by_volume(snapshot) } else { BTreeMap::new() };
+    for operation in transfers {
+        let unplaced = operation.volumes.keys().filter_map(|name| waiting.get(name)).flatten().copied();
+        let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name)).chain(unplaced);
         let is_involved = |task: &Task| [&None, &operation.source, &operation.target].contains(&&task.node_id);
         for task in tasks.filter(|task| task.is_active() && is_involved(task) && keeper(snapshot, task).is_some()) {
             operation.target.iter().chain(&operation.source).for_each(|node| keep(snapshot, &mut view, task, node));
         }
     }
     view
+}
+
+/// Returns the unassigned tasks that mount each local volume. The snapshot's index has only assigned ones.
+fn waiting_by_volume(snapshot: &Snapshot) -> BTreeMap<VolumeName, Vec<&Arc<Task>>> {
+    let mut waiting: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for task in snapshot.unplaced_tasks() {
+        task.local_mounts().for_each(|mount| waiting.entry(mount.name).or_default().push(task));
+    }
+    waiting
 }
 
 /// Like [`view`], but without the places on the target of a move or a restore.
