@@ -72,6 +72,7 @@ pub(super) fn build(
     let name = spec.name.to_string();
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Service, name: name.clone() });
+    stack_copy::check_expiry(state, &spec)?;
     check_ports(state, &id, &spec)?;
     host_ip::check_supported(state, &spec, None)?;
     allow_from::check_supported(state, &spec, None)?;
@@ -220,6 +221,7 @@ fn build_update(
     }
     release_unused_ports(&mut new);
     let mut tx = Transaction::new(now);
+    stack_copy::check_expiry(state, &new.spec)?;
     if new.spec.endpoint != service.spec.endpoint {
         check_ports(state, &new.id, &new.spec)?;
         host_ip::check_supported(state, &new.spec, Some(&service.spec))?;

@@ -35,10 +35,6 @@ pub(super) fn check_service(
         tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version });
     }
     let checked = match copy {
-        None if has_expired(state, stack) => Err(format!(
-            "the copy has expired; create it again with `swarmlite stack deploy` and --data-from or --ttl, or free its \
-             name with `swarmlite stack rm --volumes {stack}`"
-        )),
         None => Ok(()),
         Some(_) if joins && old.is_some() => {
             Err("an existing service cannot join a copy, because it would be removed with it; create a new one".into())
@@ -46,6 +42,17 @@ pub(super) fn check_service(
         Some(copy) => Member { state, cluster, stack, copy, service }.check(),
     };
     checked.map_err(|reason| Rejection::StackCopy { service: service.spec.name.clone(), stack: stack.clone(), reason })
+}
+
+/// Rejects a service under the name of an expired copy. Call this before the checks for conflicts with other services,
+/// whose errors would lead the user away from the cause.
+pub(super) fn check_expiry(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let Some(stack) = spec.labels.get(STACK_LABEL).filter(|stack| has_expired(state, stack)) else { return Ok(()) };
+    let reason = format!(
+        "the copy has expired; create it again with `swarmlite stack deploy` and --data-from or --ttl, or free its name \
+         with `swarmlite stack rm --volumes {stack}`"
+    );
+    Err(Rejection::StackCopy { service: spec.name.clone(), stack: stack.clone(), reason })
 }
 
 /// Returns true if only the name of the copy `stack` remains. The same deployment would now create an ordinary stack,
