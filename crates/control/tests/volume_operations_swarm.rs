@@ -335,10 +335,11 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
 #[async_trait]
 impl VolumeExecutor for Hosts {
     async fn call(&self, node: &NodeId, call: VolumeCall) -> Result<VolumeResponse, VolumeFailure> {
-        // Only the search for the volumes of a stack copy belongs to no operation.
+        // Only the searches for deleted volumes and for the volumes of a stack copy belong to no operation.
         let has_copies = self.store.local().cluster().is_some_and(|cluster| !cluster.stack_copies.is_empty());
-        assert!(call.fence.is_some() || has_copies && matches!(kind_of(&call.request), "inspect" | "remove"));
-        self.begin(kind_of(&call.request)).await?;
+        let kind = kind_of(&call.request);
+        assert!(call.fence.is_some() || kind == "inspect" || has_copies && kind == "remove");
+        self.begin(kind).await?;
         let state = &mut *self.state.lock().unwrap();
         let key = |name: &VolumeName| (node.clone(), name.clone());
         Ok(match call.request {

@@ -32,7 +32,10 @@ pub fn suspects(snapshot: &Snapshot) -> BTreeSet<SuspectCopy> {
 
 fn suspects_of(snapshot: &Snapshot, name: &VolumeName) -> Vec<SuspectCopy> {
     let Some(stored) = snapshot.volume(name) else { return Vec::new() };
-    let mut users = snapshot.tasks_mounting(name).filter_map(|task| snapshot.service(&task.service_id));
+    let with_tasks = snapshot.tasks_mounting(name).filter_map(|task| snapshot.service(&task.service_id));
+    // The history may have no task of a service that an operation has stopped.
+    let id = ObjectId::from(name);
+    let mut users = with_tasks.chain(snapshot.services_referencing(&id));
     if stored.backup.last_success.is_some()
         || snapshot.operations_of(name).any(|operation| !operation.has_result())
         || snapshot.tasks_mounting(name).any(|task| task.holds_resources())
