@@ -193,7 +193,7 @@ impl Team {
         team.upgrade(1).await;
         let ingress = json!({"Name": "ingress", "Driver": "overlay", "Ingress": true});
         team.world.post("/networks/create", &ingress).await.ok(201);
-        let mut swarm = team.world.get("/swarm").await.json();
+        let mut swarm = team.world.swarm_settings().await;
         swarm["Spec"]["Labels"] = json!({
             "swarmlite.policy.privileged": "allow", "swarmlite.policy.devices": "*", "swarmlite.route.nodes": "all"
         });

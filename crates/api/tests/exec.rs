@@ -399,7 +399,7 @@ async fn forwarded_connection_reaches_the_first_available_task() {
     // A task that is not healthy yet is the last choice.
     let mut starting = Task::clone(world.store.local().tasks().find(|task| task.slot == 1).expect("a task"));
     starting.status.state = TaskState::Starting;
-    world.put(starting).await;
+    world.store.propose(Transaction::new(Timestamp(1)).update(starting).clone()).await.expect("no other client writes");
     assert_reaches("", &second).await;
     assert_reaches("1", &first).await;
     world.swarm.engines.lock().remove(&node_id(2));

@@ -79,7 +79,7 @@ async fn copying_data_needs_a_permission_for_the_source() {
 #[tokio::test]
 async fn preview_key_plans_deploys_and_removes_a_copy() {
     let (team, ..) = Team::with_stacks().await;
-    let mut swarm = team.world.get("/swarm").await.json();
+    let mut swarm = team.world.swarm_settings().await;
     swarm["Spec"]["Labels"][StackCopy::DOMAIN_LABEL] = json!("p.test");
     team.world.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &swarm["Spec"]).await.ok(200);
     record_backup(&team, "shop_data").await;
@@ -204,7 +204,7 @@ async fn limited_user_sees_only_the_granted_copies() {
 async fn service_of_a_copy_cannot_reach_another_stack() {
     let (team, ..) = Team::with_stacks().await;
     let root = team.root();
-    let mut swarm = team.world.get("/swarm").await.json();
+    let mut swarm = team.world.swarm_settings().await;
     let path = format!("/swarm/update?version={}", swarm["Version"]["Index"]);
     for (domain, status) in [("*.p.test", 400), ("p.test", 200)] {
         swarm["Spec"]["Labels"][StackCopy::DOMAIN_LABEL] = json!(domain);

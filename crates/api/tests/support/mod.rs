@@ -488,6 +488,13 @@ impl World {
         self.call("GET", path, None).await
     }
 
+    /// Reads the swarm without its join tokens, so that no audit entry follows in the background.
+    pub async fn swarm_settings(&self) -> Value {
+        let request =
+            Request::get("/swarm").header("host", "docker").header(docker_api::client::TOKENS_ON_REQUEST_HEADER, "1");
+        self.send(request.body(Full::default()).expect("a valid request")).await.json()
+    }
+
     pub async fn post(&self, path: &str, body: &Value) -> TestResponse {
         self.call("POST", path, Some(body)).await
     }

@@ -303,7 +303,7 @@ mod tests {
             read(true, raw.as_bytes()),
             [Ok((false, "Error grabbing logs: of an application\n".into())), Err(error)]
         );
-        let invalid = read(false, &frame(9, "x"));
+        let invalid = read(false, &frame(9, ""));
         assert!(invalid[0].as_ref().is_err_and(|e| e.ends_with("sent malformed data")), "{invalid:?}");
     }
 

@@ -51,7 +51,8 @@ async fn restored_sender_starts_a_new_session_when_its_peer_objects() {
     let send = || sender.send(&frame, &mut SendState::default());
     let newest = |header: &PacketHeader| Some(receiver.incoming.lock().decryptor.notice(header)?.newest);
     send();
-    let (snapshot, lost) = (sender.sessions.lock().frames.clone(), next_header(&sender));
+    let snapshot = sender.sessions.lock().frames.clone();
+    let lost = next_header(&sender);
     // More datagrams than the restored sender can repeat before the test times out.
     until("the receiver accepts the first session", || {
         (0..100).for_each(|_| send());
