@@ -30,7 +30,17 @@ async fn hung_proxy_and_data_path_are_replaced_and_reported() -> Outcome<()> {
     Cluster::start(options).await?.run_scenario(stop_processes).await
 }
 
+async fn run_proxy_on_managers(cluster: &Cluster) -> Outcome<()> {
+    let api = cluster.nodes[0].api();
+    let swarm = api.get("/swarm").await?;
+    let mut spec = swarm["Spec"].clone();
+    spec["Labels"] = json!({ "swarmlite.route.nodes": "managers" });
+    api.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
+    Ok(())
+}
+
 async fn stop_processes(cluster: &mut Cluster) -> Outcome<()> {
+    run_proxy_on_managers(cluster).await?;
     let manager = &cluster.nodes[0];
     let mut spec = service_spec("web", image::WEB_1, 1);
     spec["Labels"] = json!({ "swarmlite.route": HOST });
@@ -60,11 +70,8 @@ async fn stop_processes(cluster: &mut Cluster) -> Outcome<()> {
 }
 
 async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
+    run_proxy_on_managers(cluster).await?;
     let api = cluster.nodes[0].api();
-    let swarm = api.get("/swarm").await?;
-    let mut spec = swarm["Spec"].clone();
-    spec["Labels"] = json!({ "swarmlite.route.nodes": "managers" });
-    api.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
     let mut spec = service_spec("web", image::WEB_1, REPLICAS);
     spec["Labels"] = json!({ "swarmlite.route": HOST });
     spec["TaskTemplate"]["Placement"] = json!({ "Constraints": ["node.role==worker"] });
