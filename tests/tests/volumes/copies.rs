@@ -85,7 +85,7 @@ async fn copy_of_a_busy_database_is_isolated_and_expires() -> Outcome<()> {
             let leader = cluster.leader().await?;
             deploy_copy(cluster, &laptop, "--ttl 15s").await?;
             kill_during_removal(cluster, leader).await?;
-            before.wait_for_no_additions(cluster).await?;
+            before.wait_for_no_additions(cluster, Some(leader)).await?;
             inventory::wait_for_no_files(cluster, &identifiers).await?;
 
             log_step("checking production");

@@ -56,7 +56,7 @@ async fn drill_queries_the_backup_without_a_network() -> Outcome<()> {
             let (_, drill) = tokio::try_join!(run(manager, &verify), inspect_drill(cluster))?;
             let listed = run(manager, "volume ls").await?;
             ensure(listed.contains("(took "), format!("`volume ls` does not show the drill:\n{listed}"))?;
-            before.wait_for_no_additions(cluster).await?;
+            before.wait_for_no_additions(cluster, None).await?;
             inventory::wait_for_no_files(cluster, &drill).await?;
 
             log_step("running a drill whose command never succeeds");
@@ -155,7 +155,7 @@ async fn expect_failed_drill(cluster: &Cluster, before: &Inventory, reason: &str
     let manager = &cluster.nodes[0];
     Cli::swarmlite().fails(manager, &VERIFY, 1, reason).await?;
     wait_for_alert(manager, "drill-failing").await?;
-    before.wait_for_no_additions(cluster).await
+    before.wait_for_no_additions(cluster, None).await
 }
 
 async fn wait_for_alert(manager: &Node, kind: &str) -> Outcome<()> {

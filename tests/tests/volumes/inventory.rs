@@ -25,6 +25,10 @@ pub(crate) struct Inventory(BTreeMap<String, String>);
 impl Inventory {
     /// Lists what exists now. All nodes must be up.
     pub(crate) async fn take(cluster: &Cluster) -> Outcome<Self> {
+        Self::list(cluster, None).await
+    }
+
+    async fn list(cluster: &Cluster, without_chunks_of: Option<usize>) -> Outcome<Self> {
         let (api, mut found) = (cluster.nodes[0].poll_api(), BTreeMap::new());
         let mut add = |key: String, what: String| found.insert(key, what);
         for (path, pointer) in LISTS {
@@ -41,7 +45,7 @@ impl Inventory {
                 add(text(&object[field]), format!("{object} in {path}"));
             }
         }
-        for (node, engine) in cluster.nodes.iter().zip(&cluster.private_engines) {
+        for (index, (node, engine)) in cluster.nodes.iter().zip(&cluster.private_engines).enumerate() {
             let (api, host) = (engine.api(), node.name());
             for container in items(&api.get("/containers/json?all=true").await?) {
                 let what = format!("container {} on {host}", container["Names"][0]);
@@ -57,17 +61,19 @@ impl Inventory {
                 add(format!("network {}", network["Name"]), format!("network {} on {host}", network["Name"]));
             }
             // The chunks of an image have the same names on every manager.
-            for chunk in std::fs::read_dir(node.data_dir().join("images")).into_iter().flatten().flatten() {
+            let chunks = std::fs::read_dir(node.data_dir().join("images")).into_iter().flatten().flatten();
+            for chunk in chunks.filter(|_| without_chunks_of != Some(index)) {
                 add(format!("chunk {}", chunk.file_name().display()), chunk.path().display().to_string());
             }
         }
         Ok(Self(found))
     }
 
-    /// Waits until nothing exists that this inventory lacks.
-    pub(crate) async fn wait_for_no_additions(&self, cluster: &Cluster) -> Outcome<()> {
+    /// Waits until nothing exists that this inventory lacks, except image chunks on the manager `restarted`. It may have
+    /// missed the removal of their image, and then keeps them for two hours as those of an interrupted push.
+    pub(crate) async fn wait_for_no_additions(&self, cluster: &Cluster, restarted: Option<usize>) -> Outcome<()> {
         wait::until("nothing remains", CLEANUP_TIMEOUT, || async {
-            let mut added = Self::take(cluster).await?.0;
+            let mut added = Self::list(cluster, restarted).await?.0;
             added.retain(|key, _| !self.0.contains_key(key));
             ensure(added.is_empty(), added.into_values().collect::<Vec<_>>().join("\n"))
         })
