@@ -29,7 +29,7 @@ pub struct ProxyProbeReport {
     pub links: BTreeMap<IpAddr, bool>,
 }
 
-/// What earlier probes have shown about a public address. It tells an outage from a path that never existed.
+/// The earlier probe results of a public address. They distinguish an outage from an address that was never reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AddressHistory {

@@ -27,7 +27,7 @@ pub struct RouteDnsState {
     /// The confirmed faults of proxy nodes. Those that concern tasks are also found while DNS failover is off.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub faults: BTreeMap<NodeId, ProxyFault>,
-    /// What earlier probes have shown about the public addresses.
+    /// The earlier probe results of each public address.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub history: BTreeMap<IpAddr, AddressHistory>,
 }

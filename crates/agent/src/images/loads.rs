@@ -29,7 +29,7 @@ struct State {
     sizes: UnpackedSizes,
 }
 
-/// What one load needs.
+/// The layers and disk space that loading one image requires.
 pub(super) struct Load {
     /// The download size of each layer that the engine lacks, by its uncompressed digest.
     layers: BTreeMap<Digest, u64>,

@@ -22,7 +22,7 @@ enum Help {
     Grant(String),
     /// Making the request.
     Request,
-    /// None, because the act would harm another stack whoever performs it.
+    /// No help. The request would harm another stack even if an administrator made it.
     Nothing,
 }
 

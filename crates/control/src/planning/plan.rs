@@ -63,7 +63,7 @@ pub(crate) struct Planner<'a> {
     written_volumes: BTreeSet<VolumeName>,
     wakes: BTreeMap<ServiceId, Timestamp>,
     view: Option<ClusterView>,
-    /// What stack copies must give up. Computed once.
+    /// The cached result of [`Planner::preemption`].
     preemption: Option<Arc<Preemption>>,
     /// The nodes on which this plan stops a task. Their task counts in `view` are reduced when it is next used.
     vacated: Vec<NodeId>,
@@ -157,7 +157,7 @@ impl<'a> Planner<'a> {
         view
     }
 
-    /// Returns what stack copies must give up for other services.
+    /// Returns the tasks and resources that other services preempt from stack copies.
     pub(crate) fn preemption(&mut self) -> Arc<Preemption> {
         self.preemption.get_or_insert_with(|| Arc::new(Preemption::of(self.snapshot))).clone()
     }

@@ -11,7 +11,7 @@ use model::{NodeId, Service, ServiceId, StopReason, Task, TaskCause, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
-/// What stack copies must give up.
+/// The tasks and resources that other services preempt from stack copies.
 #[derive(Default)]
 pub(crate) struct Preemption {
     /// The tasks that must stop.

@@ -43,7 +43,7 @@ const BACKLOG: usize = 4;
 /// The first bytes of gzip, bzip2, xz and zstd data.
 const COMPRESSED: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
 
-/// What a copy needs to know about its container.
+/// The properties of a container that determine how its files are copied.
 struct Container {
     state: ContainerState,
     /// Whether it has a configured user.
