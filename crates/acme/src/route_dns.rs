@@ -1,4 +1,4 @@
-//! DNS failover: runs [`control::route_dns`] on the leader, and applies its plans through the DNS provider.
+//! DNS failover: runs [`features::route_dns`] on the leader, and applies its plans through the DNS provider.
 //!
 //! Each name has its own loop, so that a slow or failing name does not delay the others. A provider cannot reject the
 //! delayed request of a former leader. The loops therefore read the records again, often at first and then less often.
@@ -10,7 +10,7 @@ use crate::dns::{AddressChange, DnsClient, Pacer};
 use crate::settings_version;
 use control::InjectedBugs;
 use control::acme_settings::AcmeSettings;
-use control::route_dns::{self, RecordChange, RecordPlan};
+use features::route_dns::{self, RecordChange, RecordPlan};
 use futures::future::{BoxFuture, join_all};
 use model::{NodeId, RouteDnsPolicy, Timestamp};
 use seams::{Clock, Env};

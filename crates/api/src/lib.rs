@@ -16,6 +16,7 @@ mod engine_proxy;
 mod extensions;
 mod handlers;
 pub mod routes;
+mod server;
 mod state;
 mod swarm;
 mod transport;
@@ -26,6 +27,7 @@ pub use convert::secrets::certificate_scope;
 pub use convert::{ManagerView, RaftView, Reachability};
 pub use engine_proxy::proxy::{EngineDial, UnixEngine};
 pub use extensions::stack_deploy::DeploymentLimit;
+pub use server::connections::Authenticator;
 pub use swarm::exec::{ArchiveAction, ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 pub use swarm::networks::NetworkView;
 pub use swarm::{
@@ -34,7 +36,6 @@ pub use swarm::{
 };
 pub use transport::caller::{AccessLevel, Caller, Credential};
 pub use transport::response_counts::ResponseCounts;
-pub use transport::server::Authenticator;
 
 use seams::{Env, Tasks};
 use std::sync::Arc;
@@ -120,12 +121,12 @@ impl Api {
             audit_queue,
             deps,
             json_cache: state::json_cache::JsonCache::default(),
-            long_lists: transport::server::semaphore(handlers::tasks::MAX_CONCURRENT_LONG_LISTS),
+            long_lists: server::connections::semaphore(handlers::tasks::MAX_CONCURRENT_LONG_LISTS),
             engine_info: engine_proxy::engine_info::EngineInfoCache::default(),
-            connections: transport::server::semaphore(transport::server::CONNECTIONS_MAX),
-            streams: transport::server::semaphore(transport::server::STREAMS_MAX),
-            computations: transport::server::semaphore(extensions::dry_run::COMPUTATIONS_MAX),
-            network_checks: transport::server::semaphore(extensions::network_check::MAX_CONCURRENT_CHECKS),
+            connections: server::connections::semaphore(server::connections::CONNECTIONS_MAX),
+            streams: server::connections::semaphore(server::connections::STREAMS_MAX),
+            computations: server::connections::semaphore(state::compute::COMPUTATIONS_MAX),
+            network_checks: server::connections::semaphore(extensions::network_check::MAX_CONCURRENT_CHECKS),
             dry_run: None,
             event_history,
         };

@@ -13,7 +13,7 @@ const PATH: &str = "/swarmlite/volumes/rows/verify";
 async fn lead(world: &World) {
     let state = world.store.local();
     let now = state.volumes().next().expect("a volume").meta.updated_at;
-    let step = control::drills::next_step(&state, || testing::id(77), now, InjectedBugs::default()).expect("a step");
+    let step = features::drills::next_step(&state, || testing::id(77), now, InjectedBugs::default()).expect("a step");
     world.store.propose(step.transaction).await.expect("a commit");
 }
 
@@ -32,7 +32,7 @@ async fn requested_drill_is_reported_until_it_has_a_result() {
     assert_eq!(world.get(PATH).await.ok(200).json()["State"], "restoring");
 
     let state = world.store.local();
-    let service = state.services().find(|service| control::drills::is_drill(&state, service)).expect("a drill");
+    let service = state.services().find(|service| features::drills::is_drill(&state, service)).expect("a drill");
     let removal = control::change::service::remove(&service.id, service.meta.updated_at);
     world.store.propose(removal).await.expect("a commit");
     lead(&world).await;

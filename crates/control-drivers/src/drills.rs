@@ -1,7 +1,7 @@
 //! Runs restore drills on the leader. All progress is in the store.
 
 use control::InjectedBugs;
-use control::drills::{Step, next_step};
+use features::drills::{Step, next_step};
 use model::{ServiceId, Timestamp};
 use seams::{Clock, Rand, RandExt as _};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The async tasks that run the pure functions of `control` on the leader and propose their transactions. Their
-//! integration tests are among those of `control`.
+//! The async tasks that run the pure functions of `control` and `features` on the leader and propose their
+//! transactions. Their integration tests are among those of `control`.
 //!
 //! This crate must never keep progress that a new leader needs in memory.
 

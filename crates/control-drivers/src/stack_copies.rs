@@ -5,7 +5,7 @@ use crate::volume_operations::VolumeExecutor;
 use crate::{BACKOFF, MAX_SLEEP, Stopped};
 use control::InjectedBugs;
 use control::certificate_use::ParseCertificate;
-use control::stack_copies::{Deadlines, Inputs, Search, Step, Timer, next_step, record_search, record_sweep};
+use features::stack_copies::{Deadlines, Inputs, Search, Step, Timer, next_step, record_search, record_sweep};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;

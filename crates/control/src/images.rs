@@ -6,7 +6,7 @@ use std::sync::Arc;
 use store::Snapshot;
 
 /// The name prefix of the configs in which `stack deploy` records the versions of a stack.
-pub(crate) const STACK_RECORD_PREFIX: &str = "swarmlite.stack.";
+pub const STACK_RECORD_PREFIX: &str = "swarmlite.stack.";
 /// The start of the newest two versions, with which a stack's record ends. No string can contain it, because JSON escapes
 /// the quotes.
 const LAST_TWO_VERSIONS: &str = r#""now":{"#;
@@ -19,10 +19,7 @@ pub fn needed_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<String> {
 
 /// Returns the keys of the images that are named by `tasks`, by any version of a service, or by any recorded version of a
 /// stack.
-pub(crate) fn needed_with_tasks<'a>(
-    snapshot: &'a Snapshot,
-    tasks: impl Iterator<Item = &'a Arc<Task>>,
-) -> BTreeSet<String> {
+pub fn needed_with_tasks<'a>(snapshot: &'a Snapshot, tasks: impl Iterator<Item = &'a Arc<Task>>) -> BTreeSet<String> {
     needed(snapshot, tasks, |record| record)
 }
 

@@ -20,35 +20,29 @@
 
 #![forbid(unsafe_code)]
 
-pub mod access;
 pub mod allocator;
-pub mod audit;
 pub mod autoscale;
-pub mod backed_up_images;
-pub mod backup_health;
 pub mod backup_settings;
 pub mod canary;
 pub mod change;
-pub mod drills;
+pub mod eligibility;
 pub mod encryption;
-mod http_routes;
+pub mod http_routes;
 mod keys;
 pub mod load;
 mod managers;
 pub mod orchestrator;
 pub mod planning;
-pub mod route_dns;
+mod revision;
 pub mod scheduler;
-pub mod stack_copies;
 mod tls;
 pub mod volume_location;
-pub mod volume_operations;
+pub mod volume_moves;
 pub mod volumes;
 
 pub mod alert_kind;
 pub mod alert_settings;
 mod autoscale_settings;
-mod image_access;
 mod images;
 mod injected_bugs;
 pub mod node_fault;
@@ -59,8 +53,7 @@ pub use http_routes::authenticators;
 pub use http_routes::forward_auth;
 pub use http_routes::route_settings;
 pub use http_routes::routing;
-pub use image_access::downloadable_images;
-pub use images::needed_images;
+pub use images::{STACK_RECORD_PREFIX, needed_images, needed_with_tasks};
 pub use injected_bugs::InjectedBugs;
 pub use keys::gossip_keys;
 pub use keys::key_ring;
@@ -71,9 +64,9 @@ pub use managers::quorum::{RaftGroup, majority};
 pub use node_fault::start_fault;
 pub use orchestrator::data_versions;
 pub use orchestrator::depends_on::unmet_dependency;
-pub use orchestrator::dirty::is_up_to_date;
 pub use orchestrator::promotion;
 pub use planning::affected::{ReconcileKey, affected, expand};
+pub use planning::dirty::is_up_to_date;
 pub use planning::plan::{Batch, Budget, Plan};
 pub use planning::task_id::{TaskIdSeed, next_task_id};
 pub use tls::acme_credentials;
@@ -119,7 +112,7 @@ pub fn reconcile_with_bugs(
     }
     let mut planner = planning::plan::Planner::new(snapshot, now, budget, bugs);
     for id in services {
-        planning::reconciler::reconcile(&mut planner, &id);
+        orchestrator::reconciler::reconcile(&mut planner, &id);
     }
     orchestrator::data_versions::prune(&mut planner);
     volumes::prune(&mut planner);

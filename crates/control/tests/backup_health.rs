@@ -2,12 +2,12 @@
 
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database, restore};
 use crate::volume_operations_swarm::{Swarm, node};
+use features::backup_health;
+use features::volume_operations::start_state_backup;
 use model::OperationOutcome::Succeeded;
 use model::{PayloadId, VolumeFailure, testing};
 use store::Transaction;
-use swarmlite_control::backup_health;
 use swarmlite_control::backup_settings::{SCHEDULE_LABEL, SECRET_LABEL};
-use swarmlite_control::volume_operations::start_state_backup;
 use swarmlite_control::volumes::service_warnings;
 use tokio::time::sleep;
 

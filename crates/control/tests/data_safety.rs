@@ -5,6 +5,7 @@ use crate::volume_operations::{MINUTE, assert_failed, back_up, move_to, restore}
 use crate::volume_operations_swarm::{Swarm, name, node};
 use diagnostics::dry_run::{DryRunOptions, simulate};
 use diagnostics::why::explain_service;
+use features::volume_operations::start_move;
 use model::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use store::Transaction;
 use swarmlite_control::anonymous_volumes::operation_warnings;
 use swarmlite_control::change::Rejection;
 use swarmlite_control::change::node::{NodeUpdate, update as update_node};
-use swarmlite_control::volume_operations::start_move;
 use tokio::time::sleep;
 
 /// The path of the data in the container, and of a bind mount on the host.
@@ -327,7 +327,7 @@ async fn backup_fails_if_an_image_volume_around_the_named_one_has_data() {
     sleep(61 * MINUTE).await;
     assert!(swarm.operations().iter().any(|operation| operation.trigger == OperationTrigger::Schedule));
     assert!(swarm.operations().iter().all(|operation| operation.stopped_at.is_none()));
-    let health = swarmlite_control::backup_health::of_volume(&swarm.snapshot(), &swarm.volume("rows"), swarm.now());
+    let health = features::backup_health::of_volume(&swarm.snapshot(), &swarm.volume("rows"), swarm.now());
     assert_eq!(health.as_str(), "failed");
 
     swarm.state().usage.bytes = 0;

@@ -2,16 +2,17 @@
 
 use crate::common::{SECOND, World, image};
 use diagnostics::alerts::conditions;
+use features::access::{Purpose, Scope};
+use features::drills;
+use features::volume_operations::start_backup;
 use model::*;
 use std::sync::Arc;
 use std::time::Duration;
-use swarmlite_control::access::{Purpose, Scope};
 use swarmlite_control::backup_settings::{
     REPOSITORY_LABEL, SCHEDULE_LABEL, SECRET_LABEL, ServiceBackup, TIMEZONE_LABEL, VERIFY_COMMAND_LABEL, VERIFY_LABEL,
     VERIFY_TIMEOUT_LABEL,
 };
-use swarmlite_control::volume_operations::start_backup;
-use swarmlite_control::{InjectedBugs, RaftGroup, drills};
+use swarmlite_control::{InjectedBugs, RaftGroup};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const COMMAND: (&str, &str) = (VERIFY_COMMAND_LABEL, "check-rows");

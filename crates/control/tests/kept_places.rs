@@ -3,9 +3,9 @@
 use crate::common::*;
 use crate::volume_holds::{database, hold, release};
 use crate::volumes::{explain, hosts, mounting, node, only_on};
+use features::volume_operations::start_move;
 use model::*;
 use std::sync::Arc;
-use swarmlite_control::volume_operations::start_move;
 use swarmlite_control::{Budget, reconcile_services};
 
 const GIB: i64 = 1 << 30;

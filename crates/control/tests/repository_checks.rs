@@ -2,6 +2,8 @@
 
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database};
 use crate::volume_operations_swarm::Swarm;
+use features::volume_operations::{queue, repository_check, start_state_backup};
+use features::{backed_up_images, backup_health};
 use model::OperationOutcome::Succeeded;
 use model::{
     BackupStatus, ContainerSpec, Digest, Image, OperationKind, OperationOutcome, OperationPhase, STACK_LABEL,
@@ -10,8 +12,6 @@ use model::{
 use std::sync::Arc;
 use store::Transaction;
 use swarmlite_control::backup_settings::{CHECK_LABEL, STATE_SCHEDULE_LABEL};
-use swarmlite_control::volume_operations::{queue, repository_check, start_state_backup};
-use swarmlite_control::{backed_up_images, backup_health};
 use tokio::time::sleep;
 
 async fn set_label(swarm: &Swarm, label: &str, value: &str) {

@@ -2,6 +2,8 @@
 
 use crate::common::World;
 use crate::volume_operations_swarm::{Swarm, name, node};
+use features::stack_copies::{self, CopyError, CopyRequest, Deadlines, Inputs, Step};
+use features::volume_operations::start_backup;
 use model::*;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +11,6 @@ use store::Transaction;
 use swarmlite_control::InjectedBugs;
 use swarmlite_control::certificate_use::CertificateScope;
 use swarmlite_control::change::service;
-use swarmlite_control::stack_copies::{self, CopyError, CopyRequest, Deadlines, Inputs, Step};
-use swarmlite_control::volume_operations::start_backup;
 use tokio::time::sleep;
 
 const TTL: Duration = Duration::from_secs(300);

@@ -3,12 +3,12 @@
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
 use diagnostics::why::explain_service;
+use features::volume_operations::*;
 use model::OperationOutcome::Succeeded;
 use model::OperationPhase::{CleaningUp, Copying};
 use model::*;
 use std::sync::Arc;
 use store::Transaction;
-use swarmlite_control::volume_operations::*;
 use tokio::time::sleep;
 
 /// Waits until a return has had time to finish, and returns the error of the operation `id`.

@@ -4,10 +4,10 @@
 use crate::common::*;
 use crate::volumes::{self, assert_pending, explain, hosts, mounting, node, set_label, warnings};
 use diagnostics::dry_run::{DryRunOptions, DryRunOutcome, simulate, what_if};
+use features::backup_health::{self, BackupHealth, OVERDUE_AFTER};
 use model::*;
 use std::sync::Arc;
 use store::Transaction;
-use swarmlite_control::backup_health::{self, BackupHealth, OVERDUE_AFTER};
 use swarmlite_control::backup_settings::{self, REPOSITORY_LABEL, SCHEDULE_LABEL, SECRET_LABEL};
 use swarmlite_control::change::{self, Rejection};
 

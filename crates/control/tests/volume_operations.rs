@@ -2,13 +2,14 @@
 //! loops against simulated nodes.
 
 use crate::volume_operations_swarm::{Swarm, name, node};
+use features::volume_operations::*;
 use model::OperationOutcome::{Canceled, Failed, Succeeded};
 use model::OperationPhase::{Activating, CleaningUp, Copying, Finalizing, Preparing, Stopping};
 use model::*;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Transaction;
-use swarmlite_control::volume_operations::*;
+use swarmlite_control::volume_moves::OperationError;
 use tokio::time::sleep;
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);

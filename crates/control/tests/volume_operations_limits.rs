@@ -5,12 +5,13 @@ use crate::volume_faults::Rng;
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
 use diagnostics::why::explain_service;
+use features::volume_operations::*;
 use model::OperationOutcome::Succeeded;
 use model::OperationPhase::{Copying, Finalizing, Preparing, Queued, Stopping};
 use model::*;
 use std::sync::Arc;
 use store::Transaction;
-use swarmlite_control::volume_operations::*;
+use swarmlite_control::volume_moves::OperationError;
 use tokio::time::sleep;
 
 async fn drain(swarm: &Swarm, hostname: &str) {

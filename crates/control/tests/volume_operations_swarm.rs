@@ -6,6 +6,7 @@
 use async_trait::async_trait;
 use control_drivers::reconcile::{self, DriverSettings};
 use control_drivers::volume_operations::{self, ChannelLease, VolumeExecutor};
+use features::volume_operations::Started;
 use model::*;
 use seams::{Clock, Rand, Tasks};
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use store::{LocalStore, Snapshot, StoreClient, Transaction};
 use swarmlite_control::InjectedBugs;
-use swarmlite_control::volume_operations::{OperationError, Started};
+use swarmlite_control::volume_moves::OperationError;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(250);

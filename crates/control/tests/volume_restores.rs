@@ -2,12 +2,13 @@
 
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
+use features::volume_operations::*;
 use model::OperationOutcome::Succeeded;
 use model::OperationPhase::{CleaningUp, Copying, Queued};
 use model::*;
 use std::sync::Arc;
 use store::Transaction;
-use swarmlite_control::volume_operations::*;
+use swarmlite_control::volume_moves::group;
 use tokio::time::sleep;
 
 /// Adds a backup of this swarm whose data is the number `data`.

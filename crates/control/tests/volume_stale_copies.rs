@@ -3,11 +3,12 @@
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
 use diagnostics::why::explain_service;
+use features::volume_operations::*;
 use model::OperationOutcome::Succeeded;
 use model::*;
 use std::sync::Arc;
 use store::{Snapshot, Transaction};
-use swarmlite_control::volume_operations::*;
+use swarmlite_control::volume_moves::OperationError;
 use tokio::time::sleep;
 
 /// Returns a swarm whose volume has moved from node `a` to node `b`. The stale copy holds the number 1000.

@@ -2,8 +2,8 @@
 
 use crate::time;
 use crate::volume::volume_backup;
-use control::stack_copies::CopyRequest;
 use docker_api::StackCopyRequest;
+use features::stack_copies::CopyRequest;
 use model::{CopiedData, CopiedVolume, CopyPhase, StackCopy, VolumeName};
 
 /// Converts the request that begins a deployment. A negative time limit becomes zero, which is rejected later.

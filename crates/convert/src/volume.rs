@@ -2,13 +2,13 @@
 //! volume. An operation is a job on volumes, such as a move, backup or restore.
 
 use super::time;
-use control::backup_health::{self, BackupHealth};
 use control::backup_settings::ServiceBackup;
-use control::drills;
-use control::volume_operations::queue;
 use docker_api::{
     BackupSummary, DrillSummary, FailedAttempt, PassedDrill, RemovedCopy, SwarmVolume, VolumeBackup, VolumeNode,
 };
+use features::backup_health::{self, BackupHealth};
+use features::drills;
+use features::volume_operations::queue;
 use model::{
     BackupInfo, BackupMethod, NodeId, OperationKind, OperationOutcome, OperationPhase, RestoreFrom, Service, Timestamp,
     Volume, VolumeName, VolumeOperation,

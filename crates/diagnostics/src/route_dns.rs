@@ -1,8 +1,8 @@
 //! The status of DNS failover, which `route ls`, the dashboard, the alerts and `doctor` share.
 
 use crate::why::format::{format_duration, join_list};
-use control::route_dns::{NodeDnsState, PUBLIC_ADDR_LABEL, node_states, public_addresses};
 use control::volume_location::node_name;
+use features::route_dns::{NodeDnsState, PUBLIC_ADDR_LABEL, node_states, public_addresses};
 use model::{Cluster, FaultEffect, Node, NodeId, NodeState, ProxyFault, PublishedName, Timestamp, is_private_address};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

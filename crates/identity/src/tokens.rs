@@ -153,7 +153,7 @@ pub(crate) fn admission_transaction(
     };
     let token = grant.token_id.as_ref().map_or_else(|| "permanent token".to_owned(), |id| format!("token {id}"));
     let detail = format!("{}, ID {id}, {token}", grant.role.as_str());
-    let (from, action) = (format!("join-token {}", remote.to_canonical()), control::audit::JOIN.to_owned());
+    let (from, action) = (format!("join-token {}", remote.to_canonical()), features::audit::JOIN.to_owned());
     audit(state, &mut tx, AuditEntry { from, action, object: id.to_string(), detail, ..AuditEntry::default() });
     tx.create(Node {
         id,
@@ -168,7 +168,7 @@ pub(crate) fn admission_transaction(
 
 /// Adds an entry to the audit log. It counts as a command, so that the holder of a token cannot displace the changes.
 fn audit(state: &Snapshot, tx: &mut Transaction, entry: AuditEntry) {
-    if control::audit::is_kept(state) {
+    if features::audit::is_kept(state) {
         tx.audit.push(AuditEntry { at: tx.at, section: AuditSection::Commands, ..entry }.pack());
     }
 }

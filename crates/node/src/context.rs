@@ -2,9 +2,7 @@
 //! bugs.
 
 use crate::addr::{CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
-use crate::manager::RaftLogOpener;
-use crate::manager::threads::ManagerThreads;
-use crate::storage::store_machine::StoreBugs;
+use crate::threads::ManagerThreads;
 use agent::NodeNetworks;
 use api::EngineDial;
 use engine::Engine;
@@ -82,6 +80,20 @@ pub struct InjectedBugs {
     pub agent: agent::AgentBugs,
     /// A bug that makes managers accept nodes that were removed from the swarm.
     pub accept_removed: BugSwitch,
+}
+
+/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreBugs {
+    /// Applies a transaction whose version checks failed.
+    pub drop_checks: BugSwitch,
+}
+
+/// Opens the Raft log in a directory: sled in production, a simulated disk in the simulation.
+#[async_trait::async_trait]
+pub trait RaftLogOpener: Send + Sync + 'static {
+    /// Opens the log, creating an empty one if needed.
+    async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError>;
 }
 
 /// Opens the production Raft log, without a disk reserve.

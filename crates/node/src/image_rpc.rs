@@ -142,7 +142,7 @@ impl ImageService {
 
     /// Returns whether the data belongs to an image that the node needs. Fails if a missing manifest leaves that open.
     async fn needs(&self, state: &Snapshot, node: &NodeId, wanted: Wanted<'_>) -> Result<bool, ImageError> {
-        let ids = control::downloadable_images(state, node);
+        let ids = features::image_access::downloadable_images(state, node);
         let chunk = match wanted {
             Wanted::Image(id) => return Ok(ids.contains(id)),
             Wanted::Chunk(chunk) => chunk,

@@ -11,6 +11,7 @@
 
 mod addr;
 mod agent_calls;
+pub mod backup;
 mod context;
 pub mod daemon;
 mod image_rpc;
@@ -23,9 +24,10 @@ mod recovery;
 mod storage;
 #[cfg(test)]
 mod testing;
+mod threads;
 
 pub use addr::{AddrError, CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
-pub use context::{InjectedBugs, NodeConfig, NodeContext, ReservingLogOpener, SledLogOpener};
+pub use context::{InjectedBugs, NodeConfig, NodeContext, RaftLogOpener, ReservingLogOpener, SledLogOpener, StoreBugs};
 pub use daemon::api_listener::{ApiAccess, ApiTcp, DashboardTcp};
 pub use daemon::data_path::{
     DataPathConfig, DataPathExit, DataPathOptions, retire_data_path, run_data_path, start_data_path,
@@ -35,14 +37,13 @@ pub use daemon::health_port::HealthPort;
 pub use daemon::proxy::{BoundProxy, ProxyConfig, ProxyOptions, drop_privileges, open_proxy, retire_proxy};
 pub use daemon::supervision::FaultFile;
 pub use daemon::{DaemonConfig, EngineChoice};
-pub use manager::threads::ManagerThreads;
-pub use manager::{ManagerError, RaftLogOpener};
+pub use manager::ManagerError;
 pub use member::{Member, MemberError};
 pub use model::{GenericResource, InvalidGenericResource};
 pub use node::observe::ManagerWatch;
 pub use node::{Node, OpenError};
-pub use recovery::backup;
 pub use recovery::force_new::ForceNewError;
 pub use storage::disk_keys::{DiskKeys, FoundKeys, RetireError};
 pub use storage::state::{KnownManager, Layout, Membership, StateError};
-pub use storage::store_machine::{StoreBugs, StoreMachine, decode_conflict};
+pub use storage::store_machine::{StoreMachine, decode_conflict};
+pub use threads::ManagerThreads;

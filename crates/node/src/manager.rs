@@ -3,21 +3,21 @@
 pub(crate) mod accept_removed;
 pub(crate) mod cluster_service;
 pub(crate) mod compaction;
-pub(crate) mod threads;
 mod usage;
 
+use crate::context::{RaftLogOpener, StoreBugs};
 use crate::image_rpc::{self, ImageService};
 use crate::leader::volume_executor::ManagerExecutor;
 use crate::leader::{LeaderParts, run_while_leader};
 use crate::manager::accept_removed::AcceptRemovedNodes;
 use crate::manager::cluster_service::{ClusterService, report_locally};
-use crate::manager::threads::ManagerThreads;
 use crate::manager::usage::{UsageParts, UsageService};
 use crate::recovery::backup_source::BackupSource;
 use crate::recovery::image_backups::ImageBackups;
 use crate::storage::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::storage::state::Layout;
-use crate::storage::store_machine::{StoreBugs, StoreMachine};
+use crate::storage::store_machine::StoreMachine;
+use crate::threads::ManagerThreads;
 use async_trait::async_trait;
 use control::load::SharedLoad;
 use dispatcher::{
@@ -39,7 +39,6 @@ use rpc::{Admission, Channels, ServeConfig, ServerLimits};
 use seams::{DedicatedRuntime, Disk, Env, Tasks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -52,13 +51,6 @@ use tonic::Status;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for one report to the leader. For a task status report, this includes the time to commit it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Opens the Raft log in a directory: sled in production, a simulated disk in the simulation.
-#[async_trait]
-pub trait RaftLogOpener: Send + Sync + 'static {
-    /// Opens the log, creating an empty one if needed.
-    async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError>;
-}
 
 /// A running manager.
 pub(crate) struct Manager {

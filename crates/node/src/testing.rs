@@ -1,7 +1,7 @@
 //! Helpers shared by the unit tests.
 
 use crate::context::{NodeContext, SledLogOpener};
-use crate::manager::threads::ManagerThreads;
+use crate::threads::ManagerThreads;
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine::EmbeddedEngine;

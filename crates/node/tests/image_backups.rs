@@ -4,9 +4,10 @@
 use crate::images::push;
 use crate::support::{Host, ip, new_net, service, state, until, until_running};
 use api::{InitOptions, Swarm as _};
-use control::backup_health;
 use control::backup_settings::{REPOSITORY_LABEL, SECRET_LABEL};
-use control::volume_operations::{OperationError, Started, repository_check, start_state_backup};
+use control::volume_moves::OperationError;
+use features::backup_health;
+use features::volume_operations::{Started, repository_check, start_state_backup};
 use images::ImagePeer as _;
 use model::{
     Cluster, ContainerSpec, Digest, OperationOutcome, OperationPhase, PayloadId, ServiceId, TaskSpec, Timestamp,

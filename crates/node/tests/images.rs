@@ -2,7 +2,7 @@
 
 use crate::support::{Host, cluster, running, service, state, until, until_running};
 use api::Swarm as _;
-use control::volume_operations::start_move;
+use features::volume_operations::start_move;
 use images::{BlobHasher, Compression, Layer, Manifest, digest_of};
 use model::{
     ContainerSpec, Digest, Image, Mount, OperationOutcome, Platform, TaskSpec, Timestamp, VolumeName, testing,

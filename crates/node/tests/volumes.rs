@@ -2,7 +2,7 @@
 
 use crate::support::{cluster, running, service, state, until, until_running};
 use api::Swarm as _;
-use control::volume_operations::start_move;
+use features::volume_operations::start_move;
 use model::{
     ContainerSpec, Mount, OperationOutcome, OperationPhase, TaskSpec, Timestamp, VolumeName, VolumeRequest,
     VolumeResponse, testing,

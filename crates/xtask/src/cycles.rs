@@ -1,9 +1,8 @@
-//! Checks that the files of a crate do not import each other in a cycle, so that they can be read in dependency order.
+//! Checks that the modules of a crate do not import each other in a cycle, so that they can be read in order.
 //!
-//! - A module and its own descendants may use each other, because they form one component. The crate root is the
-//!   ancestor of every file.
-//! - Seen from outside, a module includes its descendants: if `a/x.rs` uses `b.rs`, then `b.rs` must not use `a.rs`.
-//! - A folder whose `mod.rs` only declares modules is not a component, so its files are checked individually.
+//! - A module and its own descendants may use each other. The crate root is the ancestor of every file.
+//! - Seen from outside, a module includes its descendants, at every level: if `a/x.rs` uses `b.rs`, then `b.rs` must
+//!   not use `a/y.rs`. Files in the same directory are checked against each other.
 //! - A re-exported name counts as a use of the file that defines it.
 //! - Tests may use anything.
 
@@ -37,7 +36,7 @@ pub(crate) fn violations() -> Vec<String> {
         };
         let files: Vec<(String, String)> = run::files(&src).iter().map(|file| read(file)).collect();
         found.extend(find_cycles(&files).iter().map(|cycle| {
-            format!("crates/{name}: import cycle: {cycle}; move the shared item to a file that both can use")
+            format!("crates/{name}: import cycle: {cycle}; move the shared item to a module that both can use")
         }));
     }
     found
@@ -91,19 +90,12 @@ impl Crate {
             for used in file.paths.iter().filter_map(|path| self.resolve(user, path)) {
                 let shared = user.iter().zip(&used).take_while(|(a, b)| a == b).count();
                 if shared < user.len() && shared < used.len() {
-                    graph.entry(self.component(user, shared)).or_default().insert(self.component(&used, shared));
+                    // The edge connects the two sibling modules that contain the files.
+                    graph.entry(user[..=shared].to_vec()).or_default().insert(used[..=shared].to_vec());
                 }
             }
         }
         graph
-    }
-
-    /// Returns the module that represents `file` in the graph. `depth` is the number of leading path segments that the
-    /// importing and the imported file share. The result is the outermost module below that prefix that contains `file`
-    /// and has code. If there is none, the result is `file` itself.
-    fn component(&self, file: &[String], depth: usize) -> ModulePath {
-        let mut enclosing = (depth + 1..file.len()).map(|length| &file[..length]);
-        enclosing.find(|module| self.0.get(*module).is_some_and(|file| file.has_code)).unwrap_or(file).to_vec()
     }
 
     /// Resolves `path`, as written in the file `user`, to the file that it refers to. Returns `None` if the path refers
@@ -138,15 +130,12 @@ struct SourceFile {
     paths: Vec<Vec<String>>,
     /// Maps each name imported by a top-level `use` declaration to its full path.
     imports: BTreeMap<String, Vec<String>>,
-    /// Whether the file defines a function or a type, or imports or re-exports a name.
-    has_code: bool,
 }
 
 impl SourceFile {
     fn parse(text: &str) -> Self {
         let tokens = tokenize(text);
-        let has_code = tokens.iter().any(|token| matches!(*token, "fn" | "struct" | "enum" | "trait" | "use"));
-        let mut file = Self { has_code, ..Self::default() };
+        let mut file = Self::default();
         let (mut rest, mut depth) = (tokens.as_slice(), 0);
         while let [first, tail @ ..] = rest {
             match (*first, tail.first()) {
@@ -262,10 +251,22 @@ mod tests {
     }
 
     #[test]
-    fn folder_is_one_component_only_if_its_module_has_code() {
-        let files = |a| [("a/mod.rs", a), ("a/x.rs", "use crate::b;"), ("a/y.rs", ""), ("b.rs", "use crate::a::y;")];
-        assert_eq!(cycles(&files("struct A;")), ["a -> b -> a"]);
-        assert!(cycles(&files("mod x;\nmod y;")).is_empty());
+    fn directory_is_one_module() {
+        let files = |b| [("a/mod.rs", "mod x;\nmod y;"), ("a/x.rs", "use crate::b;"), ("a/y.rs", ""), ("b.rs", b)];
+        assert_eq!(cycles(&files("use crate::a::y;")), ["a -> b -> a"]);
+        assert!(cycles(&files("")).is_empty());
+    }
+
+    #[test]
+    fn nested_directory_is_one_module() {
+        let files = [
+            ("a/mod.rs", "mod b;\nmod c;"),
+            ("a/b/mod.rs", "mod x;\nmod y;"),
+            ("a/b/x.rs", "use crate::a::c::C;"),
+            ("a/b/y.rs", ""),
+            ("a/c.rs", "use super::b::y::Y;"),
+        ];
+        assert_eq!(cycles(&files), ["a::b -> a::c -> a::b"]);
     }
 
     #[test]

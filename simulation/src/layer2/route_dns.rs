@@ -5,7 +5,7 @@ use super::world::{Phase, World};
 use crate::layer3::Bug;
 use crate::rng::SeededRand;
 use control::InjectedBugs;
-use control::route_dns::{self, ProbeJudge, RecordChange};
+use features::route_dns::{self, ProbeJudge, RecordChange};
 use model::{
     Availability, ClusterSpec, Node, NodeId, NodeState, ProxyProbe, ProxyProbeReport, RouteDnsPolicy, Timestamp,
 };

@@ -1,7 +1,7 @@
 //! Tests of the driver with an in-memory provider, in simulated time.
 
 use super::*;
-use control::route_dns::PUBLIC_ADDR_LABEL;
+use features::route_dns::PUBLIC_ADDR_LABEL;
 use model::{Node, NodeState, PublishedName, testing};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 
 use crate::swarm::Swarm;
 use crate::transport::caller::Caller;
-use control::audit::{Subject, is_kept};
+use features::audit::{Subject, is_kept};
 use model::{AuditEntry, AuditSection, PackedAuditEntry, Timestamp};
 use parking_lot::Mutex;
 use seams::Tasks;

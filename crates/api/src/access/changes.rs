@@ -2,10 +2,10 @@
 
 use super::rights::{Permission, Rights, denied, no_access};
 use crate::transport::caller::Caller;
-use control::access::{Denial, Purpose, Scope};
 use control::change::Rejection;
 use convert::rejection::ChangeError;
 use docker_api::Failure;
+use features::access::{Denial, Purpose, Scope};
 use model::{AccessRole, DependencyId, Payload};
 use store::{Change, Object, Snapshot, Transaction};
 

@@ -2,8 +2,8 @@
 
 use crate::swarm::Swarm;
 use crate::transport::caller::{AccessLevel, Caller, Credential};
-use control::access::{Denial, grants};
 use docker_api::Failure;
+use features::access::{Denial, grants};
 use model::{AccessRole, Grant};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use crate::engine_proxy::attachable::{self, SHORT_ID_LEN, TASK_LABEL};
 use crate::engine_proxy::proxy::rewrite_list;
 use crate::transport::reply::Reply;
 use crate::transport::request::{Request, with_query};
-use control::access::Purpose;
 use docker_api::{Failure, Filters};
+use features::access::Purpose;
 use http::Uri;
 use serde_json::Value;
 

@@ -5,10 +5,10 @@ use crate::access::rights::Rights;
 use crate::handlers::logs::tail;
 use crate::transport::reply::{Reply, json, json_bytes};
 use crate::transport::request::{Request, unix_ns};
-use control::access::grants::{self, GrantError};
 use convert::access::{audit_record, parse_grant};
 use convert::rejection::no_cluster;
 use docker_api::{AccessGrant, Failure, FullAuditPart};
+use features::access::grants::{self, GrantError};
 use http::StatusCode;
 use model::{AccessRole, AuditEntry, AuditSection, Feature, Grant, Timestamp};
 use std::collections::BTreeMap;
@@ -94,7 +94,7 @@ fn concerns_stack(entry: &AuditEntry, stack: &str) -> bool {
 
 /// Names a joined node by its hostname, which the swarm learns only after the join.
 fn with_hostname(state: &Snapshot, mut entry: AuditEntry) -> AuditEntry {
-    let id = entry.object.parse().ok().filter(|_| entry.action == control::audit::JOIN);
+    let id = entry.object.parse().ok().filter(|_| entry.action == features::audit::JOIN);
     if let Some(description) = id.and_then(|id| state.node(&id)?.description.as_ref()) {
         entry.object.clone_from(&description.hostname);
     }

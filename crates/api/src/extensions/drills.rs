@@ -10,7 +10,7 @@ use http::StatusCode;
 
 /// `POST /swarmlite/volumes/{id}/verify`
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
-    api.change(|state, now| Ok(control::drills::request(state, lookup::volume(state, name)?, now).map_err(failure)?))
+    api.change(|state, now| Ok(features::drills::request(state, lookup::volume(state, name)?, now).map_err(failure)?))
         .await?;
     let (_, state) = api.read_for_write().await?;
     Ok(json_with(StatusCode::ACCEPTED, &convert::drill_summary(&state, lookup::volume(&state, name)?, api.now())))

@@ -2,17 +2,16 @@
 //! Clients can push, list and remove such images, and resolve their names to digests.
 
 use crate::Api;
+use crate::state::repository::repository;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use control::change::image::{self, ImageRejection};
-use convert::lookup;
-use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage, errors};
-use images::{Hold, ImageError, PushStage, Repository};
+use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage};
+use images::{Hold, ImageError, PushStage};
 use model::{Digest, Image, Meta, Platform, Timestamp, image_key};
 use seams::RandExt as _;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a client may take to send one chunk.
@@ -188,23 +187,6 @@ async fn find(api: &Api, name: &str) -> Result<Option<(Digest, Vec<Platform>)>, 
             )
         }),
     }
-}
-
-/// Fails if demoting the node would make a pushed image unavailable.
-pub(crate) async fn check_demotion(api: &Api, node: &str) -> Result<(), Failure> {
-    let state = api.store()?.local();
-    let manager = lookup::node(&state, node).ok().filter(|node| node.manager.is_some() && state.images().len() > 0);
-    let Some(manager) = manager else { return Ok(()) };
-    let Some(id) = repository(api)?.only_copy_on(&manager.id).await else { return Ok(()) };
-    let node = convert::node_with_hostname(&state, &manager.id, "").hostname;
-    let advice = "wait until `swarmlite image ls` shows more copies";
-    Err(Failure::new(409, format_args!("cannot demote node {node}: it has the only copy of image {id}; {advice}")))
-}
-
-fn repository(api: &Api) -> Result<Arc<Repository>, Failure> {
-    // If this node is not a manager, return the error of `store()`, which explains why.
-    api.store()?;
-    api.deps().swarm.images().ok_or_else(|| Failure::new(503, errors::MANAGER_NOT_READY))
 }
 
 async fn digests(request: &mut Request) -> Result<Vec<Digest>, Failure> {

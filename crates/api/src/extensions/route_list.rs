@@ -4,12 +4,12 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use control::access::Purpose;
 use convert::lookup;
 use convert::secrets::certificate_scope;
 use diagnostics::why::route_list::{self, RouteStatus};
 use diagnostics::why::traefik_check;
 use docker_api::{Failure, RouteCertificate, RouteCheck, RouteCheckRequest, RouteFinding, RouteSummary};
+use features::access::Purpose;
 
 /// `GET /swarmlite/routes`
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {

@@ -4,7 +4,7 @@
 //! API in memory. The requests carry the original client's identity.
 
 use crate::Api;
-use crate::extensions::dry_run::run_bounded;
+use crate::state::compute::run_bounded;
 use crate::transport::caller::Caller;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;

@@ -5,7 +5,7 @@ mod current;
 mod prometheus;
 
 use crate::Api;
-use crate::extensions::dry_run::run_bounded;
+use crate::state::compute::run_bounded;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, full, json};
 use crate::transport::request::Request;

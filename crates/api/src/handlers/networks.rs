@@ -13,13 +13,13 @@ use crate::swarm::networks::NetworkView;
 use crate::transport::reply::{Reply, empty, json, json_with};
 use crate::transport::request::{ApiVersion, Request, unix_ns, with_query};
 use crate::{Api, engine_proxy::attachable};
-use control::access::Purpose;
 use control::change::network;
 use convert::lookup;
 use convert::rejection::name_taken;
 use docker_api::{
     Failure, Filters, NetworkCreate, NetworkCreateResponse, NetworkKind, NetworkPruneResponse, parse_time_arg_utc,
 };
+use features::access::Purpose;
 use http::StatusCode;
 use members::NetworkMembers;
 use model::{Network, NetworkId, Timestamp};

@@ -1,7 +1,7 @@
 //! `/nodes`: list, inspect, update (availability, labels, role), remove.
 
 use crate::Api;
-use crate::extensions::pushed_images;
+use crate::state::repository::repository;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use control::RaftGroup;
@@ -49,7 +49,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let version = request.query.version("node")?;
     let spec = convert::node_spec(sent)?;
     if spec.role == Role::Worker {
-        pushed_images::check_demotion(api, id).await?;
+        check_demotion(api, id).await?;
     }
     api.change(|state, now| {
         let node = lookup::node(state, id)?;
@@ -76,4 +76,15 @@ pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Rep
 fn group_of(api: &Api, node: &Node) -> Option<RaftGroup> {
     let raft = api.deps().swarm.raft().filter(|raft| raft.managers.contains_key(&node.id));
     raft.map(|raft| raft.group())
+}
+
+/// Fails if demoting the node would make a pushed image unavailable.
+async fn check_demotion(api: &Api, node: &str) -> Result<(), Failure> {
+    let state = api.store()?.local();
+    let manager = lookup::node(&state, node).ok().filter(|node| node.manager.is_some() && state.images().len() > 0);
+    let Some(manager) = manager else { return Ok(()) };
+    let Some(id) = repository(api)?.only_copy_on(&manager.id).await else { return Ok(()) };
+    let node = convert::node_with_hostname(&state, &manager.id, "").hostname;
+    let advice = "wait until `swarmlite image ls` shows more copies";
+    Err(Failure::new(409, format_args!("cannot demote node {node}: it has the only copy of image {id}; {advice}")))
 }

@@ -1,5 +1,6 @@
 //! `/tasks`: list and inspect.
 
+use crate::state::compute::{LONG_LIST_THRESHOLD, run_bounded};
 use crate::transport::reply::{Reply, json_bytes};
 use crate::transport::request::Request;
 use crate::{Api, state::json_cache};
@@ -16,9 +17,6 @@ use store::Snapshot;
 const FILTERS: [&str; 9] =
     ["name", "id", "label", "service", "node", "desired-state", "_up-to-date", "runtime", "is-task"];
 
-/// Lists with more tasks than this are serialized on the blocking pool, because serializing can take seconds and must
-/// not delay Raft heartbeats.
-pub(crate) const LONG_LIST_THRESHOLD: usize = 2_000;
 /// The maximum number of long lists serialized concurrently. Further requests wait.
 pub(crate) const MAX_CONCURRENT_LONG_LISTS: usize = 2;
 
@@ -52,7 +50,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
         let rendered = found.map(|(t, desired)| api.0.json_cache.task(&snapshot, t, desired));
         json_bytes(StatusCode::OK, json_cache::list(rendered))
     };
-    if is_long { crate::extensions::dry_run::run_bounded(permits, list).await } else { Ok(list()) }
+    if is_long { run_bounded(permits, list).await } else { Ok(list()) }
 }
 
 /// Returns the tasks to filter, using an index where possible.

@@ -4,9 +4,9 @@
 use crate::Api;
 use crate::access::changes;
 use crate::transport::caller::{AccessLevel, Credential};
-use control::access::{Purpose, grants};
 use convert::rejection::{ChangeError, propose_failure};
 use docker_api::Failure;
+use features::access::{Purpose, grants};
 use model::{AccessRole, Timestamp};
 use seams::Backoff;
 use std::future::ready;

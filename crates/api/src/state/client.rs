@@ -3,12 +3,11 @@
 use crate::Api;
 use crate::access::audit::{self, RequestAudit};
 use crate::access::rights::{Rights, denied};
-use crate::extensions::dry_run::run_bounded;
-use crate::handlers::tasks::LONG_LIST_THRESHOLD;
+use crate::state::compute::{LONG_LIST_THRESHOLD, run_bounded};
 use crate::transport::caller::Caller;
-use control::access::{Denial, Purpose, Scope};
-use control::audit::Subject;
 use docker_api::Failure;
+use features::access::{Denial, Purpose, Scope};
+use features::audit::Subject;
 use model::{AuditEntry, AuditSection, Grant, PackedAuditEntry, STACK_LABEL};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -93,11 +92,11 @@ impl Api {
 
     /// Returns the audit entries that a transaction of this request carries.
     pub(crate) fn audit_entries(&self, state: &Snapshot, tx: &Transaction, node: &str) -> Vec<PackedAuditEntry> {
-        if !control::audit::is_kept(state) {
+        if !features::audit::is_kept(state) {
             return Vec::new();
         }
         let request = self.1.audit.lock();
-        let mut subjects = control::audit::subjects(state, tx);
+        let mut subjects = features::audit::subjects(state, tx);
         if subjects.is_empty() {
             subjects.push(request.subject.clone());
         }

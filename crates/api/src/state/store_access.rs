@@ -2,8 +2,8 @@
 
 use crate::Api;
 use crate::transport::request::Request;
-use control::access::Purpose;
 use docker_api::{Failure, TlsInfo, errors};
+use features::access::Purpose;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{ReadError, Snapshot, StoreClient};

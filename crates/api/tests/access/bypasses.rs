@@ -4,8 +4,8 @@ use super::{
     ADMIN, OTHER, Team, assert_denied, assert_names, bind_mount, compose, container, encode, exec_id, image, merged,
     object, service, volume,
 };
-use control::access::{Scope, grants};
 use engine::{Execs as _, NewExec};
+use features::access::{Scope, grants};
 use model::{STACK_LABEL, Timestamp};
 use serde_json::{Value, json};
 use store::StoreClient as _;

@@ -98,8 +98,8 @@ async fn preview_key_plans_deploys_and_removes_a_copy() {
     post(&user, COPY, "prepare", request).await.ok(200);
     let (state, mut push) = (team.world.store.local(), Transaction::new(Timestamp(1)));
     push.create(image("shop-pr-1-web:latest", "c"));
-    let grant = control::access::grants::find(&state, "preview").unwrap();
-    assert!(control::access::Scope::new(&state, grant).check(&push).is_ok());
+    let grant = features::access::grants::find(&state, "preview").unwrap();
+    assert!(features::access::Scope::new(&state, grant).check(&push).is_ok());
     let labels = json!({"swarmlite.route": "wiki.shop.example.org=80", "swarmlite.autoscale": "min=0,max=1,idle=1m"});
     let wiki = json!({"services": {"wiki": {"image": "nginx:1.25", "deploy": {"labels": labels}}}});
     let file = merged(compose("shop", 8080), wiki);
@@ -123,10 +123,11 @@ async fn limited_user_copies_no_volume_of_a_third_stack() {
     assert!(message.contains("does not belong to stack shop") && !message.contains(OTHER), "{message}");
 
     // The check of the transaction does not depend on the request that built it.
-    let transaction = control::stack_copies::start(&team.world.store.local(), COPY, false, None, Timestamp(1)).unwrap();
+    let transaction =
+        features::stack_copies::start(&team.world.store.local(), COPY, false, None, Timestamp(1)).unwrap();
     let state = team.world.store.local();
-    let grant = control::access::grants::find(&state, "ci").unwrap();
-    assert!(control::access::Scope::new(&state, grant).check(&transaction).is_err());
+    let grant = features::access::grants::find(&state, "ci").unwrap();
+    assert!(features::access::Scope::new(&state, grant).check(&transaction).is_err());
 }
 
 // Promise: copy-access

@@ -12,9 +12,9 @@ use super::executor::VolumeExecutor;
 use control::InjectedBugs;
 use control::backup_settings::{SwarmBackup, credentials, secret_version};
 use control::volume_location::node_name;
-use control::volume_operations::advance::{PhaseResult, staging_name};
-use control::volume_operations::group::{Group, mount_labels, unfinished_tasks};
-use control::volume_operations::{
+use control::volume_moves::group::{Group, mount_labels, unfinished_tasks};
+use features::volume_operations::advance::{PhaseResult, staging_name};
+use features::volume_operations::{
     arriving_tasks, backup_name, choose_backups, damage, hidden_data, settings, state_key,
 };
 use futures::future::{Either, select};
@@ -387,7 +387,7 @@ impl Attempt<'_> {
         let key = state_key(credentials.state_key).map_err(VolumeFailure::permanent)?;
         let repository = credentials.repository;
         let create = settings::may_create_repository(self.snapshot, &repository.location);
-        result.images = control::backed_up_images::checksum(self.snapshot);
+        result.images = features::backed_up_images::checksum(self.snapshot);
         result.state_backup = Some(self.executor.back_up_state(&repository, &key, self.now, create).await?);
         result.repository = repository.location;
         result.secret = secret_version(self.snapshot);

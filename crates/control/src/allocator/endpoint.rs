@@ -68,7 +68,7 @@ pub enum AllocationError {
 }
 
 /// Returns the ingress network, which carries the traffic to published ports.
-pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
+pub fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
     snapshot.networks().find(|n| n.spec.ingress)
 }
 

@@ -62,7 +62,7 @@ pub const RESTORE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
 /// The prefix of the service labels that configure backups.
 const SERVICE_PREFIX: &str = "swarmlite.backup.";
 /// The command that configures a repository, for messages.
-pub(crate) const REPOSITORY_REMEDY: &str =
+pub const REPOSITORY_REMEDY: &str =
     "run `swarmlite swarm update --policy backup-repository=LOCATION --policy backup-secret=SECRET`";
 
 /// The maximum length of a backup command. Each backup operation stores a copy of it.
@@ -151,12 +151,12 @@ impl ServiceBackup {
     }
 
     /// Returns the settings for an operation, which fails with the error if they are invalid.
-    pub(crate) fn read(spec: &ServiceSpec) -> Result<ServiceBackup, String> {
+    pub fn read(spec: &ServiceSpec) -> Result<ServiceBackup, String> {
         ServiceBackup::from_labels(&spec.labels).map_err(|error| format!("service {}: {error}", spec.name))
     }
 
     /// Returns true if the service has backup settings, even invalid ones. The restore delay does not count.
-    pub(crate) fn is_requested(spec: &ServiceSpec) -> bool {
+    pub fn is_requested(spec: &ServiceSpec) -> bool {
         spec.labels.keys().any(|label| label.starts_with(SERVICE_PREFIX))
     }
 
@@ -166,7 +166,7 @@ impl ServiceBackup {
     }
 
     /// Returns the restore delay as the user wrote it, or the default, for messages.
-    pub(crate) fn restore_after_text(spec: &ServiceSpec) -> String {
+    pub fn restore_after_text(spec: &ServiceSpec) -> String {
         let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);
         spec.labels.get(RESTORE_AFTER_LABEL).cloned().unwrap_or_else(default)
     }

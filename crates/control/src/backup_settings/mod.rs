@@ -16,4 +16,5 @@ pub use labels::{
 };
 pub use labels::{DRILL_LABELS, DrillSettings, VERIFY_COMMAND_LABEL, VERIFY_LABEL, VERIFY_TIMEOUT_LABEL};
 
-pub(crate) use labels::{REPOSITORY_REMEDY, parse_duration};
+pub use labels::REPOSITORY_REMEDY;
+pub(crate) use labels::parse_duration;

@@ -1,7 +1,7 @@
 //! The current state of a canary deployment, derived from the store.
 
 use super::policy::CanaryPolicy;
-use crate::orchestrator::dirty::SpecMatchCache;
+use crate::planning::dirty::SpecMatchCache;
 use model::{CanaryPhase, Service, TaskState, UpdateState};
 use store::Snapshot;
 

@@ -4,7 +4,8 @@
 //! those tasks, replace the interrupted ones, and leave the completed ones alone.
 
 use super::{Rejection, service};
-use crate::orchestrator::{data_versions, inherit};
+use crate::orchestrator::data_versions;
+use crate::planning::inherit;
 use crate::planning::slot::Slots;
 use model::{
     ContainerStatus, Meta, NodeId, PortConfig, Service, ServiceId, ServiceSpec, Task, TaskId, TaskState, TaskStatus,

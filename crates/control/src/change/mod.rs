@@ -19,7 +19,7 @@ pub(crate) mod quota;
 pub mod registry_auth;
 pub mod secret;
 pub mod service;
-pub(crate) mod stack_copy;
+pub mod stack_copy;
 pub mod token;
 
 mod host_ip;

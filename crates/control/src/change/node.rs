@@ -2,8 +2,8 @@
 
 use super::Rejection;
 use crate::RaftGroup;
-use crate::alert_settings::format_4_setting;
-use model::{Availability, Cluster, Feature, Node, NodeSpec, NodeState, Role, Timestamp, limits};
+use crate::managers::candidates::{can_read_state, invalidate_old_manager_certs};
+use model::{Availability, Cluster, Node, NodeSpec, NodeState, Role, Timestamp, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Check, Snapshot, Transaction};
@@ -54,20 +54,6 @@ pub fn update(
     Ok(tx)
 }
 
-/// Returns true if the node's release is recent enough to manage the current state. An older release cannot decode
-/// volume or image records, and would drop route settings that restrict access and fields that protect data.
-pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
-    let has_settings =
-        state.cluster().is_some_and(|c| c.spec.policy.routes.traefik != routes::RouteSettings::default());
-    let has_new_alerts = state.cluster().is_some_and(|c| format_4_setting(&c.spec).is_some());
-    let lacks = |feature| node.is_known_to_lack(feature);
-    !(lacks(Feature::RouteSettings) && has_settings
-        || lacks(Feature::Volumes) && state.volumes().len() > 0
-        || lacks(Feature::PushedImages) && state.images().len() > 0
-        || lacks(Feature::NewerAlerts) && has_new_alerts
-        || state.protecting_features().any(lacks))
-}
-
 /// Rejects a demotion that would remove the last manager or break the quorum. Also makes the transaction check that the
 /// other managers are unchanged. If two demotions race, the second one then conflicts and is validated again.
 fn check_demotion(
@@ -87,15 +73,6 @@ fn check_demotion(
         tx.check(Check::Unchanged { id: (&other.id).into(), version: other.meta.version });
     }
     Ok(())
-}
-
-/// Invalidates the manager certificates that a promoted node may still hold from an earlier period as a manager. The
-/// node gets a new one. Does nothing if the node is still a member of the Raft group.
-pub(crate) fn invalidate_old_manager_certs(state: &Snapshot, node: &Node, tx: &mut Transaction) {
-    let Some(cluster) = state.cluster().filter(|_| node.manager.is_none()) else { return };
-    let mut cluster = Cluster::clone(cluster);
-    cluster.security.certificates.promoted_after.insert(node.id.clone(), state.index());
-    tx.update(cluster);
 }
 
 /// Removes a node. `force` allows the removal of a ready node. `group` is `None` unless the node is a member of the

@@ -4,20 +4,18 @@ use super::{PortTaken, Rejection, allow_from, host_ip, image, names, network, se
 use crate::autoscale;
 use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
+use crate::revision::{begin_rollback, with_spec};
 use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
 use model::limits::GOSSIP_PORT;
 use model::{
     CertificateOrder, Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, PortConfig, Protocol,
     PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec,
-    Timestamp, UpdateDetails, UpdateState, UpdateStatus,
+    Timestamp, UpdateState,
 };
 use seams::Rand;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Change, Check, Kind, ObjectId, Snapshot, Transaction};
-
-/// SwarmKit's status message for a rollback that a user requested.
-const MANUAL_ROLLBACK: &str = "manually requested rollback";
 
 /// The port of a node's SSH server.
 const SSH: (Protocol, u16) = (Protocol::Tcp, 22);
@@ -394,49 +392,6 @@ pub fn rebalance<'a>(services: impl IntoIterator<Item = &'a Arc<Service>>, now: 
     tx
 }
 
-// === Shared with the updater, which rolls services back automatically ===
-
-/// Returns the service with a new spec and spec version. The old spec becomes the rollback target.
-///
-/// An autoscaled service keeps its current replica count and ignores the count in `spec`. Clients always send a count,
-/// and the API cannot tell whether it is deliberate, outdated or a stack file's default.
-pub(crate) fn with_spec(service: &Service, mut spec: ServiceSpec) -> Service {
-    autoscale::set_bounded_count(&mut spec, service.spec.replicas().unwrap_or(0));
-    Service {
-        spec,
-        spec_version: service.spec_version + 1,
-        previous_spec: Some(service.spec.clone()),
-        update_status: None,
-        ..service.clone()
-    }
-}
-
-/// Records that a rollback has started, and why. A rollback that a user requested has no `reason`.
-pub(crate) fn begin_rollback(service: &mut Service, reason: Option<String>, now: Timestamp) {
-    service.progress.rollback_reason.clone_from(&reason);
-    service.update_status = Some(UpdateStatus {
-        state: UpdateState::RollbackStarted,
-        started_at: now,
-        completed_at: None,
-        message: reason.unwrap_or_else(|| MANUAL_ROLLBACK.into()),
-        spec_version: service.spec_version,
-        details: UpdateDetails::default(),
-    });
-}
-
-/// Checks a spec's host access against the cluster's policy. Returns the cluster if the result depends on that policy,
-/// or `None` if the spec requests no host access.
-pub(crate) fn check_host_access<'a>(
-    state: &'a Snapshot,
-    spec: &ServiceSpec,
-) -> Result<Option<&'a Arc<Cluster>>, Rejection> {
-    let requested = spec.task.container().map(|c| &c.host_access).filter(|h| **h != HostAccess::default());
-    let Some(requested) = requested else { return Ok(None) };
-    let cluster = state.cluster().ok_or(Rejection::NoCluster)?;
-    cluster.spec.policy.host.check(requested).map_err(Rejection::HostAccess)?;
-    Ok(Some(cluster))
-}
-
 // === Spec validation ===
 
 /// Validates a spec's references and permissions, and adds checks that they still hold at commit time.
@@ -456,6 +411,16 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
         tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version });
     }
     Ok(())
+}
+
+/// Checks a spec's host access against the cluster's policy. Returns the cluster if the result depends on that policy,
+/// or `None` if the spec requests no host access.
+fn check_host_access<'a>(state: &'a Snapshot, spec: &ServiceSpec) -> Result<Option<&'a Arc<Cluster>>, Rejection> {
+    let requested = spec.task.container().map(|c| &c.host_access).filter(|h| **h != HostAccess::default());
+    let Some(requested) = requested else { return Ok(None) };
+    let cluster = state.cluster().ok_or(Rejection::NoCluster)?;
+    cluster.spec.policy.host.check(requested).map_err(Rejection::HostAccess)?;
+    Ok(Some(cluster))
 }
 
 fn check_autoscaling(state: &Snapshot, service: &Service) -> Result<(), Rejection> {

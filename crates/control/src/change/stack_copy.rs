@@ -1,8 +1,9 @@
 //! Checks that a service of a stack copy cannot affect other stacks. The check applies to every client, so it does not
 //! rely on the way in which `stack deploy` rewrites a copy.
 
+mod hosts;
+
 use super::Rejection;
-use crate::access::check_copy_routes;
 use model::{
     Cluster, CopyPhase, Feature, LocalMount, Mount, MountKind, NetworkRequest, NetworkTarget, STACK_LABEL, Service,
     ServiceSpec, StackCopy, VolumeName,
@@ -57,7 +58,7 @@ pub(super) fn check_expiry(state: &Snapshot, spec: &ServiceSpec) -> Result<(), R
 
 /// Returns true if only the name of the copy `stack` remains. The same deployment would now create an ordinary stack,
 /// with the volumes, aliases and hosts of the original.
-pub(crate) fn has_expired(state: &Snapshot, stack: &str) -> bool {
+pub fn has_expired(state: &Snapshot, stack: &str) -> bool {
     let is_listed = |cluster: &Arc<Cluster>| {
         cluster.expired_copies.iter().any(|name| name == stack) && !cluster.stack_copies.contains_key(stack)
     };
@@ -66,19 +67,19 @@ pub(crate) fn has_expired(state: &Snapshot, stack: &str) -> bool {
 }
 
 /// Returns true if an object with these labels belongs to the stack.
-pub(crate) fn is_in_stack(labels: &BTreeMap<String, String>, stack: &str) -> bool {
+pub fn is_in_stack(labels: &BTreeMap<String, String>, stack: &str) -> bool {
     labels.get(STACK_LABEL).is_some_and(|own| own == stack)
 }
 
 /// Returns the local volume that a mount of the service names in a slot.
-pub(crate) fn resolve_mount(service: &Service, mount: &Mount, slot: u64) -> Option<LocalMount> {
+pub fn resolve_mount(service: &Service, mount: &Mount, slot: u64) -> Option<LocalMount> {
     let mut probe = service.clone();
     Arc::make_mut(&mut probe.spec.task).container_mut()?.mounts = vec![mount.clone()];
     probe.local_mounts(slot).next()
 }
 
 /// Fails if a volume that the copy does not list yet is known to the swarm. The copy would delete it when it expires.
-pub(crate) fn require_new_volume(state: &Snapshot, stack: &str, name: &VolumeName) -> Result<(), String> {
+pub fn require_new_volume(state: &Snapshot, stack: &str, name: &VolumeName) -> Result<(), String> {
     let id = ObjectId::from(name);
     let is_known = state.volume(name).is_some()
         || state.tasks_mounting(name).next().is_some()
@@ -125,7 +126,7 @@ impl Member<'_> {
         let mut devices = spec.task.container().into_iter().flat_map(|container| &container.host_access.devices);
         devices.try_for_each(|device| self.require_shared("device", &device.on_host))?;
         spec.task.networks.iter().try_for_each(|request| self.check_network(request))?;
-        check_copy_routes(self.state, self.cluster, stack, spec)
+        hosts::check(self.state, self.cluster, stack, spec)
     }
 
     fn require_shared(&self, kind: &str, name: &str) -> Result<(), String> {

@@ -3,9 +3,9 @@
 //! `errors` middleware is also treated as an authenticator.
 
 use crate::allocator::endpoint::{ingress, is_in_mesh};
-use crate::change::service::with_spec;
 use crate::http_routes::forward_auth::{AuthenticatorResolver, can_authenticate};
 use crate::http_routes::routing::service_inputs;
+use crate::revision::with_spec;
 use model::{Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};

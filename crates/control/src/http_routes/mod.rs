@@ -4,3 +4,5 @@ pub mod authenticators;
 pub mod forward_auth;
 pub mod route_settings;
 pub mod routing;
+pub mod traefik_labels;
+pub mod traefik_names;

@@ -9,8 +9,8 @@
 //! Autopilot is off by default, but users can still query what it would do.
 
 use crate::RaftGroup;
-use crate::change::node::invalidate_old_manager_certs;
-use crate::orchestrator::eligibility::down_since;
+use crate::eligibility::down_since;
+use crate::managers::candidates::{can_read_state, invalidate_old_manager_certs};
 use model::{Autopilot, Node, NodeId, NodeState, Role, SPARE_MANAGER_LABEL, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,7 +159,7 @@ fn lost_managers(
 /// Returns the nodes that can be promoted, ordered by ID. A former manager must have left the Raft group first.
 fn spares(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Node>> {
     snapshot.nodes().filter(|n| {
-        let labeled = n.is_spare_manager() && crate::change::node::can_read_state(snapshot, n);
+        let labeled = n.is_spare_manager() && can_read_state(snapshot, n);
         labeled && n.spec.role == Role::Worker && n.status.state == NodeState::Ready && n.manager.is_none()
     })
 }

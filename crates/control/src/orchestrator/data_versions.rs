@@ -9,8 +9,8 @@
 //! ([`check_references`]), and a removal checks that no service references the object (`Check::Unreferenced`). Both
 //! checks run when the Raft log entry is applied, so the later of two racing transactions fails.
 
-use crate::orchestrator::dirty::is_up_to_date;
 use crate::planning::context::ServiceContext;
+use crate::planning::dirty::is_up_to_date;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{SlotTask, Slots};
 use model::{DataSelection, DependencyId, PayloadId, Service, ServiceSpec, Signal, TaskSpec, UpdateBy};

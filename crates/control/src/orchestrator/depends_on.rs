@@ -8,8 +8,8 @@
 //! Once a change has started to roll out, its dependencies are not checked again. For example, failed tasks are still
 //! replaced if a migration job has since been removed or a database has become unhealthy.
 
-use crate::orchestrator::dirty::SpecMatchCache;
-use crate::orchestrator::eligibility::{Eligibility, eligibility, is_down};
+use crate::eligibility::{Eligibility, eligibility, is_down};
+use crate::planning::dirty::SpecMatchCache;
 use crate::planning::slot::{self, Slot, Slots};
 use crate::plural::pluralize;
 use model::{

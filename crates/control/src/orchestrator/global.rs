@@ -1,6 +1,6 @@
 //! The global orchestrator: runs one task on each eligible node (SwarmKit orchestrator/global).
 
-use crate::orchestrator::eligibility::{Eligibility, eligibility};
+use crate::eligibility::{Eligibility, eligibility};
 use crate::orchestrator::{enforce, failover};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};

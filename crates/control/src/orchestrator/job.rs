@@ -6,7 +6,7 @@
 //! active. It has failed when no task has succeeded and the restart policy allows no further attempt. Otherwise it is
 //! in progress.
 
-use crate::orchestrator::eligibility::{Eligibility, eligibility};
+use crate::eligibility::{Eligibility, eligibility};
 use crate::orchestrator::global;
 use crate::orchestrator::restart::may_restart;
 use crate::planning::context::ServiceContext;

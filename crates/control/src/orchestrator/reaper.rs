@@ -1,6 +1,6 @@
 //! The task reaper: deletes the tasks that are no longer needed.
 
-use crate::orchestrator::eligibility::{down_since, is_down};
+use crate::eligibility::{down_since, is_down};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::volumes::local_data;

@@ -1,6 +1,6 @@
 //! The restart supervisor: replaces tasks that ended or lost their node, and starts replacements once they may run.
 
-use crate::orchestrator::eligibility::{down_since, is_down};
+use crate::eligibility::{down_since, is_down};
 use crate::orchestrator::{enforce, failover, paused_update};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};

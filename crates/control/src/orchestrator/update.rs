@@ -4,14 +4,14 @@
 //! The updater works on slots. A slot is one replica of the service, with its current task and its earlier tasks.
 
 use crate::canary::lifecycle;
-use crate::change::service::{begin_rollback, check_host_access, with_spec};
 use crate::orchestrator::restart::{may_restart, restart_delay};
 use crate::orchestrator::{data_versions, failover, rebalance, standby};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::revision::{begin_rollback, with_spec};
 use model::{
-    DependencyId, FailureAction, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder,
-    UpdateState, limits,
+    DependencyId, FailureAction, HostAccess, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig,
+    UpdateOrder, UpdateState, limits,
 };
 use std::time::Duration;
 use store::Snapshot;
@@ -394,7 +394,10 @@ pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, message: String,
         return None;
     }
     // The cluster's policy may have changed since that spec was accepted.
-    check_host_access(snapshot, &previous).ok()?;
+    if let Some(requested) = previous.task.container().map(|c| &c.host_access).filter(|h| **h != HostAccess::default())
+    {
+        snapshot.cluster()?.spec.policy.host.check(requested).ok()?;
+    }
     data_versions::replace_pruned_versions(snapshot, &mut previous);
     let mut rolled_back = with_spec(service, previous);
     if service.spec.task.payloads().eq(rolled_back.spec.task.payloads()) {

@@ -1,8 +1,9 @@
 //! The state shared by the control loops while they reconcile one service.
 
-use crate::orchestrator::dirty::SpecMatchCache;
-use crate::orchestrator::eligibility::{Eligibility, eligibility};
-use crate::{InjectedBugs, orchestrator::inherit};
+use crate::InjectedBugs;
+use crate::eligibility::{Eligibility, eligibility};
+use crate::planning::dirty::SpecMatchCache;
+use crate::planning::inherit;
 use model::{Inherited, Service, SlotKey, Task, Timestamp};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;

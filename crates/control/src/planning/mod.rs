@@ -1,11 +1,13 @@
-//! The reconcile pass, which finds the affected services, edits a working copy of their tasks and builds a transaction.
+//! The parts that all control loops share: the services that a commit affects, a working copy of their tasks, and the
+//! transaction that results from the edits.
 
 pub(crate) mod affected;
-mod change_group;
+pub(crate) mod change_group;
 pub(crate) mod context;
+pub mod dirty;
+pub(crate) mod inherit;
 pub mod kept_places;
 pub(crate) mod plan;
 pub(crate) mod preemption;
-pub(crate) mod reconciler;
 pub mod slot;
 pub(crate) mod task_id;

@@ -5,7 +5,7 @@
 
 use crate::InjectedBugs;
 use crate::allocator::endpoint::{AllocationError, Allocations};
-use crate::orchestrator::eligibility::is_down;
+use crate::eligibility::is_down;
 use crate::planning::change_group::ChangeGroup;
 use crate::planning::kept_places;
 use crate::planning::preemption::Preemption;

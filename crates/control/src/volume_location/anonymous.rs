@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use store::Snapshot;
 
 /// Returns the container paths of the task's anonymous volumes. Nodes of release 0.2.0 report only these.
-pub(crate) fn anonymous_paths(task: &Task) -> Vec<&str> {
+pub fn anonymous_paths(task: &Task) -> Vec<&str> {
     let reported = task.status.container.iter().flat_map(|c| &c.anonymous_volumes);
     let mut paths: Vec<&str> = reported.chain(task.anonymous_volumes().keys()).map(String::as_str).collect();
     paths.sort_unstable();
@@ -14,13 +14,13 @@ pub(crate) fn anonymous_paths(task: &Task) -> Vec<&str> {
 }
 
 /// Returns true if the node and all managers can pass anonymous volumes on to another task.
-pub(crate) fn is_supported_on(snapshot: &Snapshot, node: Option<&NodeId>) -> bool {
+pub fn is_supported_on(snapshot: &Snapshot, node: Option<&NodeId>) -> bool {
     node.and_then(|id| snapshot.node(id)).is_some_and(|node| node.supports(Feature::AnonymousVolumes))
         && snapshot.manager_without(Feature::AnonymousVolumes).is_none()
 }
 
 /// Returns the tasks that have data on the operation's source node and mount one of its volumes.
-pub(crate) fn tasks_with_data<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Vec<&'a Task> {
+pub fn tasks_with_data<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Vec<&'a Task> {
     let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name)).map(AsRef::as_ref);
     let tasks = tasks.filter(|task| task.node_id == operation.source && task.job_iteration.is_none());
     let tasks = tasks.filter(|task| !task.status.state.is_terminal() || task.parked.is_some());

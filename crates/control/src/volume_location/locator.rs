@@ -8,7 +8,7 @@ use super::hold::{describe_operation, hold_reason, operation_in_progress};
 use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::pinned_volumes;
 use crate::backup_settings::{ServiceBackup, SwarmBackup};
-use crate::orchestrator::eligibility::is_down;
+use crate::eligibility::is_down;
 use model::{
     Availability, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
     VolumeCopy, VolumeName,

@@ -5,7 +5,7 @@
 //! tasks that mount it. `locator` decides where the next task may run. `hold` finds the move, backup or restore that
 //! keeps a task from running.
 
-pub(crate) mod anonymous;
+pub mod anonymous;
 mod hold;
 mod locator;
 mod observe;
@@ -13,12 +13,11 @@ mod observe;
 pub(crate) use hold::hold_reason;
 pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
 pub use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle};
-pub(crate) use observe::can_set_aside;
-pub use observe::{Evidence, observe, on_node_loss};
+pub use observe::{Evidence, can_set_aside, observe, on_node_loss};
 
 use model::{Mode, Task, VolumeName};
 
 /// Returns the volumes of the task's pinned mounts. `mode` is the mode of the task's service.
-pub(crate) fn pinned_volumes(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
+pub fn pinned_volumes(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
     task.local_mounts().filter(|mount| mount.is_pinned_in(mode)).map(|mount| mount.name)
 }

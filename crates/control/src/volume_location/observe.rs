@@ -4,7 +4,7 @@
 //! and the services that use the data on each node.
 
 use super::pinned_volumes;
-use crate::orchestrator::eligibility::{down_since, is_down};
+use crate::eligibility::{down_since, is_down};
 use model::{
     Availability, Feature, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
     ServiceName, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
@@ -190,7 +190,7 @@ fn recall_forgotten(snapshot: &Snapshot, volume: &mut Volume) {
 }
 
 /// Returns true if the swarm can rename a stale copy on the node, to make room for an empty volume.
-pub(crate) fn can_set_aside(snapshot: &Snapshot, node: &NodeId) -> bool {
+pub fn can_set_aside(snapshot: &Snapshot, node: &NodeId) -> bool {
     snapshot.node(node).is_none_or(|node| node.supports(Feature::VolumeOperations))
         && snapshot.manager_without(Feature::SettingCopiesAside).is_none()
 }

@@ -2,7 +2,7 @@
 
 use super::local_data::{is_disposable, is_same_container, ties_to_node};
 use super::report::bounded;
-use crate::orchestrator::dirty::SpecMatchCache;
+use crate::planning::dirty::SpecMatchCache;
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
 use crate::volume_location::node_name;
 use model::{NodeId, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder, VolumeOperation, limits};

@@ -1,9 +1,9 @@
 //! Decides which tasks keep running on a drained node until their volumes have moved, and tells users which volumes
 //! stay behind.
 
-use crate::orchestrator::eligibility::is_down;
+use crate::eligibility::is_down;
 use crate::volume_location::{Evidence, host, observe, operation_in_progress, pinned_volumes};
-use crate::volume_operations::drain_plan;
+use crate::volume_moves::drain_plan;
 use model::{Availability, NodeId, NodeState, OperationKind, Service, Task, Timestamp, Volume, VolumeName};
 use std::sync::Arc;
 use store::Snapshot;

@@ -116,7 +116,7 @@ fn is_protected(task: &Task) -> bool {
 }
 
 /// Returns true if the service has data in the named volume, and no user has stopped the service to delete it.
-pub(crate) fn expects_data(snapshot: &Snapshot, service: &Service, volume: &VolumeName) -> bool {
+pub fn expects_data(snapshot: &Snapshot, service: &Service, volume: &VolumeName) -> bool {
     let mut own = snapshot.tasks_mounting(volume).filter(|task| task.service_id == service.id);
     // The task that an operation stopped may have been deleted from the history.
     own.any(|task| task.has_started() && is_protected(task))

@@ -7,7 +7,6 @@
 
 mod affinity;
 pub mod anonymous_volumes;
-pub mod deleted;
 mod drain;
 pub(crate) mod local_data;
 mod record;
@@ -18,5 +17,6 @@ pub use report::{service_warnings, swarm_warnings};
 pub(crate) use affinity::{Affinity, previous_node, required_volumes};
 pub(crate) use drain::awaits_move;
 pub use drain::{current_on, stays_behind};
+pub use local_data::expects_data;
 pub(crate) use record::{prune, record_locations};
 pub use report::{drain_warnings, dry_run_notes, pending_warnings};

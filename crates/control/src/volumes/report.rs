@@ -6,7 +6,7 @@
 use super::drain::{current_on, stays_behind};
 use super::record::blocking_manager;
 use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup};
-use crate::orchestrator::eligibility::is_down;
+use crate::eligibility::is_down;
 use crate::volume_location::{PlacementTarget, VolumeLocator, host, node_name, on_node_loss, pinned_volumes};
 use model::{
     Availability, Concurrency, LocalMount, Mode, NodeId, OnNodeLoss, OperationOutcome, Service, ServiceId, ServiceSpec,

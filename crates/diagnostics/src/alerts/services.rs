@@ -5,7 +5,7 @@
 //! short for an hour, but each slot is empty only briefly.
 
 use super::condition::{AlertKind, Condition, STARTUP_GRACE};
-use control::orchestrator::eligibility::{Eligibility, eligibility, is_down};
+use control::eligibility::{Eligibility, eligibility, is_down};
 use control::orchestrator::restart::restart_delay;
 use control::planning::slot::{self, Slot};
 use control::volume_location::hold_on;

@@ -1,7 +1,7 @@
 //! The alert rules for volume operations. A failed backup is reported through its backup health instead.
 
 use super::condition::{AlertKind, Condition};
-use control::orchestrator::eligibility::is_down;
+use control::eligibility::is_down;
 use control::volume_location::{describe_operation, node_name};
 use model::{Availability, OperationTrigger, VolumeName, VolumeOperation};
 use std::collections::BTreeMap;

@@ -4,9 +4,9 @@ use super::finding::Finding;
 use super::finding::Severity::{self, Advice, NotChecked, Problem};
 use super::{Case, NAMED_MAX, NoFacts};
 use crate::why::format::join_list;
-use control::backup_health::{self, BackupHealth};
 use control::backup_settings::SwarmBackup;
 use control::volume_location::node_name;
+use features::backup_health::{self, BackupHealth};
 use model::{EngineRules, Node, NodeId, ResticState, SystemFacts};
 use std::collections::BTreeSet;
 

@@ -116,7 +116,7 @@ pub fn examine(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> Exam
     }
     let proxies: Vec<&Node> = snapshot.nodes().map(AsRef::as_ref).filter(|node| case.runs_proxy(node)).collect();
     let mut proxy_addresses: BTreeSet<IpAddr> = proxies.iter().filter_map(|n| n.status.addr.parse().ok()).collect();
-    proxy_addresses.extend(proxies.iter().copied().flat_map(control::route_dns::public_addresses));
+    proxy_addresses.extend(proxies.iter().copied().flat_map(features::route_dns::public_addresses));
     for facts in proxies.iter().filter_map(|node| case.facts(node)) {
         proxy_addresses.extend(&facts.addresses);
     }

@@ -134,7 +134,7 @@ fn private_and_unverified_addresses_get_advice() {
         found.map(|finding| (finding.severity, finding.check)).collect()
     };
     assert_eq!(about_dns(&fixture), [(Severity::Advice, "dns-private".to_owned())]);
-    fixture.nodes[0].spec.labels.insert(control::route_dns::PUBLIC_ADDR_LABEL.into(), "203.0.113.1".into());
+    fixture.nodes[0].spec.labels.insert(features::route_dns::PUBLIC_ADDR_LABEL.into(), "203.0.113.1".into());
     assert_eq!(about_dns(&fixture), []);
     let fault = model::ProxyFault::Unverified([203, 0, 113, 1].into());
     fixture.cluster.route_dns.faults.insert(fixture.nodes[0].id.clone(), fault);

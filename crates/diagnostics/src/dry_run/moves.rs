@@ -1,10 +1,11 @@
 //! Simulates volume operations for a dry run. The swarm's state does not include volume sizes, so the simulation
 //! assumes that copying takes no time. A move stops the tasks at once, and succeeds as soon as they have ended.
 
-use control::orchestrator::eligibility::is_down;
+use control::eligibility::is_down;
 use control::volume_location::operation_in_progress;
-use control::volume_operations::{MovePlan, apply_move, drain_plan};
+use control::volume_moves::{MovePlan, drain_plan};
 use control::volumes::current_on;
+use features::volume_operations::apply_move;
 use model::{
     Availability, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume,
     Timestamp, VolumeOperation,

@@ -23,11 +23,11 @@ pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, 
 pub use route_health::{RouteFault, RouteHealth};
 
 use control::allocator::endpoint::missing_ports;
+use control::eligibility::{Eligibility, eligibility, is_down};
 use control::node_fault::start_fault;
-use control::orchestrator::dirty::is_up_to_date;
-use control::orchestrator::eligibility::{Eligibility, eligibility, is_down};
 use control::orchestrator::job;
 use control::orchestrator::rebalance;
+use control::planning::dirty::is_up_to_date;
 use control::planning::kept_places;
 use control::planning::slot::{self, Slot, Slots};
 use control::plural::pluralize;

@@ -3,7 +3,7 @@
 use super::format::{by_reason, format_duration, ordinal};
 use super::{Explainer, NodeRejection};
 use control::allocator::endpoint::allocation_error;
-use control::orchestrator::eligibility::{Eligibility, down_since, eligibility, is_down};
+use control::eligibility::{Eligibility, down_since, eligibility, is_down};
 use control::orchestrator::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
 use control::planning::kept_places;
 use control::planning::slot::{Slot, SlotTask};

@@ -4,7 +4,7 @@ use super::Explainer;
 use super::format::format_duration;
 use super::task::time_left;
 use control::canary::{CanaryPhase, CanaryStatus};
-use control::orchestrator::dirty::is_up_to_date;
+use control::planning::dirty::is_up_to_date;
 use control::planning::slot::{Slot, SlotTask, Slots};
 use control::plural::pluralize;
 use model::{TaskState, UpdateConfig, UpdateState, limits};

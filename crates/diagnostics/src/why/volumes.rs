@@ -1,14 +1,14 @@
 //! The lines of `service why` about a service's volumes: their locations, operations and backups, and other copies.
 
 use super::format::format_duration;
-use control::backup_health::{self, BackupHealth};
 use control::backup_settings::{RESTORE_AFTER_DEFAULT, ServiceBackup};
-use control::orchestrator::eligibility::{down_since, is_down};
+use control::eligibility::{down_since, is_down};
 use control::planning::slot::Slots;
 use control::volume_location::{
     Evidence, describe_operation, host, observe, on_node_loss, operation_in_progress, restore_obstacle,
 };
 use control::volumes::stays_behind;
+use features::backup_health::{self, BackupHealth};
 use model::{
     Availability, OnNodeLoss, OperationKind, OperationOutcome, Service, SlotId, TaskState, Timestamp, Volume,
     VolumeCopy, VolumeName,

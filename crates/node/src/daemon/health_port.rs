@@ -5,7 +5,7 @@ use crate::manager::Manager;
 use crate::node::Node;
 use api::LocalState;
 use async_trait::async_trait;
-use control::backup_health;
+use features::backup_health;
 use health::{HealthSource, ManagerMetrics, Metrics, NodeHealth, NodeLifecycle, VolumeMetrics};
 use model::{NodeState, TaskState, Timestamp};
 use seams::{Net, Tasks};
@@ -166,7 +166,7 @@ fn volume_metrics(state: &Snapshot, now: Timestamp) -> VolumeMetrics {
     let last_state_backup = state.cluster().and_then(|cluster| cluster.state_backup.last_success.as_ref());
     VolumeMetrics {
         by_backup_health: count(BACKUP_HEALTH, volumes().map(|v| backup_health::of_volume(state, v, now).as_str())),
-        by_drill_health: count(BACKUP_HEALTH, volumes().map(|v| control::drills::health(state, v, now).as_str())),
+        by_drill_health: count(BACKUP_HEALTH, volumes().map(|v| features::drills::health(state, v, now).as_str())),
         oldest_backup_age: scheduled.filter_map(|v| Some(now.since(v.backup.last_success.as_ref()?.time))).max(),
         stale_copies: stale.sum::<usize>() as u64,
         operations: count(OPERATION_KINDS, in_progress.map(|operation| operation.kind.as_str())),

@@ -1,8 +1,8 @@
-//! Sends the probes that [`control::route_dns`] plans to the nodes, and stores its conclusions.
+//! Sends the probes that [`features::route_dns`] plans to the nodes, and stores its conclusions.
 
 use crate::agent_calls;
-use control::route_dns::{ProbeJudge, ProbedProxies, plan_probes, probed_proxies};
 use dispatcher::{ExecCalls, Relay};
+use features::route_dns::{ProbeJudge, ProbedProxies, plan_probes, probed_proxies};
 use futures::future::join_all;
 use model::{NodeId, ProxyProbe, ProxyProbeReport, Timestamp};
 use seams::Clock;

@@ -155,11 +155,12 @@ async fn wait_for_leadership(member: &Member) -> Result<NodeId, SwarmError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::context::StoreBugs;
     use crate::context::{NodeConfig, NodeContext};
     use crate::recovery::force_new::{NewManager, open_offline, write_new_group};
     use crate::storage::disk_keys::FoundKeys;
     use crate::storage::state::{Layout, Membership};
-    use crate::storage::store_machine::{StoreBugs, StoreMachine};
+    use crate::storage::store_machine::StoreMachine;
     use crate::testing::{FaultyDisk, test_context};
     use api::{LocalState, Swarm as _};
     use seams::Env;

@@ -6,9 +6,10 @@
 //! when it next starts. Normally, the same API call starts the node. After a crash, the restarted daemon does.
 
 use crate::context::NodeContext;
+use crate::context::StoreBugs;
 use crate::recovery::volume_operations;
 use crate::storage::state::{KnownManager, Layout, Membership, StateError};
-use crate::storage::store_machine::{StoreBugs, StoreMachine};
+use crate::storage::store_machine::StoreMachine;
 use bytes::Bytes;
 use control::key_ring::MAX_KEYS;
 use control::volume_location::node_name;
@@ -143,7 +144,7 @@ pub(crate) fn new_cluster_transaction(
             });
         }
     }
-    // `control::audit::is_kept` does not apply: whichever releases the state lists, the only manager now runs this one.
+    // `features::audit::is_kept` does not apply: whichever releases the state lists, the only manager now runs this one.
     tx.audit.push(audit_entry(state, new_manager, now).pack());
     Some(tx)
 }
@@ -355,7 +356,7 @@ mod tests {
             (9, Some(backup_time), "swarm restore", "backup of 2023-11-14T22:13:20Z, only manager a:1"),
         ] {
             let store = store(&[node(1, Role::Manager, Some(11)), node(2, Role::Manager, Some(12))]);
-            assert!(!control::audit::is_kept(&store.snapshot()));
+            assert!(!features::audit::is_kept(&store.snapshot()));
             let me = NewManager { node_id: id(n), raft_id: 99, addr: "a:1".into(), backup_time };
             store.apply(2, &new_cluster_transaction(&store.snapshot(), &me, [7; 32], Timestamp(5)).unwrap()).unwrap();
             let state = store.snapshot();

@@ -8,8 +8,8 @@
 
 use crate::storage::raft_store::RaftStore;
 use crate::storage::state::Layout;
-use control::backed_up_images;
 use control::backup_settings::credentials;
+use features::backed_up_images;
 use images::{CHUNK_BYTES, ImageError, ImagePeer as _, Repository};
 use model::{BackupInfo, BackupRepository, Digest, Image, VolumeFailure};
 use raft::RaftView;

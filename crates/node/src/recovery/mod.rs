@@ -1,6 +1,5 @@
-//! Disaster recovery: backups, and creating a new cluster after quorum loss.
+//! Disaster recovery: the contents of backups, and creating a new cluster after quorum loss.
 
-pub mod backup;
 pub(crate) mod backup_source;
 pub(crate) mod force_new;
 pub(crate) mod image_backups;

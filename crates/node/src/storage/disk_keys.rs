@@ -2,7 +2,7 @@
 //! stored in the key file. With autolock, the key file is locked: it is encrypted with the swarm's unlock key.
 
 use crate::context::NodeContext;
-use crate::manager::RaftLogOpener;
+use crate::context::RaftLogOpener;
 use crate::storage::state::Layout;
 use async_trait::async_trait;
 use parking_lot::Mutex;

@@ -1,8 +1,8 @@
 //! Implements Raft's state machine on top of the store. Also encodes each transaction's outcome for the manager that
 //! proposed it.
 
+use crate::context::StoreBugs;
 use bytes::Bytes;
-use model::BugSwitch;
 use model::limits::OLD_SNAPSHOTS_MAX;
 use raft::{ApplyError, SnapshotFn, StateMachine};
 use seams::DedicatedRuntime;
@@ -14,13 +14,6 @@ pub struct StoreMachine {
     store: Arc<Store>,
     injected_bugs: StoreBugs,
     threads: DedicatedRuntime,
-}
-
-/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StoreBugs {
-    /// Applies a transaction whose version checks failed.
-    pub drop_checks: BugSwitch,
 }
 
 // === impl StoreMachine ===

@@ -3,10 +3,10 @@
 
 use super::node_queries::{self, CONCURRENT_CALLS_MAX, hostname};
 use crate::Api;
-use control::volume_operations;
 use docker_api::{DryRunReport, VolumeMovePlan};
 use engine::VolumeSize;
 use engine::staging::{FreeSpace, inodes_needed, space_needed};
+use features::volume_operations;
 use futures::{StreamExt as _, future, stream};
 use model::{Feature, NodeId, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
 use std::collections::{BTreeMap, BTreeSet};

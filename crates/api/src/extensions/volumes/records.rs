@@ -4,10 +4,10 @@ use super::node_queries;
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use control::access::Purpose;
 use control::backup_settings;
 use convert::lookup;
 use docker_api::{Failure, SwarmVolume};
+use features::access::Purpose;
 use model::{NodeId, Volume, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<
     let list = VolumeRequest::ListBackups { volume: volume.clone(), repository };
     let reason = match node_queries::call(api, &state, &node, list, LIST_BACKUPS_TIMEOUT).await {
         Ok(VolumeResponse::Backups(mut backups)) => {
-            control::volume_operations::make_times_distinct(&mut backups);
+            features::volume_operations::make_times_distinct(&mut backups);
             return Ok(json(&backups.iter().map(convert::volume_backup).collect::<Vec<_>>()));
         }
         Ok(_) => "unexpected response; check that the node runs the same Swarmlite release".to_owned(),

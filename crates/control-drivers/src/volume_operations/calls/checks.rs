@@ -2,8 +2,9 @@
 
 use super::{Attempt, Outcome, unexpected_response};
 use control::volume_location::node_name;
-use control::volume_operations::group::{current_copies, locate, unfinished_tasks};
-use control::volume_operations::{arriving_tasks, require_reachable};
+use control::volume_moves::group::{current_copies, locate, unfinished_tasks};
+use control::volume_moves::require_reachable;
+use features::volume_operations::arriving_tasks;
 use model::{
     Feature, NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
     VolumeResponse, VolumeUsage,

@@ -2,8 +2,8 @@
 
 use super::{Attempt, Outcome};
 use control::volume_location::node_name;
-use control::volume_operations::advance::PhaseResult;
-use control::volume_operations::backup_name;
+use features::volume_operations::advance::PhaseResult;
+use features::volume_operations::backup_name;
 use model::{VolumeFailure, VolumeName, VolumeUsage};
 use std::collections::BTreeMap;
 

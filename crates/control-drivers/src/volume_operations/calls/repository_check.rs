@@ -1,8 +1,8 @@
 //! Checks the backup repository from the leader.
 
 use super::{Attempt, Outcome};
-use control::volume_operations::advance::PhaseResult;
-use control::volume_operations::repository_check::unrepaired_damage;
+use features::volume_operations::advance::PhaseResult;
+use features::volume_operations::repository_check::unrepaired_damage;
 
 impl Attempt<'_> {
     /// Checks the repository, and reads one of `parts` parts of its data.

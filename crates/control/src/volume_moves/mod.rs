@@ -1,0 +1,15 @@
+//! Decides which volumes must move together, and which node can receive them.
+//!
+//! The control loops need these answers, because a task stays on a drained node if its volumes can move.
+//! `features::volume_operations` performs the moves.
+
+mod error;
+pub mod group;
+mod relocation;
+mod target;
+
+pub use error::OperationError;
+pub use relocation::{
+    MovePlan, choose_target, drain_plan, failed_attempts, rejecting_nodes, require_upgraded_managers,
+};
+pub use target::{Targets, require_reachable};

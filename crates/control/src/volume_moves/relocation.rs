@@ -1,0 +1,119 @@
+//! Decides whether a drain can move a volume, and chooses the target of an automatic move or restore.
+
+use super::error::OperationError;
+use super::group::{Group, current_copies, locate};
+use super::target::Targets;
+use crate::eligibility::is_down;
+use crate::volume_location::{node_name, on_node_loss};
+use model::{
+    Feature, NodeId, OnNodeLoss, OperationKind, OperationOutcome, OperationTrigger, Timestamp, VolumeName,
+    VolumeOperation,
+};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// The move that a drain would start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MovePlan {
+    /// The volumes that move together.
+    pub volumes: BTreeSet<VolumeName>,
+    /// The node that receives them.
+    pub target: NodeId,
+}
+
+/// Returns the move that a drain of the node would cause for the volume, or the reason why a drain cannot move it.
+/// The move may be in progress, or may have to wait for another operation or for a retry delay.
+///
+/// # Errors
+///
+/// Returns the reason why a drain cannot move the volume.
+pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: Timestamp) -> Result<MovePlan, String> {
+    let is_moving = |o: &&Arc<VolumeOperation>| {
+        o.kind == OperationKind::Move && o.is_in_progress() && o.source.as_ref() == Some(node)
+    };
+    if let Some(operation) = snapshot.operations_of(name).find(is_moving)
+        && let Some(target) = operation.target.clone()
+    {
+        return Ok(MovePlan { volumes: operation.volumes.keys().cloned().collect(), target });
+    }
+    let hostname = node_name(snapshot, node);
+    if is_down(snapshot.node(node)) {
+        return Err(format!("node {hostname} is down"));
+    }
+    if let Some(old) = snapshot.node(node).filter(|node| !node.supports(Feature::VolumeOperations)) {
+        return Err(Feature::VolumeOperations.missing_on(old).to_string());
+    }
+    require_upgraded_managers(snapshot).map_err(|error| error.to_string())?;
+    if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {
+        return Err(format!(
+            "the tasks that mount it are already assigned to another node, and activating node {hostname} does not \
+             bring them back; they start without this data, which then becomes a stale copy"
+        ));
+    }
+    let group = Group::of(snapshot, name, Some(node)).map_err(|error| error.to_string())?;
+    if group.services.is_empty() {
+        return Err(format!("no service uses volume {name}"));
+    }
+    if group.services.iter().all(|service| on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty) {
+        return Err(format!(
+            "a drain moves volume {name} only if its service's swarmlite.volume.on-node-loss policy is `wait` or \
+             `restore`"
+        ));
+    }
+    let target =
+        choose_target(snapshot, &group, node, &failed_attempts(snapshot, name, node, OperationTrigger::Drain))?;
+    Ok(MovePlan { volumes: group.volumes, target })
+}
+
+/// Fails if a manager, or a node being promoted, runs a release that cannot decode volume operations.
+pub fn require_upgraded_managers(snapshot: &Snapshot) -> Result<(), OperationError> {
+    let Some(old) = snapshot.manager_without(Feature::VolumeOperations) else { return Ok(()) };
+    Err(OperationError::Conflict(Feature::VolumeOperations.missing_on(old).to_string()))
+}
+
+/// Chooses a target on which no recent attempt failed. If attempts have failed on every suitable node, avoids only the
+/// node that was tried last, and above all the nodes on which the tasks did not run.
+pub fn choose_target(
+    snapshot: &Snapshot,
+    group: &Group<'_>,
+    source: &NodeId,
+    failed_attempts: &[&Arc<VolumeOperation>],
+) -> Result<NodeId, String> {
+    group.require_pinned().map_err(|error| error.to_string())?;
+    let choose = |count: usize| {
+        let mut avoid = rejecting_nodes(failed_attempts);
+        avoid.extend(failed_attempts.iter().take(count).filter_map(|o| o.target.clone()));
+        let target = Targets::new(snapshot, group, Some(source), |_| true).choose(&avoid).map_err(|e| e.to_string())?;
+        Ok::<_, String>((avoid.contains(&target), target))
+    };
+    for count in [failed_attempts.len(), 1] {
+        if let (false, target) = choose(count)? {
+            return Ok(target);
+        }
+    }
+    choose(0).map(|(_, target)| target)
+}
+
+/// Returns the nodes that received the volumes in one of the attempts, but did not run their tasks.
+pub fn rejecting_nodes(attempts: &[&Arc<VolumeOperation>]) -> BTreeSet<NodeId> {
+    attempts.iter().filter(|o| o.details.start_failure.is_some()).filter_map(|o| o.target.clone()).collect()
+}
+
+/// Returns the unsuccessful attempts to take the volume off `source`, newest first. Ignores attempts made before that
+/// node last became schedulable.
+pub fn failed_attempts<'a>(
+    snapshot: &'a Snapshot,
+    name: &VolumeName,
+    source: &NodeId,
+    trigger: OperationTrigger,
+) -> Vec<&'a Arc<VolumeOperation>> {
+    let since = snapshot.node(source).map(|node| node.status.takes_tasks_since).unwrap_or_default();
+    let is_attempt = |o: &&Arc<VolumeOperation>| {
+        o.trigger == trigger && o.source.as_ref() == Some(source) && o.meta.created_at >= since && !o.is_in_progress()
+    };
+    let mut attempts: Vec<_> = snapshot.operations_of(name).filter(is_attempt).collect();
+    attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
+    attempts.into_iter().take_while(|o| o.outcome != Some(OperationOutcome::Succeeded) || o.error().is_some()).collect()
+}

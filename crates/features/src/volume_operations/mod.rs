@@ -1,0 +1,40 @@
+//! Moves, backups, restores and removals of volumes.
+//!
+//! Each is a stored [`model::VolumeOperation`]. Pure functions start it (`start`, `remove`, `revert`, `automatic`), decide when
+//! it may run (`queue`) and take it from one phase to the next (`advance`). The leader's driver sends the
+//! requests of the current phase to the nodes and commits the results. Every transaction checks the versions
+//! of the operation and of the records that it changes. A delayed, duplicated or lost transaction is therefore
+//! harmless. After a move, `arrival` waits for the tasks to run, and takes the volumes back if they do not.
+//!
+//! The driver is `control_drivers::volume_operations`. [`control::volume_moves`] groups the volumes and chooses their
+//! target. `diagnostics` explains operations in `why::volumes`, and predicts them in `dry_run::moves`.
+
+pub mod advance;
+pub mod arrival;
+mod automatic;
+mod backup_choice;
+pub mod damage;
+pub mod deleted;
+pub mod hidden_data;
+pub mod queue;
+pub(crate) mod records;
+pub(crate) mod remove;
+pub mod repository_check;
+mod revert;
+pub mod settings;
+mod start;
+
+pub use advance::cancel;
+pub use arrival::arriving_tasks;
+pub use backup_choice::{backup_name, choose_backups, make_times_distinct};
+pub use records::RESTORED_WITHOUT_SERVICE;
+pub use remove::{Removal, start_remove};
+pub use revert::start_revert;
+pub(crate) use start::start_backup_for_copy;
+pub use start::{
+    RestoreOptions, Started, estimate_downtime, start_backup, start_move, start_restore, start_restore_from,
+    start_restore_with, start_state_backup, state_key,
+};
+
+pub(crate) use arrival::arriving_specs;
+pub use automatic::{CLOCK_JUMP_MIN, Scan, apply_move};

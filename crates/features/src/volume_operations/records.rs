@@ -1,0 +1,176 @@
+//! Writes the results of volume operations to the stored records of volumes and of the swarm.
+//!
+//! A volume's record lists its copies, at most one per node, and the services that use each copy. A copy that lists no
+//! services is stale. A replaced copy is earlier data that a node keeps under another volume name.
+
+use control::eligibility::is_down;
+use control::volume_location::{Evidence, node_name, observe};
+use control::volume_moves::group::{locate, users};
+use model::{
+    BackupStatus, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation,
+};
+use std::collections::BTreeSet;
+use store::{Check, ObjectId, Snapshot, Transaction};
+
+/// A placeholder service name. A copy lists it in [`VolumeCopy::services`] if the copy was restored before any service
+/// used the volume. Without the placeholder, the copy would be stale, and the scheduler would not send a new service to
+/// the restored data.
+pub const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
+/// The maximum number of replaced copies in a record. Older ones stay on their nodes, but are no longer listed.
+const REPLACED_MAX: usize = 64;
+
+/// Returns the volume's record for modification. The record includes copies that are not stored yet, but are known from
+/// the tasks that mount the volume.
+pub(crate) fn read(snapshot: &Snapshot, name: &VolumeName) -> Volume {
+    observe(snapshot, name, Evidence::Started)
+}
+
+/// Stores a record that was derived from [`read`].
+pub(crate) fn write(snapshot: &Snapshot, transaction: &mut Transaction, volume: Volume) {
+    // Between the read and this write, a task could start and end on a node that the record does not list. This write
+    // would then make the record newer than the task. `observe` ignores ended tasks that are older than the record, so
+    // the copy on the task's node would never be recorded. To prevent this, require the unstarted tasks that could
+    // create such a copy to stay unchanged.
+    for task in snapshot.tasks_mounting(&volume.id).filter(|task| task.is_active() && !task.has_started()) {
+        if volume.copy_of(&task.service_name).map(|copy| &copy.node) != task.node_id.as_ref() {
+            require_unchanged(snapshot, transaction, (&task.id).into());
+        }
+    }
+    if snapshot.volume(&volume.id).is_some() {
+        transaction.update(volume);
+    } else {
+        transaction.create(volume);
+    }
+}
+
+/// Updates the record if the node of a stale or forgotten copy has returned, possibly as a new node. No task would
+/// update the record, because none runs on such a copy.
+pub(super) fn follow_returned_nodes(snapshot: &Snapshot, stored: &Volume, now: Timestamp) -> Option<Transaction> {
+    let is_lost = |copy: &VolumeCopy| copy.services.is_empty() && is_down(snapshot.node(&copy.node));
+    if stored.forgotten.is_empty() && !stored.copies.iter().any(is_lost) {
+        return None;
+    }
+    let volume = read(snapshot, &stored.id);
+    let is_unchanged = volume.forgotten == stored.forgotten
+        && volume.copies.iter().map(|copy| &copy.node).eq(stored.copies.iter().map(|copy| &copy.node));
+    let mut transaction = (!is_unchanged).then(|| Transaction::new(now))?;
+    write(snapshot, &mut transaction, volume);
+    Some(transaction)
+}
+
+/// Removes the volume's record if it has no content and no other operation needs it. A failed restore of a mistyped name
+/// would otherwise leave such a record.
+pub(super) fn remove_if_empty(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    name: &VolumeName,
+    ending: &VolumeOperation,
+) {
+    let Some(stored) = snapshot.volume(name) else { return };
+    let is_empty = read(snapshot, name).copies.is_empty()
+        && stored.replaced.is_empty()
+        && stored.forgotten.is_empty()
+        && stored.backup.is_empty();
+    if is_empty && !snapshot.operations_of(name).any(|other| other.id != ending.id && other.is_in_progress()) {
+        transaction.remove(name, stored.meta.version);
+    }
+}
+
+/// Makes the transaction fail if the object is created, changed or removed after the snapshot.
+pub(super) fn require_unchanged(snapshot: &Snapshot, transaction: &mut Transaction, id: ObjectId) {
+    transaction.check(match snapshot.get(&id) {
+        Some(object) => Check::Unchanged { id, version: object.meta().version },
+        None => Check::Absent { id },
+    });
+}
+
+/// Invalidates uncommitted task assignments to these nodes by giving each node a new version. The scheduler's
+/// transactions check the node's version, so an assignment computed before this transaction fails to commit.
+pub(super) fn fence_nodes<'a>(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    nodes: impl IntoIterator<Item = &'a NodeId>,
+) {
+    for node in nodes.into_iter().collect::<BTreeSet<_>>().into_iter().filter_map(|id| snapshot.node(id)) {
+        transaction.update(node.as_ref().clone());
+    }
+}
+
+/// Returns the volume's record after reassigning the services from the copy on `source` to the copy on `target`.
+pub(super) fn relocated(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    source: Option<&NodeId>,
+    target: &NodeId,
+    since: Timestamp,
+) -> Volume {
+    let mut volume = read(snapshot, name);
+    let users = users(snapshot, &locate(snapshot, name), source);
+    let mut services: BTreeSet<_> = users.iter().map(|user| user.service.spec.name.clone()).collect();
+    for copy in &mut volume.copies {
+        if Some(&copy.node) == source || copy.node == *target {
+            services.append(&mut copy.services);
+        }
+    }
+    if services.is_empty() {
+        services.extend(RESTORED_WITHOUT_SERVICE.parse().ok());
+    }
+    volume.copies.retain(|copy| copy.node != *target);
+    volume.copies.push(VolumeCopy { services, ..stale_copy(snapshot, target, since) });
+    volume
+}
+
+/// Records a stale copy on the node, unless the node already has a copy.
+pub(super) fn add_stale(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId, since: Timestamp) {
+    if volume.copies.iter().all(|copy| copy.node != *node) {
+        volume.copies.push(stale_copy(snapshot, node, since));
+    }
+}
+
+fn stale_copy(snapshot: &Snapshot, node: &NodeId, since: Timestamp) -> VolumeCopy {
+    let description = snapshot.node(node).and_then(|node| node.description.as_ref());
+    let (hostname, engine_id) = description.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
+    VolumeCopy { node: node.clone(), hostname, engine_id, since, services: BTreeSet::new() }
+}
+
+/// Records that the node keeps data of the volume under another name.
+pub(super) fn add_replaced(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId, name: &VolumeName, now: Timestamp) {
+    if volume.replaced.iter().any(|copy| copy.node == *node && copy.name == *name) {
+        return;
+    }
+    let hostname = node_name(snapshot, node).to_owned();
+    volume.replaced.push(ReplacedCopy { node: node.clone(), hostname, name: name.clone(), replaced_at: now });
+    if volume.replaced.len() > REPLACED_MAX {
+        volume.replaced.remove(0);
+    }
+}
+
+/// Calls `change` on the backup status of each volume that the operation backs up, along with the volume's name. For a
+/// backup of the swarm's state or a check of the repository, calls `change` once, with `None` as the name.
+pub(super) fn change_backup_status(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    operation: &VolumeOperation,
+    change: impl Fn(Option<&VolumeName>, &mut BackupStatus),
+) {
+    match (&operation.kind, snapshot.cluster()) {
+        (OperationKind::Backup(_), _) => {
+            for name in operation.volumes.keys() {
+                let mut volume = read(snapshot, name);
+                change(Some(name), &mut volume.backup);
+                write(snapshot, transaction, volume);
+            }
+        }
+        (OperationKind::StateBackup, Some(cluster)) => {
+            let mut cluster = cluster.as_ref().clone();
+            change(None, &mut cluster.state_backup);
+            transaction.update(cluster);
+        }
+        (OperationKind::RepositoryCheck { .. }, Some(cluster)) => {
+            let mut cluster = cluster.as_ref().clone();
+            change(None, &mut cluster.repository_check);
+            transaction.update(cluster);
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,57 @@
+//! Combines the backup settings of the services that share volumes.
+
+use control::backup_settings::ServiceBackup;
+use control::volume_moves::group::Group;
+use model::{BackupMethod, BackupRetention, BackupStatus, Service};
+use store::Snapshot;
+
+/// Returns the group's backup method. If its services disagree, a backup command takes precedence over `live`, and
+/// `live` over the default, `stop`.
+pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
+    let mut method = BackupMethod::Stop;
+    for service in &group.services {
+        let settings = ServiceBackup::read(&service.spec)?;
+        if let Some(command) = settings.command {
+            return Ok(BackupMethod::Command { service: service.spec.name.clone(), command });
+        }
+        if settings.live {
+            method = BackupMethod::Live;
+        }
+    }
+    Ok(method)
+}
+
+/// Merges the retention policies of the group's services: a backup is kept if any policy keeps it. If any service has
+/// backup labels, the services without them are ignored. If the group has no services, every backup is kept.
+///
+/// # Errors
+/// Fails if a service's backup labels are invalid.
+pub fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
+    let has_labels = |service: &Service| ServiceBackup::is_requested(&service.spec);
+    let any_has_labels = group.services.iter().any(|service| has_labels(service));
+    let keep_all = BackupRetention::default();
+    let mut kept = keep_all;
+    for service in group.services.iter().filter(|service| has_labels(service) || !any_has_labels) {
+        let own = ServiceBackup::read(&service.spec)?.retention;
+        if own == keep_all {
+            return Ok(keep_all);
+        }
+        kept = BackupRetention {
+            last: kept.last.max(own.last),
+            hourly: kept.hourly.max(own.hourly),
+            daily: kept.daily.max(own.daily),
+            weekly: kept.weekly.max(own.weekly),
+            monthly: kept.monthly.max(own.monthly),
+            yearly: kept.yearly.max(own.yearly),
+        };
+    }
+    Ok(kept)
+}
+
+/// Returns whether a backup may create the repository at `location`. It may only if no successful backup to that
+/// location is recorded. After the first successful backup, a missing repository is an error: either the repository was
+/// lost, or it is a local directory that the nodes do not share.
+pub fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
+    let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
+    !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))
+}

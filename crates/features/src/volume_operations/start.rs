@@ -1,0 +1,459 @@
+//! Validates requests for moves, backups and restores, and creates their operations.
+//!
+//! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
+//! otherwise. Volumes that the same task mounts are linked: one operation handles them together.
+
+use super::{records, settings};
+use control::backup_settings::credentials;
+use control::volume_location::{host, node_name};
+use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
+use control::volume_moves::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
+use control::volume_moves::{Targets, require_reachable, require_upgraded_managers};
+use model::{
+    BackupMethod, Feature, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger,
+    OperationVolume, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Change, Object, Snapshot, Transaction};
+
+/// The assumed time that a task needs to stop and to start again.
+const RESTART_TIME: Duration = Duration::from_secs(5);
+/// The assumed number of files that the final copy pass examines per second.
+const FILES_PER_SECOND: u64 = 10_000;
+/// The assumed number of bytes that the final copy pass examines per second.
+const BYTES_PER_SECOND: u64 = 500 << 20;
+/// The length of a full backup ID.
+const BACKUP_ID_LENGTH: usize = 64;
+
+/// A valid request. The operation exists once the transaction is committed.
+#[derive(Debug, Clone)]
+pub struct Started {
+    /// The new operation.
+    pub operation: VolumeOperation,
+    /// The transaction that creates it.
+    pub transaction: Transaction,
+}
+
+/// The choices of a restore. The default restores the volume's own newest backup.
+#[derive(Debug, Clone, Default)]
+pub struct RestoreOptions {
+    /// Selects the newest backup that was taken at or before this time.
+    pub at: Option<Timestamp>,
+    /// Selects the backup whose ID starts with this text. Linked volumes get their backups of the same time.
+    pub backup_id: Option<String>,
+    /// The node to restore the volume on.
+    pub node: Option<NodeId>,
+    /// The names under which the volumes' backups are stored. A volume with `None` is restored empty. A listed volume
+    /// that has no data yet is restored too if it is linked. Other entries are ignored.
+    pub backup_names: BTreeMap<VolumeName, Option<VolumeName>>,
+    /// The cause of the restore, if it is not a user's request.
+    pub trigger: Option<OperationTrigger>,
+}
+
+impl Started {
+    /// Sets the cause of the operation.
+    #[must_use]
+    pub fn with_trigger(mut self, trigger: OperationTrigger) -> Started {
+        self.operation.trigger = trigger;
+        for change in &mut self.transaction.changes {
+            if let Change::Put(Object::VolumeOperation(operation)) = change
+                && operation.id == self.operation.id
+            {
+                Arc::make_mut(operation).trigger = trigger;
+            }
+        }
+        self
+    }
+}
+
+/// Starts to move a volume and its linked volumes to `target`, which defaults to the best suitable node. If several
+/// nodes have a current copy, `from` selects the source node.
+///
+/// # Errors
+/// Fails if the volume has no single location, is busy, or cannot be read, or if there is no suitable target.
+pub fn start_move(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    target: Option<&NodeId>,
+    from: Option<&NodeId>,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    let volume = locate(snapshot, name);
+    let copies: Vec<_> = current_copies(&volume).filter(|copy| from.is_none_or(|node| copy.node == *node)).collect();
+    if let (Some(from), [], [_, ..]) = (from, &copies[..], &volume.copies[..]) {
+        let node = node_name(snapshot, from);
+        return Err(Invalid(format!(
+            "node {node} has no current copy of volume {name}; `swarmlite volume inspect {name}` lists the copies"
+        )));
+    }
+    let source = only_copy(snapshot, &volume, &copies, "select one with --from")?;
+    let group = Group::of(snapshot, name, Some(&source.node))?;
+    group.require_pinned()?;
+    require_idle(snapshot, &group.volumes)?;
+    require_reachable(snapshot, &source.node, host(source)).map_err(|reason| {
+        Conflict(format!(
+            "cannot move volume {name}: {reason}, or run `swarmlite volume restore {name}` if the volume has a backup"
+        ))
+    })?;
+    if target == Some(&source.node) {
+        return Err(Invalid(format!("volume {name} is already on node {}; choose another node", host(source))));
+    }
+    let targets = Targets::new(snapshot, &group, Some(&source.node), |_| true);
+    let target = match target {
+        Some(target) => targets.validate(target).map(|()| target.clone()),
+        None => targets.choose(&failed_targets(snapshot, name)),
+    }?;
+    let operation = new_operation(id, OperationKind::Move, &group.volumes, now);
+    create(snapshot, VolumeOperation { source: Some(source.node.clone()), target: Some(target), ..operation }, now)
+}
+
+/// Starts to back up a volume and the volumes that are linked to it.
+///
+/// # Errors
+/// Fails if the backup settings are missing or invalid, or if the volume has no single location, is busy, or cannot be
+/// read.
+pub fn start_backup(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    create(snapshot, plan_backup(snapshot, name, id, now)?, now)
+}
+
+/// Like [`start_backup`], for a stack copy. The copy starts on the files and not on the dump that a backup command
+/// writes, so the tasks are stopped instead of running that command.
+pub(crate) fn start_backup_for_copy(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    let mut operation = VolumeOperation { trigger: OperationTrigger::Copy, ..plan_backup(snapshot, name, id, now)? };
+    if let OperationKind::Backup(method @ BackupMethod::Command { .. }) = &mut operation.kind {
+        *method = BackupMethod::Stop;
+    }
+    create(snapshot, operation, now)
+}
+
+pub(super) fn plan_backup(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<VolumeOperation, OperationError> {
+    let volume = locate(snapshot, name);
+    let remedy = "backups are stored by volume name, so give each service's volume its own name";
+    let source = only_copy(snapshot, &volume, &relevant_copies(snapshot, &volume), remedy)?;
+    let group = Group::of(snapshot, name, Some(&source.node))?;
+    require_idle(snapshot, &group.volumes)?;
+    credentials(snapshot).map_err(Invalid)?;
+    require_reachable(snapshot, &source.node, host(source))
+        .map_err(|reason| Conflict(format!("cannot back up volume {name}: {reason}")))?;
+    let kind = OperationKind::Backup(settings::method(&group).map_err(Invalid)?);
+    Ok(VolumeOperation { source: Some(source.node.clone()), ..new_operation(id, kind, &group.volumes, now) })
+}
+
+/// Starts to restore a volume, and the volumes that are linked to it, from the newest backup at or before `at`. Without
+/// `node`, the volume stays on its node if that node accepts tasks. Otherwise, the volume goes to the best suitable
+/// node.
+///
+/// # Errors
+/// Fails if the backup settings are missing or invalid, if the volume has no single location or is busy, or if there
+/// is no suitable node.
+pub fn start_restore(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    at: Option<Timestamp>,
+    node: Option<&NodeId>,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    start_restore_with(snapshot, name, RestoreOptions { at, node: node.cloned(), ..RestoreOptions::default() }, id, now)
+}
+
+/// Like [`start_restore_with`], but uses the backups that are stored under the name `from`. The backups of a linked
+/// volume are found by replacing the prefix in which `name` and `from` differ.
+///
+/// # Errors
+/// Also fails if a linked volume's name lacks that prefix.
+pub fn start_restore_from(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    from: &VolumeName,
+    mut options: RestoreOptions,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    if name == from {
+        return start_restore_with(snapshot, name, options, id, now);
+    }
+    // This plan only finds the linked volumes.
+    let Started { operation, .. } = start_restore_with(snapshot, name, options.clone(), id.clone(), now)?;
+    let (new, old) = differing_prefixes(name.as_str(), from.as_str());
+    for linked in operation.volumes.into_keys() {
+        let stored =
+            linked.as_str().strip_prefix(new).and_then(|rest| format!("{old}{rest}").parse::<VolumeName>().ok());
+        let stored = stored.ok_or_else(|| {
+            Invalid(format!(
+                "cannot restore volume {name} from the backups of {from}: the same tasks mount volume {linked}, and \
+                 the name of its backups cannot be derived by replacing {new:?} with {old:?}; remove the services that \
+                 mount both, and restore each volume with its own --from and the same --node"
+            ))
+        })?;
+        options.backup_names.insert(linked, Some(stored));
+    }
+    start_restore_with(snapshot, name, options, id, now)
+}
+
+/// Returns both names without their common suffix.
+fn differing_prefixes<'a>(one: &'a str, other: &'a str) -> (&'a str, &'a str) {
+    let common = one.chars().rev().zip(other.chars().rev()).take_while(|(a, b)| a == b);
+    let length: usize = common.map(|(c, _)| c.len_utf8()).sum();
+    (&one[..one.len() - length], &other[..other.len() - length])
+}
+
+/// Like [`start_restore`], with more options.
+///
+/// # Errors
+/// Also fails if the options are invalid or need a newer release, or if a stack copy would replace a volume that
+/// `backup_names` does not list.
+pub fn start_restore_with(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    options: RestoreOptions,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    check_restore_options(snapshot, name, &options)?;
+    let RestoreOptions { at, backup_id, node, mut backup_names, trigger } = options;
+    let (node, trigger) = (node.as_ref(), trigger.unwrap_or(OperationTrigger::User));
+    credentials(snapshot).map_err(Invalid)?;
+    let volume = locate(snapshot, name);
+    let copies = relevant_copies(snapshot, &volume);
+    let source = match current_copies(&volume).find(|copy| Some(&copy.node) == node) {
+        None if copies.is_empty() => None,
+        None => Some(only_copy(snapshot, &volume, &copies, "select the copy to replace with --node")?),
+        selected => selected,
+    };
+    let source = source.map(|copy| &copy.node);
+    let group = Group::with_new_volumes(snapshot, name, source, |linked| backup_names.contains_key(linked))?;
+    group.require_pinned()?;
+    if trigger == OperationTrigger::Copy
+        && let Some(shared) = group.volumes.iter().find(|linked| !backup_names.contains_key(*linked))
+    {
+        return Err(Conflict(format!(
+            "cannot restore volume {name}: that would also replace the data of volume {shared}, which does not belong \
+             to the stack copy; remove the copy, and deploy it again"
+        )));
+    }
+    backup_names.retain(|linked, _| group.volumes.contains(linked));
+    require_idle(snapshot, &group.volumes)?;
+    let beside = |linked: &VolumeName| node_of_linked_volume(snapshot, &locate(snapshot, linked));
+    let usual = source.cloned().or_else(|| group.volumes.iter().find_map(beside));
+    let usual = usual.filter(|id| snapshot.node(id).is_some_and(|node| node.is_schedulable()));
+    let targets = Targets::new(snapshot, &group, source, |_| true);
+    let target = match node.cloned().or(usual) {
+        Some(target) if Some(&target) == source => require_reachable(snapshot, &target, node_name(snapshot, &target))
+            .map(|()| target)
+            .map_err(|reason| Conflict(format!("cannot restore volume {name}: {reason}, or choose another node"))),
+        Some(target) => targets.validate(&target).map(|()| target),
+        None => targets.choose(&failed_targets(snapshot, name)),
+    }?;
+    let mut operation = new_operation(id, OperationKind::Restore { at }, &group.volumes, now);
+    operation.details.backup_names = backup_names;
+    operation.details.backup_id = backup_id.map(|prefix| (name.clone(), prefix.to_ascii_lowercase()));
+    create(snapshot, VolumeOperation { trigger, source: source.cloned(), target: Some(target), ..operation }, now)
+}
+
+fn check_restore_options(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    options: &RestoreOptions,
+) -> Result<(), OperationError> {
+    if let Some(id) = &options.backup_id {
+        if !(1..=BACKUP_ID_LENGTH).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(Invalid(format!(
+                "cannot restore volume {name}: a backup ID has 1 to {BACKUP_ID_LENGTH} hexadecimal digits; use an ID \
+                 from `swarmlite volume backups`"
+            )));
+        }
+        if options.at.is_some() {
+            return Err(Invalid(format!("cannot restore volume {name}: select the backup by ID or by time, not both")));
+        }
+    }
+    // An earlier leader would ignore these options, and restore the volume's own newest backup.
+    if (options.backup_id.is_some() || !options.backup_names.is_empty())
+        && let Some(old) = snapshot.manager_without(Feature::RestoreSources)
+    {
+        return Err(Conflict(format!("cannot restore volume {name}: {}", Feature::RestoreSources.missing_on(old))));
+    }
+    Ok(())
+}
+
+/// Starts to back up the swarm's state to the repository.
+///
+/// # Errors
+/// Fails if the backup settings or the key are missing, or if such a backup is in progress.
+pub fn start_state_backup(
+    snapshot: &Snapshot,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    create(snapshot, plan_state_backup(snapshot, id, now)?, now)
+}
+
+pub(super) fn plan_state_backup(
+    snapshot: &Snapshot,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<VolumeOperation, OperationError> {
+    if let Some(other) =
+        snapshot.volume_operations().find(|o| o.kind == OperationKind::StateBackup && o.is_in_progress())
+    {
+        return Err(Conflict(format!(
+            "a backup of the swarm's state is already in progress (operation {}); wait until it has finished",
+            other.id
+        )));
+    }
+    state_key(credentials(snapshot).map_err(Invalid)?.state_key).map_err(Invalid)?;
+    Ok(new_operation(id, OperationKind::StateBackup, &BTreeSet::new(), now))
+}
+
+/// Returns the key that encrypts the swarm's state.
+///
+/// # Errors
+/// Fails if the backup secret contains no such key.
+pub fn state_key(key: Option<String>) -> Result<String, String> {
+    key.ok_or_else(|| {
+        "cannot back up the swarm's state: the backup secret has no SWARM_BACKUP_KEY; create a key with \
+         `swarmlite backup generate-key` and add it with `swarmlite secret update`"
+            .into()
+    })
+}
+
+/// Estimates how long the operation keeps tasks from running. The last successful operation of the same kind on the
+/// same volumes is the best guide. Without one, the estimate comes from the size of the volumes.
+pub fn estimate_downtime(
+    snapshot: &Snapshot,
+    operation: &VolumeOperation,
+    usage: &BTreeMap<VolumeName, VolumeUsage>,
+) -> Duration {
+    let has_last_pass = matches!(operation.kind, OperationKind::Move | OperationKind::Backup(BackupMethod::Stop));
+    let stops_tasks = has_last_pass || matches!(operation.kind, OperationKind::Restore { .. });
+    if !stops_tasks || unfinished_tasks(snapshot, operation).next().is_none() {
+        return Duration::ZERO;
+    }
+    let earlier = operation.volumes.keys().take(1).flat_map(|name| snapshot.operations_of(name));
+    let earlier = earlier.filter(|o| o.kind == operation.kind && o.outcome == Some(OperationOutcome::Succeeded));
+    if let Some(held) = earlier.max_by_key(|o| o.meta.created_at).and_then(|o| o.hold_duration()) {
+        return held.saturating_add(RESTART_TIME / 2);
+    }
+    let seconds =
+        usage.values().filter(|_| has_last_pass).map(|u| u.files / FILES_PER_SECOND + u.bytes / BYTES_PER_SECOND);
+    RESTART_TIME.saturating_add(Duration::from_secs(seconds.fold(0, u64::saturating_add)))
+}
+
+/// Returns the copies that existing services use. If there are none, returns all current copies.
+pub(super) fn relevant_copies<'v>(snapshot: &Snapshot, volume: &'v Volume) -> Vec<&'v VolumeCopy> {
+    let used = used_copies(snapshot, volume);
+    if used.is_empty() { current_copies(volume).collect() } else { used }
+}
+
+pub(super) fn only_copy<'v>(
+    snapshot: &Snapshot,
+    volume: &Volume,
+    copies: &[&'v VolumeCopy],
+    remedy: &str,
+) -> Result<&'v VolumeCopy, OperationError> {
+    let name = &volume.id;
+    match copies {
+        [copy] => Ok(copy),
+        [] => {
+            // No location is recorded for a volume that a global service or several replicas mount. Report that cause
+            // if it applies, because it is more useful than "not found".
+            Group::of(snapshot, name, None)?.require_pinned()?;
+            Err(NotFound(format!(
+                "volume {name} not found: no node has a current copy that a service has used; `swarmlite volume ls` \
+                 lists the volumes"
+            )))
+        }
+        _ => Err(Invalid(format!("volume {name} has current copies on several nodes ({}); {remedy}", hosts(copies)))),
+    }
+}
+
+/// Returns the nodes on which a move or a restore of the volume has failed.
+fn failed_targets(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<NodeId> {
+    snapshot.operations_of(name).filter(|o| o.error().is_some()).filter_map(|o| o.target.clone()).collect()
+}
+
+/// Returns the node of a linked volume: another volume mounted by one of this volume's services.
+fn node_of_linked_volume(snapshot: &Snapshot, volume: &Volume) -> Option<NodeId> {
+    let users = users(snapshot, volume, None);
+    let mut mounts = users.iter().flat_map(|user| user.service.local_mounts(user.slot));
+    mounts.find_map(|mount| current_copies(&locate(snapshot, &mount.name)).last().map(|copy| copy.node.clone()))
+}
+
+/// Fails if one of the volumes has an operation without a result. An operation that is cleaning up does not count.
+pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) -> Result<(), OperationError> {
+    for name in volumes {
+        if let Some(other) = snapshot.operations_of(name).find(|other| !other.has_result()) {
+            return Err(Conflict(format!(
+                "volume {name} has an unfinished {} operation ({}); wait until it has finished, or try \
+                 `swarmlite volume cancel {name}`",
+                other.kind.as_str(),
+                other.id
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a queued operation that a user requested, without a source or a target.
+pub(super) fn new_operation(
+    id: VolumeOperationId,
+    kind: OperationKind,
+    volumes: &BTreeSet<VolumeName>,
+    now: Timestamp,
+) -> VolumeOperation {
+    VolumeOperation {
+        id,
+        meta: Meta::default(),
+        kind,
+        trigger: OperationTrigger::User,
+        volumes: volumes.iter().map(|name| (name.clone(), OperationVolume::default())).collect(),
+        source: None,
+        target: None,
+        phase: OperationPhase::Queued,
+        phase_since: now,
+        live_passes: 0,
+        failures: 0,
+        last_failure: None,
+        stopped_at: None,
+        released_at: None,
+        outcome: None,
+        details: model::OperationDetails::default(),
+    }
+}
+
+/// Creates the operation. The transaction also rewrites the record of each volume, or the cluster object for a state
+/// backup. Concurrent requests for the same object therefore conflict, and only one succeeds.
+pub(super) fn create(
+    snapshot: &Snapshot,
+    operation: VolumeOperation,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    require_upgraded_managers(snapshot)?;
+    let mut transaction = Transaction::new(now);
+    if operation.kind == OperationKind::StateBackup {
+        records::change_backup_status(snapshot, &mut transaction, &operation, |_, _| {});
+    }
+    for name in operation.volumes.keys() {
+        records::write(snapshot, &mut transaction, records::read(snapshot, name));
+    }
+    transaction.create(operation.clone());
+    Ok(Started { operation, transaction })
+}
