@@ -6,7 +6,9 @@
 //! moves backward.
 
 use crate::planning::context::ServiceContext;
+use crate::planning::placement_rule::PlacementRule;
 use crate::planning::slot::{Slot, SlotTask, Slots, StopMode};
+use crate::scheduler::TaskDistribution;
 use crate::volume_location::{Evidence, observe, operation_in_progress, pinned_volumes};
 use model::{Availability, Failover, Feature, Mode, Node, NodeId, NodeState, OperationKind, SlotKey, Task, TaskState};
 use std::time::Duration;
@@ -35,6 +37,19 @@ pub(crate) fn stop_mode(context: &ServiceContext<'_>, task: &Task) -> StopMode {
         // A manager of an earlier release would pass the stop on.
         && *context.can_keep_tasks.get_or_init(|| snapshot.manager_without(Feature::KeptTasks).is_none());
     if is_provisional { StopMode::Provisional(context.now) } else { StopMode::Shutdown }
+}
+
+/// The rule that a slot stays on its [`returned_node`] until its failover is resolved.
+pub(super) struct ReturnedNodes;
+
+impl PlacementRule for ReturnedNodes {
+    fn adjust_counts(&self, snapshot: &Snapshot, slots: &Slots, spread: &mut TaskDistribution) {
+        slots.values().filter_map(|slot| returned_node(snapshot, slot)).for_each(|node| spread.add(node));
+    }
+
+    fn defers(&self, context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
+        returned_node(context.snapshot, slot).is_some()
+    }
 }
 
 /// If the slot has a provisionally stopped task whose node is back, returns that node. Until the task is kept or

@@ -3,6 +3,7 @@
 use crate::eligibility::{down_since, is_down};
 use crate::orchestrator::{enforce, failover, paused_update};
 use crate::planning::context::ServiceContext;
+use crate::planning::placement_rule::PlacementRule;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::volume_location::hold_on;
 use crate::volumes::awaits_move;
@@ -273,6 +274,17 @@ pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
         ShutdownState::Ended => true,
         ShutdownState::Stopping => false,
         ShutdownState::Unconfirmed(since, time) => context.has_elapsed(since, time),
+    }
+}
+
+/// The rule that defers a task if it would start immediately and its predecessor may still be running. This happens
+/// when the predecessor's node was down and has reconnected.
+pub(super) struct Predecessors;
+
+impl PlacementRule for Predecessors {
+    fn defers(&self, context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
+        let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
+        slot.starts_alone() && slot.present().any(would_run) && !is_free(context, slot)
     }
 }
 

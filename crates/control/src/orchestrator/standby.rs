@@ -8,6 +8,7 @@
 
 use crate::orchestrator::restart;
 use crate::planning::context::ServiceContext;
+use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Handover, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements, reserves};
@@ -16,22 +17,37 @@ use model::{
     Feature, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
 };
 use std::collections::BTreeMap;
+use store::Snapshot;
 
-/// Returns the node of the old task that the slot's standby will replace. Returns `None` if there is no standby, or if
-/// both tasks are on the same node.
-pub(crate) fn vacated_node(slot: &Slot) -> Option<&NodeId> {
-    slot.handover().filter(|h| h.old.node_id != h.standby.node_id)?.old.node_id.as_ref()
+/// The rule that lets a standby take the place of its old task.
+pub(super) struct Standbys;
+
+impl PlacementRule for Standbys {
+    /// Subtracts from `spread` the old tasks that standbys are about to replace, so that new tasks are placed according
+    /// to the distribution after the update.
+    fn adjust_counts(&self, _snapshot: &Snapshot, slots: &Slots, spread: &mut TaskDistribution) {
+        slots.values().filter_map(|slot| slot.handover()?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
+    }
+
+    /// If the standby fails, the old task stays, so no other slot may use the old task's place yet.
+    fn reserved_node<'a>(&self, slot: &'a Slot) -> Option<&'a NodeId> {
+        slot.handover().filter(|h| h.old.node_id != h.standby.node_id)?.old.node_id.as_ref()
+    }
+
+    fn finish(
+        &self,
+        context: &mut ServiceContext<'_>,
+        slots: &mut Slots,
+        planner: &mut Planner<'_>,
+        spread: &mut TaskDistribution,
+    ) {
+        resolve_deadlocks(context, slots, planner, spread);
+    }
 }
 
 /// Returns the node that has both the slot's old task and its standby, which count as one task there.
 pub fn doubled_node(slot: &Slot) -> Option<&NodeId> {
     slot.handover().filter(|h| h.old.node_id == h.standby.node_id)?.old.node_id.as_ref()
-}
-
-/// Subtracts from `spread` the old tasks that standbys are about to replace, so that new tasks are placed according to
-/// the distribution after the update.
-pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut TaskDistribution) {
-    slots.values().filter_map(|slot| slot.handover()?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
 }
 
 /// Returns true if the service's updates can use standby tasks. Plugins cannot, because preparing one already replaces
@@ -68,7 +84,7 @@ fn can_start(context: &ServiceContext<'_>, standby: &Task) -> bool {
 
 /// Stops an old task if its standby cannot be placed until that task has stopped. If a standby is unschedulable for
 /// another reason, its old task keeps running.
-pub(crate) fn resolve_deadlocks(
+fn resolve_deadlocks(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,
     planner: &mut Planner<'_>,

@@ -7,6 +7,7 @@ pub(crate) mod context;
 pub mod dirty;
 pub(crate) mod inherit;
 pub mod kept_places;
+pub(crate) mod placement_rule;
 pub(crate) mod plan;
 pub(crate) mod preemption;
 pub mod slot;

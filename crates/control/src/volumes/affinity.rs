@@ -5,8 +5,9 @@
 //! the current copy. A service's volume policy ([`OnNodeLoss`]) decides what happens when that node is lost.
 
 use super::drain;
-use super::local_data::{Home, expects_data};
+use super::local_data::expects_data;
 use crate::planning::context::ServiceContext;
+use crate::planning::placement_rule::Home;
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slot;
 use crate::scheduler::{
@@ -129,9 +130,8 @@ impl Affinity {
         affinity.avoiding(&stale, &task.spec, may_use_stale)
     }
 
-    /// Prefers the node with the slot's anonymous volumes or bind mounts, unless named volumes decide.
-    pub(crate) fn or_home(self, home: Option<&Home>, spec: &TaskSpec) -> Affinity {
-        let Some(home) = home else { return self };
+    /// Prefers the slot's home, unless this affinity already names other nodes.
+    pub(crate) fn or_home(self, home: &Home, spec: &TaskSpec) -> Affinity {
         let (nodes, mut specs) = match self {
             Affinity::None => (vec![home.node.clone()], Vec::new()),
             Affinity::Preferred { nodes, specs, otherwise: None } if nodes == [home.node.clone()] => (nodes, specs),

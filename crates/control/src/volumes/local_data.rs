@@ -6,10 +6,13 @@
 
 use crate::autoscale::can_sleep;
 use crate::planning::context::ServiceContext;
+use crate::planning::placement_rule::{Home, PlacementRule};
+use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
+use crate::scheduler::TaskDistribution;
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on};
 use model::{
-    ContainerStatus, Mode, NodeId, OnNodeLoss, Parked, Service, SlotKey, Task, TaskId, TaskSpec, TaskState, VolumeName,
+    ContainerStatus, Mode, OnNodeLoss, Parked, Service, SlotKey, Task, TaskId, TaskSpec, TaskState, VolumeName,
 };
 use std::cmp::Reverse;
 use store::Snapshot;
@@ -56,25 +59,32 @@ fn holders<'a>(slot: &'a Slot, spec: &'a TaskSpec) -> impl Iterator<Item = &'a T
     started(slot).filter(has_volumes).filter(is_kept).filter(move |task| is_same_container(&task.spec, spec))
 }
 
-/// The node on which a slot has its data.
-pub(crate) struct Home {
-    pub(crate) node: NodeId,
-    /// Whether a task stays there even if it keeps failing. A bind mount may be shared storage that has failed on that
-    /// node, but an anonymous volume is certainly not available elsewhere.
-    pub(crate) despite_failures: bool,
-}
+/// The rule that places a task with its data, and passes anonymous volumes on to it.
+pub(crate) struct LocalData;
 
-/// Returns the node that the slot's unplaced task should prefer.
-pub(crate) fn home(service: &Service, slot: &Slot) -> Option<Home> {
-    let spec = &slot.present().rfind(|item| item.is_unplaced())?.task.spec;
-    let by_volumes = holders(slot, spec).next();
-    let shares_bind = |task: &&Task| task.spec.data_binds().any(|old| spec.data_binds().any(|new| new == old));
-    let task = by_volumes.or_else(|| started(slot).next().filter(shares_bind)).filter(|_| !is_disposable(service))?;
-    Some(Home { node: task.node_id.clone()?, despite_failures: by_volumes.is_some() })
+impl PlacementRule for LocalData {
+    fn home(&self, service: &Service, slot: &Slot) -> Option<Home> {
+        let spec = &slot.present().rfind(|item| item.is_unplaced())?.task.spec;
+        let by_volumes = holders(slot, spec).next();
+        let shares_bind = |task: &&Task| task.spec.data_binds().any(|old| spec.data_binds().any(|new| new == old));
+        let task =
+            by_volumes.or_else(|| started(slot).next().filter(shares_bind)).filter(|_| !is_disposable(service))?;
+        Some(Home { node: task.node_id.clone()?, despite_failures: by_volumes.is_some() })
+    }
+
+    fn finish(
+        &self,
+        context: &mut ServiceContext<'_>,
+        slots: &mut Slots,
+        _planner: &mut Planner<'_>,
+        _spread: &mut TaskDistribution,
+    ) {
+        inherit(context, slots);
+    }
 }
 
 /// Gives each task that this plan assigns the anonymous volumes of its predecessor on the same node.
-pub(crate) fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
+fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut() {
         let is_newly_assigned = |task: &Task| {
             task.node_id.is_some() && context.snapshot.task(&task.id).is_none_or(|stored| stored.node_id.is_none())
