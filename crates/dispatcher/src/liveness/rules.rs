@@ -69,13 +69,10 @@ pub(super) fn first_session(evidence: &NodeEvidence<'_>, inputs: LivenessInputs<
     // A clock that was ahead may have recorded a creation time in the future. Use the absolute difference as the age,
     // so that such a node still times out.
     let age = wall.since(created).max(created.since(wall));
-    let remaining =
-        (FIRST_SESSION_TIMEOUT * size_factor(evidence.swarm_size)).saturating_sub(age.min(evidence.silence));
-    Some(if remaining.is_zero() {
-        // The node has no tasks, so it need not wait for a group.
-        NodeDecision::Down { expired_for: evidence.silence, reason: NO_HEARTBEAT }
-    } else {
-        NodeDecision::Wait(Some(inputs.now + remaining))
+    let (waited, timeout) = (age.min(evidence.silence), FIRST_SESSION_TIMEOUT * size_factor(evidence.swarm_size));
+    Some(match waited.checked_sub(timeout) {
+        Some(expired_for) => NodeDecision::Down { expired_for, reason: NO_HEARTBEAT },
+        None => NodeDecision::Wait(Some(inputs.now + (timeout - waited))),
     })
 }
 
@@ -105,6 +102,10 @@ pub(super) fn wait_in_mass_failure(
     let timeout = swarm.in_periods.unit * MASS_FAILURE_PERIODS;
     match decision {
         NodeDecision::Down { .. } if applies && evidence.silence < timeout => wait_for_silence(evidence, timeout, now),
+        // The wait for a group counts from the end of this timeout.
+        NodeDecision::Down { expired_for, reason } if applies => {
+            NodeDecision::Down { expired_for: expired_for.min(evidence.silence - timeout), reason }
+        }
         _ => decision,
     }
 }
@@ -223,7 +224,7 @@ mod tests {
         for (age_ms, led_ms, swarm_size, expected) in [
             (10_000, 60_000, 1, wait(&swarm, 20_000)),
             (60_000, 10_000, 1, wait(&swarm, 20_000)),
-            (30_000, 60_000, 1, down(60_000, NO_HEARTBEAT)),
+            (30_000, 60_000, 1, down(0, NO_HEARTBEAT)),
             (30_000, 60_000, 2000, wait(&swarm, 30_000)),
         ] {
             let evidence = NodeEvidence { node: &node, silence: ms(led_ms), swarm_size, ..swarm.evidence(0) };
@@ -259,6 +260,7 @@ mod tests {
             (true, false, 6000, due, wait(&swarm, 24_000)),
             (false, true, 6000, due, wait(&swarm, 24_000)),
             (true, true, 30_000, due, due),
+            (true, false, 30_250, down(24_250, HEARTBEAT_FAILURE), down(250, HEARTBEAT_FAILURE)),
             (true, true, 0, NodeDecision::Disconnected, NodeDecision::Disconnected),
         ] {
             // The leader has not heard from the only node, which activates the guard.
