@@ -5,7 +5,7 @@ use crate::volume_operations::VolumeExecutor;
 use crate::{BACKOFF, MAX_SLEEP, Stopped};
 use control::InjectedBugs;
 use control::certificate_use::ParseCertificate;
-use features::stack_copies::{Deadlines, Inputs, Search, Step, Timer, next_step, record_search, record_sweep};
+use features::stack_copies::{Deadlines, Inputs, SearchScope, Step, Timer, next_step, record_search, record_sweep};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -143,7 +143,7 @@ impl Driver {
     }
 
     /// Looks for volumes that the copy did not create, and commits the results.
-    async fn search(&self, stack: &str, search: &Search) -> Result<(), Stopped> {
+    async fn search(&self, stack: &str, search: &SearchScope) -> Result<(), Stopped> {
         let mut results: BTreeMap<NodeId, Result<Vec<VolumeName>, String>> = BTreeMap::new();
         for nodes in search.nodes.chunks(CONCURRENT_NODES) {
             let mut calls = Vec::new();
@@ -171,7 +171,7 @@ impl Driver {
     }
 
     /// Deletes the volumes from the nodes, and commits the results.
-    async fn sweep(&self, stack: &str, sweep: &Search) -> Result<(), Stopped> {
+    async fn sweep(&self, stack: &str, sweep: &SearchScope) -> Result<(), Stopped> {
         // A former leader must not delete the volumes of a later copy of the same name.
         if !self.propose(Transaction::new(self.now()), &mut 0).await? {
             return Ok(());

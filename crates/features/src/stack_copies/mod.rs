@@ -16,7 +16,7 @@ mod search;
 mod timer;
 mod tracking;
 
-pub use pass::{Inputs, Search, Step};
+pub use pass::{Inputs, SearchScope, Step};
 pub use removal::record_sweep;
 pub use request::{CopyError, CopyRequest, is_expired, prepare, remove, start};
 pub use search::record_search;

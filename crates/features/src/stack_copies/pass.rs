@@ -16,17 +16,17 @@ pub enum Step {
     Commit(Transaction),
     /// Look for volumes whose label [`StackCopy::VOLUME_LABEL`] does not name the copy, and commit the result of
     /// [`super::record_search`].
-    Search(Search),
+    Search(SearchScope),
     /// Delete volumes whose label names the copy, and commit the result of [`super::record_sweep`]. This finds those
     /// without a record, such as the volumes of a service with several replicas.
-    Sweep(Search),
+    Sweep(SearchScope),
     /// Wait until the state changes or a deadline passes, or at most until this time.
     Wait(Option<Timestamp>),
 }
 
 /// The volumes that a step looks for, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Search {
+pub struct SearchScope {
     /// The nodes to search.
     pub nodes: Vec<NodeId>,
     /// The names to look for.

@@ -3,7 +3,7 @@
 //! Nothing is deleted while a service outside the copy uses it. Such an obstacle, or a node that is down, delays only
 //! the affected part and the end.
 
-use super::pass::{Pass, Search, Step, shortened, store_copy};
+use super::pass::{Pass, SearchScope, Step, shortened, store_copy};
 use super::{mounts, tracking};
 use crate::volume_operations::{Removal, cancel, start_remove};
 use control::certificate_use::{HttpsHosts, ordered_from};
@@ -271,12 +271,12 @@ fn is_mounted(snapshot: &Snapshot, name: &VolumeName) -> bool {
 }
 
 /// Returns the search for volumes without a record: first on all nodes, and then on the listed nodes that remain.
-fn plan_sweep(pass: &Pass<'_>) -> Option<Search> {
+fn plan_sweep(pass: &Pass<'_>) -> Option<SearchScope> {
     let (snapshot, copy) = (pass.snapshot, pass.copy);
     let searches_all = !copy.is_swept && !copy.is_drill && !copy.volumes.is_empty();
     let nodes = snapshot.nodes().map(|node| &node.id).filter(|id| searches_all || copy.nodes.contains(*id));
     let nodes: Vec<NodeId> = nodes.filter(|id| is_reachable(snapshot, id)).cloned().collect();
-    (!nodes.is_empty()).then(|| Search { nodes, volumes: copy.volumes.keys().cloned().collect() })
+    (!nodes.is_empty()).then(|| SearchScope { nodes, volumes: copy.volumes.keys().cloned().collect() })
 }
 
 /// Deletes the record of the copy, and the history of its volumes.

@@ -1,7 +1,7 @@
 //! Searches the nodes for volumes that already have the names of a copy's new volumes. The swarm has no record of a
 //! volume that no pinned task has used, and the copy would replace its data and later delete it.
 
-use super::pass::{Pass, Search, Step, is_connecting, shortened, store_copy};
+use super::pass::{Pass, SearchScope, Step, is_connecting, shortened, store_copy};
 use control::volume_location::node_name;
 use control::volume_moves::require_reachable;
 use model::{CopiedData, NodeId, StackCopy, Timestamp, VolumeName};
@@ -21,14 +21,14 @@ pub(super) fn next_step(pass: &Pass<'_>) -> Option<Step> {
         return Some(pass.wait("the search for existing volumes waits for a node to connect", None));
     }
     let nodes = snapshot.nodes().map(|node| node.id.clone()).filter(|id| require_reachable(snapshot, id, "").is_ok());
-    Some(Step::Search(Search { nodes: nodes.collect(), volumes }))
+    Some(Step::Search(SearchScope { nodes: nodes.collect(), volumes }))
 }
 
-/// Records the volumes that a [`Search`] found on each node. Returns `None` if that changes nothing.
+/// Records the volumes that a [`Step::Search`] found on each node. Returns `None` if that changes nothing.
 pub fn record_search(
     snapshot: &Snapshot,
     stack: &str,
-    search: &Search,
+    search: &SearchScope,
     results: &BTreeMap<NodeId, Result<Vec<VolumeName>, String>>,
     now: Timestamp,
 ) -> Option<Transaction> {
