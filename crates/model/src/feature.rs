@@ -80,12 +80,11 @@ features! {
 
 /// The error for a request that needs a feature that a node lacks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{role} {node} runs an earlier release that does not support {}; {advice} first", .feature.name())]
+#[error("{role} {node} runs an earlier release that does not support {}; {} first", .feature.name(), .feature.advice())]
 pub struct UpgradeRequired {
     role: &'static str,
     node: String,
     feature: Feature,
-    advice: &'static str,
 }
 
 impl Feature {
@@ -93,10 +92,15 @@ impl Feature {
     pub fn missing_on(self, node: &Node) -> UpgradeRequired {
         let hostname = node.description.as_ref().map(|d| d.hostname.as_str()).filter(|name| !name.is_empty());
         let role = if node.is_or_becomes_manager() { "manager" } else { "node" };
-        // Any node, even an idle one, blocks these features. Others may need the node, or the data on it.
-        let is_of_ports = matches!(self, Feature::HostIps | Feature::AllowFrom);
-        let advice = if is_of_ports { "upgrade or remove that node" } else { "upgrade it" };
-        UpgradeRequired { role, node: hostname.unwrap_or(node.id.as_str()).to_owned(), feature: self, advice }
+        UpgradeRequired { role, node: hostname.unwrap_or(node.id.as_str()).to_owned(), feature: self }
+    }
+
+    fn advice(self) -> &'static str {
+        match self {
+            // Any node, even an idle one, blocks these features. Others may need the node, or the data on it.
+            Feature::HostIps | Feature::AllowFrom => "upgrade or remove that node",
+            _ => "upgrade it",
+        }
     }
 }
 
