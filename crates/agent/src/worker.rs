@@ -126,7 +126,7 @@ impl Worker {
             node.desired.send_replace(Some(Arc::clone(&network_state.desired)));
             self.network_state.send_replace(network_state);
         }
-        node.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
+        seams::send_if_changed(&node.synced, true);
     }
 
     fn handle_message(&mut self, input: WorkerMessage, effects: &mut Effects) {

@@ -97,7 +97,7 @@ fn finding(found: Finding) -> DoctorFinding {
 fn firewall_change(missing: MissingRules) -> FirewallChange {
     let rule = |(port, protocol, source): (u16, Protocol, Option<IpAddr>)| FirewallRule {
         port,
-        protocol: if protocol == Protocol::Udp { "udp" } else { "tcp" }.to_owned(),
+        protocol: protocol.as_str().to_owned(),
         source: source.map(|ip| ip.to_string()).unwrap_or_default(),
     };
     FirewallChange {

@@ -123,15 +123,14 @@ impl Connector {
                 networks.standalone.follow(networks.desired.subscribe(), connection.state.clone());
                 networks.path_checker.get_or_init(|| connection.paths.clone());
                 encryption.send_replace(*connection.encryption.borrow());
-                if networks.unavailable.send_if_modified(|reason| reason.take().is_some()) {
+                if seams::send_if_changed(&networks.unavailable, None) {
                     tracing::info!("containers on this node can now use swarm networks");
                 }
                 Some(connection)
             }
             Err(reason) => {
-                if networks.unavailable.borrow().as_ref() != Some(&reason) {
+                if seams::send_if_changed(&networks.unavailable, Some(reason.clone())) {
                     tracing::warn!("containers on this node cannot use swarm networks (retrying): {reason}");
-                    networks.unavailable.send_replace(Some(reason));
                 }
                 None
             }
