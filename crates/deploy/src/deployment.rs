@@ -1,5 +1,6 @@
 //! Reconciles a stack's objects with Compose files.
 
+mod checks;
 mod dry_run;
 mod image;
 pub(super) mod rollback;
@@ -14,12 +15,12 @@ use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::resolve::RegistryTimeouts;
 use crate::update::ServiceUpdate;
 use crate::volume_order::volumes;
-use crate::{plan, ports, references, secrets, validate};
+use crate::{plan, ports, references, secrets};
 use async_trait::async_trait;
 use docker_api::client::{decode, filters_query};
 use docker_api::{
     DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
-    ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus, ValidateRequest, ValidationError,
+    ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus,
 };
 use model::familiar_name;
 use stack::{STACK_LABEL, Stack, StackService};
@@ -384,34 +385,6 @@ impl<'a> Deployment<'a> {
         let port_releases = ports::early_releases(&ports::with_moving_ports(&ordered, &self.existing), &self.existing);
         let is_first = DeploymentRecord::read(self.ctx, self.stack).await?.is_none() && self.existing.is_empty();
         Ok(DeploySteps { new_networks, files, resolved, order, port_releases, deployed, is_first })
-    }
-
-    /// Fails if the swarm would reject one of the steps. Returns the changes that it checked.
-    async fn validate(&self, stack: &Stack, steps: &DeploySteps<'_>) -> Result<ValidateRequest, CommandError> {
-        let is_unchanged =
-            |spec: &ServiceSpec| self.existing.get(&spec.name).is_some_and(|s| is_equivalent(&s.spec, spec));
-        let changed = steps.order.iter().map(|at| &steps.resolved[*at].spec).filter(|spec| !is_unchanged(spec));
-        let new = new_objects(&steps.new_networks, &steps.files);
-        let exists = |kind: &str, name: &str| match kind {
-            "service" => self.existing.contains_key(name),
-            ValidationError::STACK_COPY => !self.existing.is_empty(),
-            _ => !new.contains(&(kind, name)),
-        };
-        let changes = ValidateRequest {
-            networks: steps.new_networks.iter().map(|network| (*network).clone()).collect(),
-            secrets: validate::secrets_to_check(stack, |name| exists("secret", name)),
-            configs: stack.configs.clone(),
-            removed_services: self.to_remove.iter().cloned().collect(),
-            services: steps.port_releases.iter().chain(changed).cloned().collect(),
-            skip_canaries: self.is_rollback(),
-            copy_name: self.copy.as_ref().map(|_| self.stack.to_owned()).unwrap_or_default(),
-            copy: self.copy.as_ref().map(|copy| copy.request.clone()),
-            images: validate::built_images(stack),
-            ..ValidateRequest::default()
-        };
-        validate::against_swarm(self.ctx, stack, changes.clone(), exists).await?;
-        self.check_grant(steps).await?;
-        Ok(changes)
     }
 
     /// Makes the changes. `created` collects the kind and name of each new network, secret and config.

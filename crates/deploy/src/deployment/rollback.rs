@@ -1,14 +1,13 @@
 //! Rolls back a stack, and maintains the history that this requires.
 
-use super::{DeploySteps, MAX_CONFLICT_RETRIES, ResolvedService, is_equivalent};
+use super::MAX_CONFLICT_RETRIES;
 use super::{DeployedSpecs, Deployment, DeploymentRecord, Options, Outcome, PREDEFINED_NETWORKS, ResolveImage, names};
 use crate::context::Context;
 use crate::copy::{CopyDeployment, CopyFlags};
 use crate::drift::LiveStack;
 use crate::error::CommandError;
-use crate::grant::{hidden_object_advice, is_limited, user_name};
+use crate::grant::{hidden_object_advice, user_name};
 use crate::lookup::find_secret_or_config;
-use crate::plan;
 use crate::record::{RecordedVersion, VersionKind};
 use docker_api::client::{ClientError, escape};
 use docker_api::{Network, StackRollbackRequest};
@@ -109,39 +108,15 @@ impl Deployment<'_> {
         self.update_record(|record| self.add_deployment(record, &live, &user, &now)).await
     }
 
-    /// Fails if a grant denies a step that the validation of the changes leaves out, because it concerns services that
-    /// stay as they are or are removed: recording them, or renewing their credentials.
-    pub(super) async fn check_grant(&self, steps: &DeploySteps<'_>) -> Result<(), CommandError> {
-        if !is_limited(self.ctx).await {
-            return Ok(());
-        }
-        let unless_denied = |step: String, result: Result<(), CommandError>| match result {
-            Err(CommandError::Client(error @ ClientError::Daemon { status: 403, .. })) => {
-                Err(CommandError::text(format!("failed to {step}: {error}\nNothing was changed.")))
-            }
-            // Any other error is the step's own to handle.
-            _ => Ok(()),
-        };
-        for ResolvedService { spec, auth, .. } in steps.resolved.iter().filter(|service| !service.auth.is_empty()) {
-            let Some(old) = self.existing.get(&spec.name).filter(|old| is_equivalent(&old.spec, spec)) else {
-                continue;
-            };
-            let path = format!("/swarmlite/services/{}/registry-auth", old.id);
-            let (version, body) = ([("version", old.version.index.to_string())], serde_json::json!({}));
-            let tried = plan::request(self.ctx, &path, &version, &body, auth).await;
-            unless_denied(format!("update service {}", spec.name), tried.map(drop))?;
-        }
-        let mut record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
-        let live = LiveStack::read(self.ctx, &self.existing).await?;
-        if self.is_rollback() || !self.add_deployment(&mut record, &live, "", &steps.deployed) {
-            return Ok(());
-        }
-        unless_denied(format!("record stack {}", self.stack), record.check_write(self.ctx, self.stack).await)
-    }
-
     /// Adds a deployment to the record, after the state that it replaces if the record lacks that. A repeated
     /// deployment is added only if it undoes the change of another client. Returns whether the record changed.
-    fn add_deployment(&self, record: &mut DeploymentRecord, live: &LiveStack, user: &str, now: &DeployedSpecs) -> bool {
+    pub(super) fn add_deployment(
+        &self,
+        record: &mut DeploymentRecord,
+        live: &LiveStack,
+        user: &str,
+        now: &DeployedSpecs,
+    ) -> bool {
         if let Some(last) = record.now() {
             let changed = live.changed(record);
             if last == now && !now.services.iter().any(|spec| changed.contains(spec.name.as_str())) {
