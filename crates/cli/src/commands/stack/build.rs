@@ -1,7 +1,7 @@
 //! Builds the images for `stack deploy --build`.
 
 use crate::commands::image::docker::{self, ImageBuilder, PrivateTag};
-use crate::commands::image::export::{ExportedImage, KnownLayers, checked_name, export};
+use crate::commands::image::export::{ExportedImage, KnownLayers, Variant, checked_name, export};
 use crate::commands::image::platform::{self, Nodes, parse};
 use crate::context::Context;
 use crate::error::CliError;
@@ -107,46 +107,7 @@ pub(super) async fn build_images(
     let builder = ImageBuilder::detect().await.map_err(|error| CliError::text(error.to_string()))?;
     let (mut earlier, mut layers) = (Vec::new(), KnownLayers::default());
     for mut plan in planned {
-        let (mut platforms, mut variants, mut unexpected) = (plan.all_platforms(), Vec::new(), Vec::new());
-        // The engine's own platform comes last, so that its build keeps the image's name on that engine.
-        platforms.sort_by_key(|platform| !builder.is_foreign(platform));
-        for platform in &platforms {
-            let name = &plan.name;
-            if !quiet {
-                ctx.note(format_args!("Building {name} for {platform}"));
-            }
-            let result = build_one(ctx, &builder, &plan, platform, &earlier, quiet).await;
-            let mut built = match result {
-                Ok(built) => built,
-                Err(error) if builder.is_foreign(platform) && !plan.required.contains(platform) => {
-                    ctx.note(format_args!("Warning: skipping the platform {platform} of image {name}: {error}"));
-                    plan.skipped.push(platform.clone());
-                    continue;
-                }
-                Err(error) => {
-                    let message = format!("failed to build image {name}: {error}. Nothing was deployed.");
-                    return Err(CliError::text(message));
-                }
-            };
-            plan.warn_about_final_stage(ctx, &builder, platform);
-            if plan.platforms.contains(platform) {
-                let wanted = std::slice::from_ref(platform);
-                for variant in export(ctx, name, &mut built.tag, &built.inspected, wanted, &mut layers).await? {
-                    if parse(platform).allows(&variant.platform) {
-                        variants.push(variant);
-                    } else {
-                        ctx.note(format_args!(
-                            "Warning: Docker built image {name} for {} instead of {platform}: check `FROM --platform` \
-                             in the Dockerfile, and that Docker's buildx plugin is installed",
-                            variant.platform.image_platform()
-                        ));
-                        unexpected.push(variant);
-                    }
-                }
-            }
-            plan.builds.push(built);
-        }
-        variants.extend(unexpected);
+        let variants = build_variants(ctx, &builder, &mut plan, &earlier, &mut layers, quiet).await?;
         let image = ExportedImage::new(&plan.name, variants);
         check_runnable(stack, &nodes, &image.name, &image.platforms)?;
         platform::warn_about_mismatch(ctx, &image, &nodes.eligible(services_of(stack, &image.name)));
@@ -155,6 +116,57 @@ pub(super) async fn build_images(
         earlier.push(plan);
     }
     Ok(images)
+}
+
+/// Builds an image for each of its platforms, and returns the variants to push.
+async fn build_variants(
+    ctx: &Context,
+    builder: &ImageBuilder,
+    plan: &mut PlannedImage,
+    earlier: &[PlannedImage],
+    layers: &mut KnownLayers,
+    quiet: bool,
+) -> Result<Vec<Variant>, CliError> {
+    let (mut platforms, mut variants, mut unexpected) = (plan.all_platforms(), Vec::new(), Vec::new());
+    // The engine's own platform comes last, so that its build keeps the image's name on that engine.
+    platforms.sort_by_key(|platform| !builder.is_foreign(platform));
+    for platform in &platforms {
+        let name = &plan.name;
+        if !quiet {
+            ctx.note(format_args!("Building {name} for {platform}"));
+        }
+        let result = build_one(ctx, builder, plan, platform, earlier, quiet).await;
+        let mut built = match result {
+            Ok(built) => built,
+            Err(error) if builder.is_foreign(platform) && !plan.required.contains(platform) => {
+                ctx.note(format_args!("Warning: skipping the platform {platform} of image {name}: {error}"));
+                plan.skipped.push(platform.clone());
+                continue;
+            }
+            Err(error) => {
+                return Err(CliError::text(format!("failed to build image {name}: {error}. Nothing was deployed.")));
+            }
+        };
+        plan.warn_about_final_stage(ctx, builder, platform);
+        if plan.platforms.contains(platform) {
+            let wanted = std::slice::from_ref(platform);
+            for variant in export(ctx, name, &mut built.tag, &built.inspected, wanted, layers).await? {
+                if parse(platform).allows(&variant.platform) {
+                    variants.push(variant);
+                    continue;
+                }
+                ctx.note(format_args!(
+                    "Warning: Docker built image {name} for {} instead of {platform}: check `FROM --platform` in the \
+                     Dockerfile, and that Docker's buildx plugin is installed",
+                    variant.platform.image_platform()
+                ));
+                unexpected.push(variant);
+            }
+        }
+        plan.builds.push(built);
+    }
+    variants.extend(unexpected);
+    Ok(variants)
 }
 
 /// Builds an image for one platform. `earlier` has the images that this command built before.
