@@ -1,7 +1,7 @@
 //! The `swarmlite swarm join-token` command: Docker's two permanent tokens, and tokens that expire.
 
 use super::ShowArgs;
-use super::swarm::{self, Info};
+use super::swarm::{self, Info, Rotated};
 use crate::client::{decode, escape};
 use crate::context::{Context, each};
 use crate::error::CliError;
@@ -124,7 +124,7 @@ async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) ->
     check_role(role)?;
     if rotate {
         let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
-        let rotated = if role == "worker" { "rotateWorkerToken" } else { "rotateManagerToken" };
+        let rotated = if role == "worker" { Rotated::WorkerToken } else { Rotated::ManagerToken };
         let query = swarm::update_query(&swarm, Some(rotated));
         ctx.client.post("/swarm/update", &query, &swarm.spec).await?;
         if !quiet {

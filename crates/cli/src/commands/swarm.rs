@@ -320,11 +320,23 @@ pub(crate) async fn print_join_command(ctx: &Context, node_id: &str, role: &str,
     Ok(())
 }
 
-/// Returns the query of `POST /swarm/update`. `rotated` is the parameter of the token or key to rotate.
-pub(super) fn update_query(swarm: &Swarm, rotated: Option<&str>) -> [(&'static str, String); 4] {
-    let flag = |name: &'static str| (name, (rotated == Some(name)).to_string());
-    let version = ("version", swarm.version.index.to_string());
-    [version, flag("rotateWorkerToken"), flag("rotateManagerToken"), flag("rotateManagerUnlockKey")]
+/// A token or key that an update of the swarm replaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rotated {
+    WorkerToken,
+    ManagerToken,
+    UnlockKey,
+}
+
+/// Returns the query of `POST /swarm/update`.
+pub(super) fn update_query(swarm: &Swarm, rotated: Option<Rotated>) -> [(&'static str, String); 4] {
+    let flag = |secret: Rotated| (rotated == Some(secret)).to_string();
+    [
+        ("version", swarm.version.index.to_string()),
+        ("rotateWorkerToken", flag(Rotated::WorkerToken)),
+        ("rotateManagerToken", flag(Rotated::ManagerToken)),
+        ("rotateManagerUnlockKey", flag(Rotated::UnlockKey)),
+    ]
 }
 
 async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {

@@ -1,6 +1,6 @@
 //! The `swarm unlock` and `swarm unlock-key` commands.
 
-use crate::commands::swarm::{Info, update_query};
+use crate::commands::swarm::{Info, Rotated, update_query};
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
@@ -57,7 +57,7 @@ pub(crate) async fn unlock_key(ctx: &Context, args: &UnlockKeyArgs) -> Result<()
         if !swarm.spec.encryption_config.auto_lock_managers {
             return Err(CliError::text("cannot rotate because autolock is not turned on"));
         }
-        let query = update_query(&swarm, Some("rotateManagerUnlockKey"));
+        let query = update_query(&swarm, Some(Rotated::UnlockKey));
         ctx.client.post("/swarm/update", &query, &swarm.spec).await?;
         if !args.quiet {
             ctx.line("Successfully rotated manager unlock key.\n")?;
