@@ -80,7 +80,7 @@ impl Rule {
 /// Quotes a word for a POSIX shell, if it needs quotes.
 fn quote(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    if is_plain { word.to_owned() } else { text::shell_quote(word) }
 }
 
 #[cfg(test)]

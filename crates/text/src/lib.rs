@@ -1,5 +1,5 @@
-//! Text formats that several crates share: the encodings of text files, hexadecimal digits, durations, sizes and
-//! tables.
+//! Text formats that several crates share: the encodings of text files, hexadecimal digits, shell quoting,
+//! durations, sizes and tables.
 //!
 //! **Owns** the conversion of a file's bytes to a string. It accepts UTF-8 and UTF-16, with or without a byte-order
 //! mark. It also owns the syntax of Go's durations, and the frozen texts of earlier releases' update messages.
@@ -29,6 +29,11 @@ pub struct DecodeError {
 /// Encodes each byte as two lowercase hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Quotes a word for a POSIX shell.
+pub fn shell_quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Decodes a UTF-8 or UTF-16 file and strips its byte-order mark.

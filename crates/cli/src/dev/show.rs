@@ -97,7 +97,7 @@ fn aligned(rows: &[Vec<String>]) -> String {
 pub(super) fn print_next_steps(cluster_dir: &ClusterDir, cluster: &Cluster) {
     let quote = |path: String| {
         let is_plain = path.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
-        if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
+        if is_plain { path } else { text::shell_quote(&path) }
     };
     let program = quote(cluster.program.display().to_string());
     let socket = quote(cluster.nodes[0].socket().display().to_string());

@@ -14,6 +14,7 @@ use clap::Args;
 use docker_api::{GoDuration, Node, TokenCreateRequest, TokenCreateResponse};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use text::shell_quote;
 
 /// How long the token is valid by default: 30 days.
 const DEFAULT_TTL: GoDuration = GoDuration(30 * 24 * 3_600_000_000_000);
@@ -110,7 +111,7 @@ pub(super) fn user_data(
 ) -> String {
     let managers = managers.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
     let values = [("url", url), ("managers", managers.as_str()), ("token", token), ("archives", archives)];
-    let values = values.map(|(name, value)| format!("{name}={}\n", quote(value))).concat();
+    let values = values.map(|(name, value)| format!("{name}={}\n", shell_quote(value))).concat();
     let scripts = [
         ("common", COMMON),
         ("prerequisites", PREREQUISITES),
@@ -118,9 +119,9 @@ pub(super) fn user_data(
         ("install", INSTALL),
         ("route", ROUTE),
     ];
-    let scripts = scripts.map(|(name, script)| format!("{name}={}\n", quote(&compact(script)))).concat();
+    let scripts = scripts.map(|(name, script)| format!("{name}={}\n", shell_quote(&compact(script)))).concat();
     let main = compact(include_str!("scripts/cloud-init.sh"));
-    let arguments = software.install_arguments().into_iter().map(quote).collect::<Vec<_>>().join(" ");
+    let arguments = software.install_arguments().into_iter().map(shell_quote).collect::<Vec<_>>().join(" ");
     // `set -f` disables globbing, so that the shell does not treat the brackets of an IPv6 address as a pattern.
     format!("#!/bin/sh\nset -euf\n{values}{scripts}set -- {arguments}\n{main}")
 }
@@ -129,11 +130,6 @@ pub(super) fn user_data(
 fn compact(script: &str) -> String {
     let lines = script.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.flat_map(|line| [line, "\n"]).collect()
-}
-
-/// Quotes a word for a POSIX shell.
-fn quote(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
