@@ -5,8 +5,12 @@ use crate::{Diagnosis, Exclusions, UpdateStatus};
 use text::ReleasedUpdate;
 
 impl UpdateStatus {
+    fn lacks_details(&self) -> bool {
+        self.canary_phase.is_none() && self.canary_failure.is_none() && self.old_tasks_kept.is_none()
+    }
+
     pub(crate) fn with_details(mut self) -> UpdateStatus {
-        if self.canary_phase.is_none() && self.canary_failure.is_none() && self.old_tasks_kept.is_none() {
+        if self.lacks_details() {
             let released = ReleasedUpdate::classify(&self.message);
             self.canary_phase = released.canary_phase.map(str::to_owned);
             self.canary_failure = released.canary_failure.map(str::to_owned);
@@ -17,7 +21,7 @@ impl UpdateStatus {
 
     /// Sets `OldTasksKept` to false if a client would otherwise derive details from the message.
     pub fn unambiguous(mut self) -> UpdateStatus {
-        if self.clone().with_details() != self {
+        if self.lacks_details() && ReleasedUpdate::classify(&self.message) != ReleasedUpdate::default() {
             self.old_tasks_kept = Some(false);
         }
         self

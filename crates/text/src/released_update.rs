@@ -2,7 +2,7 @@
 //! of these releases contain such messages.
 
 /// The facts in an update's message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReleasedUpdate<'a> {
     /// The API's name for the phase of a canary deployment.
     pub canary_phase: Option<&'static str>,
