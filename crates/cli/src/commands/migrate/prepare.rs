@@ -11,7 +11,7 @@ use crate::commands::node::machine::{MAX_PARALLEL, Machine, run_all, with_advice
 use crate::commands::node::upgrade::health_problem;
 use crate::commands::plan::EXIT_CHANGES;
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, collect_all};
 use crate::ssh::Destination;
 use docker_api::{ClusterInfo, Node};
 use futures::StreamExt as _;
@@ -46,12 +46,10 @@ pub(super) async fn run(
         .collect();
     let software = source.fetch(ctx, &to_install).await.map_err(&unchanged)?;
     let plans = migration.nodes().zip(inspected).map(|((_, machine), facts)| {
-        std::future::ready(facts.and_then(|facts| {
-            let setup = Setup::plan(&facts, &Target::New, &software, is_explicit);
-            setup.map_err(|problems| machine.error(problems.join("; ")))
-        }))
+        let setup = Setup::plan(&facts?, &Target::New, &software, is_explicit);
+        setup.map_err(|problems| machine.error(problems.join("; ")))
     });
-    let setups = run_all(MAX_PARALLEL, plans).await;
+    let setups = collect_all(plans.collect());
 
     let mut findings = check(ctx, args, &mut migration.record.swarm);
     if let Err(error) = &setups {

@@ -6,7 +6,7 @@ use super::software::Software;
 use super::source::SourceFlags;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, collect_all};
 use crate::ssh::Destination;
 use clap::Args;
 use docker_api::{Node, Swarm, UnlockKey};
@@ -47,8 +47,8 @@ pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliErro
     let checked = run_all(parallel_logins(), checks).await.map_err(&unchanged)?;
     let machines: Vec<(&Destination, &Facts)> = checked.iter().map(|node| (&node.0, &node.1)).collect();
     let software = source.fetch(ctx, &machines).await.map_err(&unchanged)?;
-    let plans = checked.iter().map(|(destination, facts)| std::future::ready(plan(destination, facts, &software)));
-    let jobs = run_all(1, plans).await.map_err(&unchanged)?;
+    let plans = checked.iter().map(|(destination, facts)| plan(destination, facts, &software));
+    let jobs = collect_all(plans.collect()).map_err(&unchanged)?;
     let mut pending: BTreeMap<&str, Job<'_>> =
         nodes.iter().zip(jobs).filter_map(|(node, job)| Some((node.id.as_str(), job?))).collect();
 
