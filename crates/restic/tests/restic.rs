@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use swarmlite_restic::{BackupOptions, Restic, Subject};
 
@@ -105,8 +105,13 @@ fn metadata(path: &Path) -> (u32, u32, u32, i64, i64) {
     (metadata.uid(), metadata.gid(), metadata.mode(), metadata.mtime(), metadata.mtime_nsec())
 }
 
+/// Returns an unused port below the ephemeral ones, which the kernel could give to another socket in the meantime.
 fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    // Concurrent processes start at different ports, and each call continues after the previous one.
+    let first = 10_000 + std::process::id() % 900 * 10;
+    let mut ports = (0..100).map(|_| u16::try_from(first + TRIED.fetch_add(1, Ordering::Relaxed)).unwrap());
+    ports.find(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("no port is free")
 }
 
 async fn wait_until(what: &str, condition: impl Fn() -> bool) {
