@@ -3,10 +3,10 @@
 use crate::artifacts::{self, TestExecutable};
 use crate::docker::{self, Docker};
 use crate::outcome::Outcome;
-use crate::run;
+use crate::{cpu, run};
 use std::process::Command;
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The time limit of each of the two builds.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(45 * 60);
@@ -42,7 +42,7 @@ impl Resources {
     /// Builds every binary and every test.
     pub(crate) fn full_build(&self) -> Result<&[TestExecutable], Outcome> {
         self.end_to_end_build()?;
-        build_once(&self.full_build, artifacts::ALL, "build")
+        build_once(&self.full_build, artifacts::ALL, "build-default")
     }
 
     /// Returns the address of the shared Docker Engine, and starts the engine if necessary.
@@ -59,14 +59,18 @@ impl Resources {
     }
 }
 
+/// Builds `targets` unless `result` is set. The CPU time is printed in its own row, and does not count for the step.
 fn build_once<'a>(
     result: &'a OnceLock<Result<Vec<TestExecutable>, Outcome>>,
     targets: &[&str],
     log_name: &str,
 ) -> Result<&'a [TestExecutable], Outcome> {
     let build = || {
-        let mut logged =
-            run::logged(&mut artifacts::build_command(targets), log_name, BUILD_TIMEOUT).map_err(Outcome::failed)?;
+        let started = Instant::now();
+        let (logged, cpu_time) =
+            cpu::measure(|| run::logged(&mut artifacts::build_command(targets), log_name, BUILD_TIMEOUT));
+        println!("{log_name:<18} finished in {}", cpu::describe(started.elapsed(), cpu_time));
+        let mut logged = logged.map_err(Outcome::failed)?;
         if logged.ok {
             return Ok(artifacts::test_executables(&logged.log));
         }

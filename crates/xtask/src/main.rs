@@ -14,6 +14,7 @@ mod bench;
 mod cited_tests;
 mod compatibility_table;
 mod context;
+mod cpu;
 mod cycles;
 mod deny;
 mod dist;

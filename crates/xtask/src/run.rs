@@ -1,5 +1,6 @@
 //! Runs child processes, with their output on the terminal or in a log file, and locates the repository's files.
 
+use crate::cpu;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -10,8 +11,6 @@ use std::time::{Duration, Instant};
 
 /// How often the progress of a logged command is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-/// How often a logged command is checked for exit.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the root directory of the repository.
 pub(crate) fn root() -> PathBuf {
@@ -78,7 +77,7 @@ pub(crate) fn in_checkout(program: impl AsRef<OsStr>) -> Command {
 /// Runs a command that inherits this process's standard output and standard error.
 pub(crate) fn show(command: &mut Command) -> Result<(), String> {
     let name = describe(command);
-    match command.status() {
+    match command.spawn().and_then(|mut child| cpu::wait(&mut child)) {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("`{name}` failed: {status}")),
         Err(error) => Err(format!("failed to start `{name}`: {error}")),
@@ -88,12 +87,24 @@ pub(crate) fn show(command: &mut Command) -> Result<(), String> {
 /// Runs a command and returns its standard output.
 pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let name = describe(command);
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("failed to start `{name}`: {error}"))?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(format!("`{name}` failed: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr)))
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(|error| format!("failed to start `{name}`: {error}"))?;
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let stderr = std::thread::spawn(move || read_pipe(stderr));
+    let (stdout, stderr) = (read_pipe(stdout), stderr.join().ok().and_then(Result::ok).unwrap_or_default());
+    match cpu::wait(&mut child) {
+        Ok(status) if status.success() => stdout.map_err(|error| format!("failed to read from `{name}`: {error}")),
+        Ok(status) => Err(format!("`{name}` failed: {status}\n{stderr}")),
+        Err(error) => Err(format!("failed to wait for `{name}`: {error}")),
     }
+}
+
+fn read_pipe(pipe: Option<impl Read>) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    if let Some(mut pipe) = pipe {
+        pipe.read_to_end(&mut bytes)?;
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The result of a command that wrote to a log file.
@@ -129,12 +140,12 @@ fn wait(child: &mut Child, log: &Path, timeout: Duration) -> Result<Option<ExitS
     let started = Instant::now();
     let mut last_progress = started;
     loop {
-        if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
+        if let Some(status) = cpu::try_wait(child).map_err(|error| error.to_string())? {
             return Ok(Some(status));
         }
         if started.elapsed() > timeout {
             kill("KILL", &format!("-{}", child.id()));
-            let _ = child.wait();
+            let _ = cpu::wait(child);
             return Ok(None);
         }
         if last_progress.elapsed() >= PROGRESS_INTERVAL {
@@ -142,7 +153,7 @@ fn wait(child: &mut Child, log: &Path, timeout: Duration) -> Result<Option<ExitS
             let name = log.file_stem().unwrap_or_default().to_string_lossy();
             println!("{name:<18} … {} s: {}", started.elapsed().as_secs(), last_line(log));
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(cpu::POLL_INTERVAL);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
-use crate::run;
+use crate::{cpu, run};
 use std::process::Command;
 
 /// The name of the simulator's binary.
@@ -57,8 +57,8 @@ pub(crate) fn double_run(context: Context) -> StepResult {
             run::output(command.args(["--layer", layer, "--seed", seed, "--trace"])).map_err(Outcome::failed)
         };
         let (first, second) = std::thread::scope(|scope| {
-            let second = scope.spawn(trace);
-            (trace(), second.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            let second = scope.spawn(move || cpu::measure(trace));
+            (trace(), cpu::include(second.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))))
         });
         let (first, second) = (first?, second?);
         if first != second || first.is_empty() {

@@ -3,8 +3,8 @@
 
 use crate::context::{Context, Resources};
 use crate::outcome::Outcome;
-use crate::run;
 use crate::steps::{ALIASES, DEFAULT, EXTENDED, Lane, ON_REQUEST, Step};
+use crate::{cpu, run};
 use std::hash::{BuildHasher, RandomState};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -25,6 +25,7 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     }
     let options = Options::parse(args)?;
     let (resources, started) = (Resources::default(), Instant::now());
+    let (process_before, machine_before) = (cpu::of_process(), cpu::of_machine());
     let outcomes = std::thread::scope(|scope| {
         let background = scope.spawn(|| {
             lower_thread_priority();
@@ -37,7 +38,13 @@ pub(crate) fn run(args: &[String]) -> Result<(), String> {
     });
     resources.release();
 
-    println!("\n{} steps in {:.0} s", options.steps.len(), started.elapsed().as_secs_f64());
+    println!(
+        "\n{} steps in {:.0} s, {:.0} s of CPU ({:.0} s on the whole machine)",
+        options.steps.len(),
+        started.elapsed().as_secs_f64(),
+        cpu::of_process().saturating_sub(process_before).as_secs_f64(),
+        cpu::of_machine().saturating_sub(machine_before).as_secs_f64()
+    );
     if let Some(seed) = options.seed {
         println!("random seed: {seed} (to repeat this run, add `--seed {seed}`)");
     }
@@ -56,16 +63,16 @@ fn run_lane(lane: Lane, options: &Options, resources: &Resources) -> Vec<(&'stat
         println!("{:<18} started: {}", step.name, step.about);
         let timeout = Duration::from_secs(60 * step.timeout_minutes);
         let started = Instant::now();
-        let (Ok(outcome) | Err(outcome)) =
-            (step.run)(Context { resources, log_name: step.name, timeout, seed: options.seed });
+        let context = Context { resources, log_name: step.name, timeout, seed: options.seed };
+        let (Ok(outcome) | Err(outcome), cpu_time) = cpu::measure(|| (step.run)(context));
         let status = match outcome {
             Outcome { failed: 1.., .. } => "FAILED",
             Outcome { passed: 0, .. } => "skipped",
             _ => "ok",
         };
-        let (counts, seconds) = (outcome.counts(), started.elapsed().as_secs_f64());
+        let (counts, times) = (outcome.counts(), cpu::describe(started.elapsed(), cpu_time));
         let report = if outcome.failed > 0 { format!("\n{}", indent(&outcome.report)) } else { String::new() };
-        println!("{:<18} {status}: {counts} in {seconds:.1} s{report}", step.name);
+        println!("{:<18} {status}: {counts} in {times}{report}", step.name);
         (step.name, outcome)
     };
     options.steps.iter().filter(|step| step.lane == lane).map(run_step).collect()

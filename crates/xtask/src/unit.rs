@@ -3,6 +3,7 @@
 //! Most of these tests wait more than they compute, so several executables run concurrently.
 
 use crate::artifacts::TestExecutable;
+use crate::cpu;
 use crate::outcome::Outcome;
 use std::path::Path;
 use std::sync::Mutex;
@@ -26,9 +27,10 @@ pub(crate) fn run(executables: &[TestExecutable], env: &[(&str, &str)], timeout:
     let deadline = Instant::now() + timeout;
     std::thread::scope(|scope| {
         let queues = std::iter::once(&exclusive).chain(std::iter::repeat_n(&others, CONCURRENCY));
-        let workers: Vec<_> = queues.map(|queue| scope.spawn(move || drain(queue, env, deadline))).collect();
+        let workers: Vec<_> =
+            queues.map(|queue| scope.spawn(move || cpu::measure(|| drain(queue, env, deadline)))).collect();
         let panicked = |_| Outcome::failed("a worker thread of the `unit` step panicked".into());
-        let outcomes = workers.into_iter().map(|worker| worker.join().unwrap_or_else(panicked));
+        let outcomes = workers.into_iter().map(|worker| worker.join().map_or_else(panicked, cpu::include));
         outcomes.fold(Outcome::default(), Outcome::and).require_tests()
     })
 }
