@@ -15,13 +15,17 @@ use std::sync::LazyLock;
 /// The targets that the end-to-end steps need. They are built first, so that these steps can run while the remaining
 /// targets compile.
 pub(crate) const END_TO_END: &[&str] = &["--bin=swarmlite", "--test=conformance", "--test=browser", "--test=chaos"];
-/// Every binary and every test.
-pub(crate) const ALL: &[&str] = &["--bins", "--tests"];
+/// The binaries and tests that the default tier runs.
+pub(crate) const DEFAULT: &[&str] = &["--bin=swarmlite", "--bin=swarmlite-sim", "--bin=swarmlite-fuzz", "--tests"];
+/// The test targets that only the extended tier runs. They have `test = false`, so `--tests` omits them.
+pub(crate) const EXTENDED_TESTS: [&str; 3] = ["internet", "operations", "package"];
 /// The settings with which one build takes the least CPU time. Incremental compilation and several codegen units only
 /// shorten a rebuild. They apply to the workspace's crates.
 const SINGLE_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
 /// The compiler wrapper that lints the workspace's crates while it compiles them.
 pub(crate) const LINT_WRAPPER: &str = "crates/xtask/compile-and-lint";
+/// The variable that makes [`LINT_WRAPPER`] check executables without generating them.
+pub(crate) const ENV_LINT_ONLY: &str = "SWARMLITE_LINT_ONLY";
 const ENV_WRAPPER: &str = "RUSTC_WORKSPACE_WRAPPER";
 
 /// Whether there is an incremental build to reuse. Decided once, so that all steps of a run share their builds.
@@ -65,6 +69,11 @@ impl TestExecutable {
         command.env("PATH", tools::path());
         command
     }
+}
+
+/// Returns the targets that only the extended tier runs.
+pub(crate) fn extended_targets() -> Vec<&'static str> {
+    EXTENDED_TESTS.into_iter().flat_map(|name| ["--test", name]).chain(["--bin=swarmlite-compare"]).collect()
 }
 
 /// Returns a command that builds `targets` and prints a JSON message for each artifact. See [`test_executables`].

@@ -85,10 +85,10 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
     let options = Options::parse(args)?;
     eprintln!("building in release mode (the first build takes several minutes) …");
     let unsealed = if options.unsealed { Some(build_unencrypted()?) } else { None };
-    let mut build = match &options.binary {
-        None => run::cargo(&["build", "--release", "--package", "swarmlite", "--package", "swarmlite-tests", "--bins"]),
-        Some(_) => run::cargo(&["build", "--release", "--package", "swarmlite-tests", "--bin", "swarmlite-bench"]),
-    };
+    let mut build = run::cargo(&["build", "--release", "--package=swarmlite-tools", "--bin=swarmlite-bench"]);
+    if options.binary.is_none() {
+        build.args(["--package=swarmlite", "--bin=swarmlite"]);
+    }
     run::show(&mut build)?;
     let engine = if options.engines && run::is_root() { install_engine() } else { None };
     if options.volumes && run::is_root() {

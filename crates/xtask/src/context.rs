@@ -8,14 +8,15 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-/// The time limit of each of the two builds.
+/// The time limit of each build.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
 /// Shared resources, each created on first use. Concurrent steps wait for the same result.
 #[derive(Default)]
 pub(crate) struct Resources {
     end_to_end_build: OnceLock<Result<Vec<TestExecutable>, Outcome>>,
-    full_build: OnceLock<Result<Vec<TestExecutable>, Outcome>>,
+    default_build: OnceLock<Result<Vec<TestExecutable>, Outcome>>,
+    extended_build: OnceLock<Result<Vec<TestExecutable>, Outcome>>,
     engine: OnceLock<Result<Docker, String>>,
 }
 
@@ -39,10 +40,16 @@ impl Resources {
         build_once(&self.end_to_end_build, artifacts::END_TO_END, "build-end-to-end")
     }
 
-    /// Builds every binary and every test.
-    pub(crate) fn full_build(&self) -> Result<&[TestExecutable], Outcome> {
+    /// Builds the binaries and tests of the default tier.
+    pub(crate) fn default_build(&self) -> Result<&[TestExecutable], Outcome> {
         self.end_to_end_build()?;
-        build_once(&self.full_build, artifacts::ALL, "build-default")
+        build_once(&self.default_build, artifacts::DEFAULT, "build-default")
+    }
+
+    /// Builds the `swarmlite` binary and the targets that only the extended tier runs.
+    pub(crate) fn extended_build(&self) -> Result<&[TestExecutable], Outcome> {
+        self.end_to_end_build()?;
+        build_once(&self.extended_build, &artifacts::extended_targets(), "build-extended")
     }
 
     /// Returns the address of the shared Docker Engine, and starts the engine if necessary.
@@ -104,8 +111,10 @@ impl<'a> Context<'a> {
             built.iter().filter(|test| test.target() == target).map(TestExecutable::command).collect()
         };
         let mut commands = find(self.resources.end_to_end_build()?);
-        if commands.is_empty() {
-            commands = find(self.resources.full_build()?);
+        if artifacts::EXTENDED_TESTS.contains(&target) {
+            commands = find(self.resources.extended_build()?);
+        } else if commands.is_empty() {
+            commands = find(self.resources.default_build()?);
         }
         // Require exactly one match. A second target with this name would never run: the calling step runs only one,
         // and the catch-all `unit` step skips every name that another step handles.
@@ -115,9 +124,9 @@ impl<'a> Context<'a> {
         Ok(command)
     }
 
-    /// Builds the binary with this name and returns a command that runs it.
+    /// Builds a binary of the default tier and returns a command that runs it.
     pub(crate) fn binary_command(&self, name: &str) -> Result<Command, Outcome> {
-        self.resources.full_build()?;
+        self.resources.default_build()?;
         Ok(Command::new(artifacts::binary(name)))
     }
 }

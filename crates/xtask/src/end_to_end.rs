@@ -1,5 +1,5 @@
-//! The `cargo xtask` commands that run the demo and the end-to-end tests from the `swarmlite-tests` package. They build
-//! the `swarmlite` binary and provide a Docker Engine where needed.
+//! The `cargo xtask` commands that run the end-to-end tests and the tools in `tests/`. They build the `swarmlite` binary
+//! and provide a Docker Engine where needed.
 
 use crate::{artifacts, docker, run, tools};
 use std::process::Command;
@@ -10,7 +10,7 @@ pub(crate) const ENV_DOCKER_HOST: &str = "SWARMLITE_TEST_DOCKER_HOST";
 pub(crate) const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
 
 /// The file that records the comparison with Docker Swarm.
-const COMPARISON_RECORD: &str = "tests/src/bin/compare/record.md";
+const COMPARISON_RECORD: &str = "tests/tools/src/bin/compare/record.md";
 
 /// Passes the path of the `swarmlite` binary, the engine's address and the tools' `PATH` to a command.
 pub(crate) fn set_test_env<'a>(command: &'a mut Command, host: Option<&str>, release: bool) -> &'a mut Command {

@@ -31,6 +31,7 @@ mod run;
 mod security_table;
 mod simulation;
 mod site;
+mod skipped_targets;
 mod specification;
 mod steps;
 mod test;

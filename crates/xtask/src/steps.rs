@@ -3,8 +3,8 @@
 use crate::context::Context;
 use crate::outcome::{Outcome, StepResult};
 use crate::{
-    artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, site, tidy, tools, unit, vm,
-    workflows,
+    artifacts, deny, docker, end_to_end, licenses, newer_engine, package, run, simulation, site, skipped_targets, tidy,
+    tools, unit, vm, workflows,
 };
 use Lane::{Background, Foreground};
 use std::process::Command;
@@ -67,7 +67,9 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("power-cut", "no acknowledged write is lost in 20 power cuts", Foreground, 10, power_cut),
     step("sim-fleet", "a manager with 50 simulated nodes loses a zone", Foreground, 3, simulation::fleet),
     step("fuzz", "malformed input for every parser", Foreground, 12, simulation::fuzz),
-    step("build", "all binaries and tests", Background, 45, |c| c.resources.full_build().map(|_| Outcome::passed(1))),
+    step("build", "the default tier's binaries and tests", Background, 45, |c| {
+        c.resources.default_build().map(|_| Outcome::passed(1))
+    }),
     step("clippy", "lints for all targets", Background, 40, clippy),
     step("sim-tests", "the simulator's own tests", Background, 30, |c| Ok(c.tests(&mut c.test_command("runs")?))),
     step("sim-double-run", "the same seed produces the same trace", Background, 30, simulation::double_run),
@@ -153,7 +155,9 @@ fn fmt(context: Context) -> StepResult {
 fn clippy(context: Context) -> StepResult {
     if *artifacts::BUILD_LINTS {
         // Cargo repeats the warnings of the crates that it has already built. With `--quiet`, it prints nothing else.
+        // The executables that no step has built are only checked.
         let mut build = artifacts::test_cargo(&["build", "--workspace", "--all-targets", "--quiet"]);
+        build.env(artifacts::ENV_LINT_ONLY, "1");
         let logged = run::logged(&mut build, context.log_name, context.timeout).map_err(Outcome::failed)?;
         let is_clean = logged.ok && logged.log.trim().is_empty();
         return Ok(if is_clean { Outcome::passed(1) } else { Outcome::from_log(0, 1, &logged) });
@@ -220,12 +224,14 @@ fn unit(context: Context) -> StepResult {
     let seed = context.seed.map(|seed| seed.to_string());
     let mut env = vec![("DOCKER_HOST", context.resources.docker_host()?)];
     env.extend(seed.as_deref().map(|seed| ("PROPTEST_RNG_SEED", seed)));
-    Ok(unit::run(context.resources.full_build()?, &env, context.timeout))
+    let outcome = unit::run(context.resources.default_build()?, &env, context.timeout);
+    let violations = skipped_targets::violations(&artifacts::EXTENDED_TESTS);
+    Ok(violations.into_iter().map(Outcome::failed).fold(outcome, Outcome::and))
 }
 
 /// Builds the client, and reruns the CLI's integration tests with it. Their daemons are still those of the full build.
 fn client(context: Context) -> StepResult {
-    let built = context.resources.full_build()?;
+    let built = context.resources.default_build()?;
     let tests = built.iter().find(|test| test.target() == "integration" && test.package_dir.ends_with("cli"));
     let tests = tests.ok_or_else(|| Outcome::failed("the CLI's integration tests were not built".into()))?;
     // The client has its own target directory, because it would replace the binary that the other steps run.
@@ -251,7 +257,7 @@ fn power_cut(context: Context) -> StepResult {
 
 /// Reruns the most engine-dependent tests against a current Docker Engine release.
 fn newer_engine(context: Context) -> StepResult {
-    let built = context.resources.full_build()?;
+    let built = context.resources.default_build()?;
     let (mut fields, mut overlay) = (context.test_command("conformance")?, context.test_command("conformance")?);
     let mut images = context.test_command("conformance")?;
     let install_root =
@@ -290,7 +296,7 @@ fn newer_engine(context: Context) -> StepResult {
 }
 
 fn compare(context: Context) -> StepResult {
-    context.resources.full_build()?;
+    context.resources.extended_build()?;
     Ok(context.tests(&mut end_to_end::compare_command(&[]).map_err(Outcome::failed)?))
 }
 

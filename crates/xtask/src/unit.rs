@@ -9,9 +9,8 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Test targets that other steps run.
-const OWN_STEP: [&str; 9] =
-    ["browser", "chaos", "conformance", "internet", "operations", "package", "power_cut", "runs", "volumes"];
+/// Test targets of the default build that other steps run.
+const OWN_STEP: [&str; 6] = ["browser", "chaos", "conformance", "power_cut", "runs", "volumes"];
 /// Crates whose tests share the Docker Engine and the kernel's network state. Their executables run one at a time.
 const EXCLUSIVE: [&str; 3] = ["agent", "engine", "network"];
 /// How many executables of the other crates run concurrently.

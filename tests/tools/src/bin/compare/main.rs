@@ -32,8 +32,8 @@ use std::time::Duration;
 use swarmlite_tests::Outcome;
 use tokio::time::Instant;
 
-const COMMANDS: &str = include_str!("../../../compare/commands.txt");
-const DIFFERENCES: &str = include_str!("../../../compare/differences.txt");
+const COMMANDS: &str = include_str!("../../../../compare/commands.txt");
+const DIFFERENCES: &str = include_str!("../../../../compare/differences.txt");
 /// How many sections run concurrently. Both sides share two CPUs.
 const CONCURRENCY: usize = 10;
 /// The number of failed reruns after which [`rerun_docker`] stops. One failed rerun already fails the comparison, so
@@ -315,7 +315,7 @@ mod tests {
     fn compatibility_page_lists_every_difference() {
         let rules = judge::rules(DIFFERENCES).expect("the differences are valid");
         let list: String = rules.iter().map(|rule| format!("- {}\n", rule.because)).collect();
-        let (_, section) = include_str!("../../../../docs/reference/compatibility.md")
+        let (_, section) = include_str!("../../../../../docs/reference/compatibility.md")
             .split_once("\n## Differences in API and CLI output\n")
             .expect("docs/reference/compatibility.md has a section for the differences");
         let section = section.split("\n## ").next().unwrap_or_default();
