@@ -8,6 +8,8 @@ mod access;
 mod browser;
 #[path = "browser/changes.rs"]
 mod changes;
+#[path = "browser/chromium.rs"]
+mod chromium;
 #[path = "browser/editing.rs"]
 mod editing;
 #[path = "browser/fleet.rs"]

@@ -82,8 +82,7 @@ async fn wait_for_elements(browser: &Browser, selector: &str, texts: &[&str]) ->
 async fn view_role_sends_no_request_that_it_is_denied() -> Outcome<()> {
     // The login itself is an administrator's.
     let manager = manager(grant("view"));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "").await?;
+    let browser = manager.open("").await?;
     wait_for_elements(&browser, "#pulse", &["live · ann (view: shop, shop-pr-*)"]).await?;
     let pages = ["Swarm", "Services", "Nodes", "Networks", "Secrets and configs", "Events", "Volumes", "Routes"];
     wait_for_elements(&browser, "nav a", &pages).await?;
@@ -115,8 +114,7 @@ async fn view_role_sends_no_request_that_it_is_denied() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn read_only_login_plans_and_deploys_as_its_grant_allows() -> Outcome<()> {
     let manager = manager(grant("plan"));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "").await?;
+    let browser = manager.open("").await?;
     browser.wait_for_text(&["Swarm overview"]).await?;
     let script = "sessionStorage.swarmlite = JSON.stringify({ Word: 'word', Name: 'ann', Viewer: true });
         return location.origin";
@@ -155,8 +153,7 @@ async fn read_only_login_plans_and_deploys_as_its_grant_allows() -> Outcome<()> 
 #[ignore = "requires chromedriver"]
 async fn open_page_follows_the_grant_until_it_is_revoked() -> Outcome<()> {
     let manager = manager(json!({"Role": "view", "Stacks": ["shop"], "Exec": true}));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), &format!("service/{}", id('s', 1))).await?;
+    let browser = manager.open(&format!("service/{}", id('s', 1))).await?;
     wait_for_elements(&browser, "a.button, a.badge", &["shell"]).await?;
     manager.set_whoami(200, json!({"Role": "view", "Stacks": ["shop"], "Logs": true}));
     wait_for_elements(&browser, "a.button, a.badge", &["Logs"]).await?;
@@ -178,8 +175,7 @@ async fn open_page_follows_the_grant_until_it_is_revoked() -> Outcome<()> {
 async fn swarm_is_shown_while_the_role_is_unknown() -> Outcome<()> {
     let manager = manager(Value::Null);
     manager.set_whoami(503, json!({"message": "try again"}));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "services").await?;
+    let browser = manager.open("services").await?;
     wait_for_elements(&browser, "#pulse", &["live · ann (role unknown)"]).await?;
     browser.wait_for_text(&["shop_web"]).await?;
     wait_for_elements(&browser, "main button", &[]).await?;
@@ -193,8 +189,7 @@ async fn swarm_is_shown_while_the_role_is_unknown() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn audit_page_lists_newest_first_filters_and_fits_a_phone() -> Outcome<()> {
     let manager = manager(grant("admin"));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = Browser::open_phone(dir.path()).await?;
+    let browser = Browser::open_phone().await?;
     browser.navigate(&serve(Arc::new(manager.clone())).await?).await?;
     browser.click("Menu").await?;
     browser.click("Audit").await?;

@@ -1,74 +1,32 @@
 //! Controls Debian's Chromium through WebDriver, for the dashboard tests.
 
+use crate::chromium::{Chromium, PHONE_WIDTH, Screen};
 use fantoccini::elements::Element;
-use fantoccini::{Client, ClientBuilder, Locator};
-use hyper_util::client::legacy::connect::HttpConnector;
+use fantoccini::{Client, Locator};
 use serde_json::{Value, json};
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
-use swarmlite_tests::programs::BackgroundProcess;
 use swarmlite_tests::{Outcome, wait};
 
 /// How long to wait for an expected element or text to appear on the page.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-/// The screen width of a phone, in CSS pixels.
-const PHONE_WIDTH: u32 = 390;
-/// The text before the port number in chromedriver's output.
-const PORT_MARKER: &str = "successfully on port ";
 
-/// A browser window.
+/// A browser window. Two that are open at the same time belong to different processes, and share nothing.
 pub(crate) struct Browser {
     client: Client,
-    _driver: BackgroundProcess,
+    chromium: Chromium,
 }
 
 // === impl Browser ===
 
 impl Browser {
-    /// Opens a browser with its profile in `dir`.
-    pub(crate) async fn open(dir: &Path) -> Outcome<Browser> {
-        Browser::start(dir, json!({})).await
+    /// Opens a blank window.
+    pub(crate) async fn open() -> Outcome<Browser> {
+        Chromium::acquire(Screen::Desktop).await.map(|(chromium, client)| Browser { client, chromium })
     }
 
-    /// Opens a browser that emulates a phone's screen. A normal window cannot be made that narrow.
-    pub(crate) async fn open_phone(dir: &Path) -> Outcome<Browser> {
-        let screen = json!({"width": PHONE_WIDTH, "height": 844, "pixelRatio": 1, "touch": false});
-        Browser::start(dir, json!({"mobileEmulation": {"deviceMetrics": screen}})).await
-    }
-
-    async fn start(dir: &Path, mut options: Value) -> Outcome<Browser> {
-        let driver = BackgroundProcess::start("chromedriver", dir, Command::new("chromedriver").arg("--port=0"))?;
-        let port = wait::until("chromedriver listens", TIMEOUT, || async {
-            let output = driver.log_tail();
-            let port = output.split_once(PORT_MARKER).and_then(|(_, rest)| rest.split_once('.'));
-            port.map(|(port, _)| port.to_owned()).ok_or(output)
-        });
-        let port = port.await?;
-        let profile = format!("--user-data-dir={}", dir.join("profile").display());
-        // Disable background network access. As root, Chromium starts only without its sandbox.
-        let mut args = vec![
-            "--headless=new",
-            "--disable-gpu",
-            "--disable-quic",
-            "--no-first-run",
-            "--disable-background-networking",
-            "--disable-component-update",
-            "--disable-sync",
-            "--disable-dev-shm-usage",
-            "--window-size=1280,900",
-            &profile,
-        ];
-        if rustix::process::geteuid().is_root() {
-            args.push("--no-sandbox");
-        }
-        options["args"] = json!(args);
-        let capabilities = json!({"goog:chromeOptions": options});
-        let Value::Object(capabilities) = capabilities else { unreachable!("the capabilities are a JSON object") };
-        let mut builder = ClientBuilder::new(HttpConnector::new());
-        let client = builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await;
-        let client = client.map_err(|error| format!("failed to start the browser: {error}\n{}", driver.log_tail()))?;
-        Ok(Browser { client, _driver: driver })
+    /// Opens a blank window that emulates a phone's screen.
+    pub(crate) async fn open_phone() -> Outcome<Browser> {
+        Chromium::acquire(Screen::Phone).await.map(|(chromium, client)| Browser { client, chromium })
     }
 
     pub(crate) async fn navigate(&self, address: &str) -> Outcome<()> {
@@ -149,6 +107,6 @@ impl Browser {
     }
 
     pub(crate) async fn close(self) -> Outcome<()> {
-        self.client.close().await.map_err(|error| error.to_string())
+        self.chromium.release(&self.client).await
     }
 }

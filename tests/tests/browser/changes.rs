@@ -23,9 +23,8 @@ async fn removing_a_down_node_does_not_force() -> Outcome<()> {
     });
     let state = json!({"All": true, "Nodes": [node]});
     let manager = MockManager::new(state, |request| request.starts_with("DELETE ").then(plan_response));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let lost = id('n', 1);
-    let browser = manager.open(dir.path(), &format!("node/{lost}")).await?;
+    let browser = manager.open(&format!("node/{lost}")).await?;
     browser.click("Remove").await?;
     browser.click("Remove lost").await?;
     // With `force`, the node would be removed even if it had come back in the meantime.
@@ -47,8 +46,7 @@ fn respond_to_create(request: &str) -> Option<MockResponse> {
 #[ignore = "requires chromedriver"]
 async fn form_keeps_input_after_a_failed_change() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), respond_to_create);
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "services").await?;
+    let browser = manager.open("services").await?;
     browser.click("New service").await?;
     browser.fill("name", "taken").await?;
     browser.fill("image", "my/web:1").await?;
@@ -71,8 +69,7 @@ async fn form_keeps_input_after_a_failed_change() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn failure_is_shown_after_leaving_the_dialog() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), respond_to_create);
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "nodes").await?;
+    let browser = manager.open("nodes").await?;
     browser.click("Services").await?;
     browser.click("New service").await?;
     browser.fill("name", "web").await?;
@@ -125,8 +122,7 @@ async fn update_resolves_the_tag_to_its_current_digest() -> Outcome<()> {
     let service =
         json!({"ID": web, "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": "my/web:1@sha256:aaaa"});
     let manager = MockManager::new(json!({"All": true, "Services": [service]}), respond_to_image_update);
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), &format!("service/{web}")).await?;
+    let browser = manager.open(&format!("service/{web}")).await?;
     browser.click("Update").await?;
     browser.click("Preview changes").await?;
     let sent = manager.wait_for_request("POST /services/").await?;
@@ -184,8 +180,7 @@ async fn update_drops_the_digest_if_registry_denies_access() -> Outcome<()> {
     };
     let services: Vec<_> = WITHOUT_DIGEST.iter().enumerate().map(service).collect();
     let manager = MockManager::new(json!({"All": true, "Services": services}), respond_without_digest);
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "services").await?;
+    let browser = manager.open("services").await?;
     for (number, [_, message, expected]) in WITHOUT_DIGEST.iter().enumerate() {
         browser.click("Services").await?;
         browser.click(&format!("web{number}")).await?;

@@ -79,8 +79,7 @@ async fn wait_for_result(browser: &Browser, script: &str, expected: Value) -> Ou
 #[ignore = "requires chromedriver"]
 async fn stack_rolls_back_to_the_chosen_version_and_forces_only_on_request() -> Outcome<()> {
     let manager = manager(respond);
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "stack/shop").await?;
+    let browser = manager.open("stack/shop").await?;
     browser.wait_for_text(&["Version 5", "1 difference from version 4", "image web:1 -> web:2"]).await?;
     browser.click("Roll back to version 4").await?;
     browser.click("Preview changes").await?;
@@ -102,8 +101,7 @@ async fn stack_rolls_back_to_the_chosen_version_and_forces_only_on_request() -> 
 async fn limited_user_creates_exact_secrets_and_configs_in_a_granted_stack() -> Outcome<()> {
     let manager = manager(respond);
     manager.set_whoami(200, json!({"User": "ann", "Role": "deploy", "Stacks": ["shop"]}));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "secrets").await?;
+    let browser = manager.open("secrets").await?;
     browser.click("New secret").await?;
     browser.fill("name", "key").await?;
     browser.fill("stack", "blog").await?;
@@ -123,6 +121,7 @@ async fn limited_user_creates_exact_secrets_and_configs_in_a_granted_stack() -> 
         return /pä€|IHDDpOKCrAo/.test(JSON.stringify(kept))";
     assert_eq!(browser.run_script(script).await?, json!(false));
 
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let file = dir.path().join("binary");
     std::fs::write(&file, b"\x00\xff\r\n\x80").map_err(|error| error.to_string())?;
     browser.click("New config").await?;
@@ -146,9 +145,8 @@ async fn node_labels_change_without_overwriting_anything_else() -> Outcome<()> {
         }
         respond(request)
     });
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let node = id('n', 1);
-    let browser = manager.open(dir.path(), &format!("node/{node}")).await?;
+    let browser = manager.open(&format!("node/{node}")).await?;
     browser.click("Edit labels").await?;
     browser.click("×").await?;
     browser.click("Add label").await?;
@@ -172,9 +170,8 @@ async fn node_labels_change_without_overwriting_anything_else() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn autoscaling_bounds_keep_the_other_options() -> Outcome<()> {
     let manager = manager(respond);
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let web = id('s', 1);
-    let browser = manager.open(dir.path(), &format!("service/{web}")).await?;
+    let browser = manager.open(&format!("service/{web}")).await?;
     browser.click("Edit bounds").await?;
     browser.fill("max", "8").await?;
     browser.click("Preview changes").await?;
@@ -194,8 +191,7 @@ async fn autoscaling_bounds_keep_the_other_options() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires chromedriver"]
 async fn phone_shows_tasks_before_charts() -> Outcome<()> {
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = Browser::open_phone(dir.path()).await?;
+    let browser = Browser::open_phone().await?;
     browser.navigate(&serve(Arc::new(manager(respond))).await?).await?;
     let script =
         "return [...document.querySelectorAll('main h2')].filter(one => one.offsetHeight).map(one => one.textContent)";

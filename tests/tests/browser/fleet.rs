@@ -72,8 +72,7 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     }));
     let (sender, updates) = watch::channel(all);
     let address = serve(Arc::new(MockFleet(updates))).await?;
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = Browser::open(dir.path()).await?;
+    let browser = Browser::open().await?;
     browser.navigate(&address).await?;
     browser.wait_for_text(&["10000 of 10000 tasks running", "node0", "node999"]).await?;
     let count = browser

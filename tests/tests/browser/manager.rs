@@ -6,7 +6,6 @@ use dashboard::{DashboardBackend, DashboardSession};
 use seams::{BoxStream, Tasks};
 use serde_json::{Value, json};
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use swarmlite_tests::{Outcome, wait};
@@ -120,10 +119,10 @@ impl MockManager {
         requests.iter().filter(|request| request.contains(text)).cloned().collect()
     }
 
-    /// Opens a dashboard page in a new browser, with its profile in `dir`.
-    pub(crate) async fn open(&self, dir: &Path, page: &str) -> Outcome<Browser> {
+    /// Opens a dashboard page in a new window.
+    pub(crate) async fn open(&self, page: &str) -> Outcome<Browser> {
         let address = serve(Arc::new(self.clone())).await?;
-        let browser = Browser::open(dir).await?;
+        let browser = Browser::open().await?;
         browser.navigate(&format!("{address}/#/{page}")).await?;
         Ok(browser)
     }

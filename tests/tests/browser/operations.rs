@@ -89,8 +89,7 @@ fn respond(request: &str) -> Option<MockResponse> {
 #[ignore = "requires chromedriver"]
 async fn overview_shows_usage_gaps_deployments_and_firing_alerts() -> Outcome<()> {
     let manager = manager();
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "").await?;
+    let browser = manager.open("").await?;
     browser.wait_for_text(&["768 MiB", "512 MiB reserved", "75%", "5xx 5%", "93% full"]).await?;
     let script = "const plot = document.querySelector('.plot');
         plot.dispatchEvent(new KeyboardEvent('keydown', { key: 'Home' }));
@@ -121,8 +120,7 @@ async fn overview_lists_exactly_the_managers_problems() -> Outcome<()> {
         ];
         request.starts_with("GET /swarmlite/alerts").then(|| MockResponse::json(200, &json!({"Alerts": alerts})))
     });
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "").await?;
+    let browser = manager.open("").await?;
     browser.wait_for_text(&["0 of 1 task running", "dump: failed"]).await?;
     let script = "document.querySelector('.notice a').dataset.seen = 'yes';
         return [...document.querySelectorAll('.notice li')].map(line => line.textContent)";
@@ -141,8 +139,7 @@ async fn overview_lists_exactly_the_managers_problems() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn service_page_changes_only_what_the_user_saw_and_edited() -> Outcome<()> {
     let manager = manager();
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), &format!("service/{}", id('s', 1))).await?;
+    let browser = manager.open(&format!("service/{}", id('s', 1))).await?;
     for (button, query) in [("Promote", "promote?version=5&plan=1"), ("Roll back canary", "version=5&rollback=")] {
         browser.click(button).await?;
         let sent = manager.wait_for_request("POST").await?;
@@ -167,8 +164,7 @@ async fn service_page_changes_only_what_the_user_saw_and_edited() -> Outcome<()>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires chromedriver"]
 async fn viewer_is_offered_no_changes() -> Outcome<()> {
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager().open(dir.path(), "alerts").await?;
+    let browser = manager().open("alerts").await?;
     browser.wait_for_text(&["Send a test alert"]).await?;
     let script = "sessionStorage.swarmlite = JSON.stringify({ Word: 'word', Name: 'bob', Viewer: true });
         return location.origin";
@@ -187,8 +183,7 @@ async fn viewer_is_offered_no_changes() -> Outcome<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires chromedriver"]
 async fn pages_and_dialogs_fit_a_phone_and_keep_text_as_text() -> Outcome<()> {
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = Browser::open_phone(dir.path()).await?;
+    let browser = Browser::open_phone().await?;
     browser.navigate(&serve(Arc::new(manager())).await?).await?;
     let steps: [(&[&str], &[&str]); 11] = [
         (&["Menu"], &["Latency", "93% full", "512 MiB reserved"]),

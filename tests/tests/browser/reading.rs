@@ -19,8 +19,7 @@ fn events() -> MockResponse {
 #[ignore = "requires chromedriver"]
 async fn simultaneous_events_are_each_shown_once() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| request.starts_with("GET /events?").then(events));
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), "events").await?;
+    let browser = manager.open("events").await?;
     browser.wait_for_text(&["config one was created", "config two was created"]).await?;
     // The page reconnects whenever the stream ends, and receives the same two events again. Wait for the third request,
     // which proves that the page has processed the duplicates in the second response.
@@ -67,8 +66,7 @@ async fn hide_and_show(browser: &Browser) -> Outcome<()> {
 async fn tty_logs_are_shown() -> Outcome<()> {
     let handler = |request: &str| request.contains("/logs?").then(|| tty_log(&["hello", "good day"]));
     let manager = MockManager::new(json!({"All": true}), handler);
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), &format!("output/{}", id('s', 1))).await?;
+    let browser = manager.open(&format!("output/{}", id('s', 1))).await?;
     browser.wait_for_text(&["hello", "good day", "End of logs."]).await?;
     assert_eq!(displayed_lines(&browser).await?, json!(["hello", "good day"]));
     browser.close().await
@@ -81,8 +79,7 @@ async fn logs_resume_when_a_hidden_page_is_shown() -> Outcome<()> {
         let lines: &[&str] = if request.contains("&since=") { &["hello", "good day", "goodbye"] } else { &["hello"] };
         request.contains("/logs?").then(|| tty_log(lines).keep_open())
     });
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), &format!("output/{}", id('s', 1))).await?;
+    let browser = manager.open(&format!("output/{}", id('s', 1))).await?;
     browser.wait_for_text(&["hello"]).await?;
     hide_and_show(&browser).await?;
     browser.wait_for_text(&["goodbye"]).await?;
@@ -104,8 +101,7 @@ async fn resumed_logs_skip_lines_before_the_first_shown() -> Outcome<()> {
         }
         request.contains("/logs?").then(|| tty_logs(&lines).keep_open())
     });
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let browser = manager.open(dir.path(), &format!("output/{}", id('s', 1))).await?;
+    let browser = manager.open(&format!("output/{}", id('s', 1))).await?;
     browser.wait_for_text(&["good day"]).await?;
     hide_and_show(&browser).await?;
     browser.wait_for_text(&["goodbye"]).await?;

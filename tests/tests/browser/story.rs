@@ -30,13 +30,12 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
         link.map(str::to_owned).ok_or(output)
     });
     let link = link.await?;
-    let browser = Browser::open(dir.path()).await?;
+    let browser = Browser::open().await?;
 
     log_step("a sign-in link works only once");
     browser.navigate(&link).await?;
     browser.wait_for_text(&["3 managers: 1 can fail without losing quorum."]).await?;
-    let other = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let second = Browser::open(other.path()).await?;
+    let second = Browser::open().await?;
     second.navigate(&link).await?;
     second.wait_for_text(&["Sign in", "the link was already used"]).await?;
     let output = dashboard.log_tail();
