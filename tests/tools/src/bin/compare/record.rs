@@ -19,10 +19,10 @@ pub(crate) fn markdown(sides: &Sides, results: &[SectionResult]) -> String {
          The unmodified `docker` CLI sent the same commands to Swarmlite and to a real Docker Swarm ({}).\n\
          Each section shows Docker Swarm's output, followed by a table of Swarmlite's differences, if there are any.\n\
          `cargo xtask compare` repeats the comparison, and fails on an unexplained difference or an unused explanation.\n\
-         `cargo xtask compare --write` generates this file from [commands.txt](../../../compare/commands.txt).\n\
-         The last column of each table names the entry in [differences.txt](../../../compare/differences.txt) that\n\
+         `cargo xtask compare --write` generates this file from [commands.txt](../../../../compare/commands.txt).\n\
+         The last column of each table names the entry in [differences.txt](../../../../compare/differences.txt) that\n\
          explains the difference. The explanations are also on the\n\
-         [compatibility page](../../../../docs/reference/compatibility.md#differences-in-api-and-cli-output).\n\n\
+         [compatibility page](../../../../../docs/reference/compatibility.md#differences-in-api-and-cli-output).\n\n\
          Each side has one node, and both use the same engine build. IDs, times, addresses and versions are masked (`ID`,\n\
          `TIME`, `WHILE`, `HOST`, `ADDRESS`), and progress output is omitted. Both sides use API version 1.41, the newest\n\
          that this Docker Engine supports. Separate tests cover later versions.\n\n\
