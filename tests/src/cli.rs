@@ -126,7 +126,7 @@ impl Cli {
         expectation: &str,
         condition: impl Fn(&str) -> bool,
     ) -> Outcome<String> {
-        wait::until(expectation, Duration::from_secs(60), || async {
+        wait::until_command(expectation, Duration::from_secs(60), || async {
             let output = self.ok(node, args).await?;
             if condition(&output) {
                 Ok(output)

@@ -5,13 +5,30 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest pause between two checks that start a process.
+const COMMAND_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// Calls `check` until it succeeds. After `limit`, fails with `condition` and the last error.
-pub async fn until<T, F>(condition: &str, limit: Duration, mut check: impl FnMut() -> F) -> Outcome<T>
+pub async fn until<T, F>(condition: &str, limit: Duration, check: impl FnMut() -> F) -> Outcome<T>
 where
     F: Future<Output = Outcome<T>>,
 {
-    let deadline = Instant::now() + limit;
+    poll(condition, limit, POLL_INTERVAL, check).await
+}
+
+/// Like [`until`], for a check that runs a command. The pauses grow, because each check takes much CPU time.
+pub async fn until_command<T, F>(condition: &str, limit: Duration, check: impl FnMut() -> F) -> Outcome<T>
+where
+    F: Future<Output = Outcome<T>>,
+{
+    poll(condition, limit, COMMAND_INTERVAL_MAX, check).await
+}
+
+async fn poll<T, F>(condition: &str, limit: Duration, pause_max: Duration, mut check: impl FnMut() -> F) -> Outcome<T>
+where
+    F: Future<Output = Outcome<T>>,
+{
+    let (deadline, mut pause) = (Instant::now() + limit, POLL_INTERVAL);
     loop {
         let last_error = match check().await {
             Ok(value) => return Ok(value),
@@ -20,7 +37,8 @@ where
         if Instant::now() >= deadline {
             return Err(format!("{condition}: timed out after {:.0} s: {last_error}", limit.as_secs_f64()));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(pause).await;
+        pause = pause_max.min(pause * 2);
     }
 }
 

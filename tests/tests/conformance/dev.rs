@@ -69,7 +69,7 @@ async fn dev_cluster_has_networks_and_published_ports() -> Outcome<()> {
     }
     let client = dev.docker(&["ps", "--quiet", "--filter", "label=com.docker.swarm.service.name=client"]).await?;
     let send_requests = || async { dev.docker(&["exec", client.trim(), "/web", "ask", "web", "80", "4"]).await };
-    let responses = wait::until("the service name resolves", TIMEOUT, send_requests).await?;
+    let responses = wait::until_command("the service name resolves", TIMEOUT, send_requests).await?;
     assert_eq!(responses.lines().count(), 4, "{responses}");
 
     panics::check_dev_cluster(dev.dir.path())?;

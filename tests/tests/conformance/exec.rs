@@ -162,7 +162,7 @@ async fn check_event_replay(cluster: &ExecCluster, cli: &Cli) -> Outcome<()> {
         let filters = ["--filter", "type=service", "--format", "{{json .}}"];
         cli.ok(manager, &[&["events", "--since", since, "--until", &now][..], &filters].concat()).await
     };
-    let all = wait::until("the remove event is reported", TIMEOUT, || async {
+    let all = wait::until_command("the remove event is reported", TIMEOUT, || async {
         let events_seen = events(one, "1").await?;
         if events_seen.contains("\"Action\":\"remove\"") { Ok(events_seen) } else { Err(events_seen) }
     })

@@ -326,7 +326,7 @@ async fn wait_shop_version(cluster: &Cluster, expected: &str) -> Outcome<()> {
 async fn wait_version(node: &Node, service: &str, expected: &str) -> Outcome<()> {
     let (docker, filter) = (Cli::docker(), format!("label=com.docker.swarm.service.name={service}"));
     let script = "echo $GREETING $(/bin/busybox cat /version)";
-    wait::until(&format!("{} runs {service} with {expected:?}", node.name()), TIMEOUT, || async {
+    wait::until_command(&format!("{} runs {service} with {expected:?}", node.name()), TIMEOUT, || async {
         let id = docker.ok(node, &["ps", "--quiet", "--filter", &filter]).await?;
         check_contains(&docker.ok(node, &["exec", id.trim(), "/bin/busybox", "sh", "-c", script]).await?, expected)
     })

@@ -55,7 +55,7 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     wait_both_respond(host_engine, "visitor", "safe").await?;
     docker.run_at(&engine, &["rm", "--force", "visitor"], "").await?;
     cli.ok(manager, &["service", "rm", "safe"]).await?;
-    wait::until("the network is removed", TIMEOUT, || async {
+    wait::until_command("the network is removed", TIMEOUT, || async {
         cli.ok(manager, &["network", "rm", "vault"]).await.map(drop)
     })
     .await?;
@@ -133,11 +133,12 @@ async fn check_mixed_networks(cli: &Cli, manager: &Node, host_engine: &PrivateEn
     run("network connect own both").await?;
     run("start both").await?;
     for name in ["member", "neighbour"] {
-        wait::until(&format!("{name} responds"), TIMEOUT, || distinct_responses(host_engine, "both", name)).await?;
+        wait::until_command(&format!("{name} responds"), TIMEOUT, || distinct_responses(host_engine, "both", name))
+            .await?;
     }
     run("rm --force both member neighbour").await?;
     run("network rm own").await?;
-    wait::until("the network is removed", TIMEOUT, || async {
+    wait::until_command("the network is removed", TIMEOUT, || async {
         cli.ok(manager, &["network", "rm", "inner"]).await.map(drop)
     })
     .await
@@ -150,7 +151,7 @@ async fn create(cli: &Cli, manager: &Node, network: &str, flags: &[&str], comman
 }
 
 async fn wait_both_respond(host_engine: &PrivateEngine, client: &str, name: &str) -> Outcome<()> {
-    wait::until("both tasks respond", TIMEOUT, || async {
+    wait::until_command("both tasks respond", TIMEOUT, || async {
         let responses = distinct_responses(host_engine, client, name).await?;
         if responses.len() == 2 { Ok(()) } else { Err(format!("{responses:?}")) }
     })

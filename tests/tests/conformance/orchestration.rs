@@ -58,7 +58,7 @@ async fn running_on(cli: &Cli, manager: &Node, service: &str) -> Outcome<Vec<Str
 }
 
 async fn wait_running_on(cli: &Cli, manager: &Node, service: &str, nodes: &[&str]) -> Outcome<()> {
-    wait::until(&format!("{service} runs on {}", nodes.join(", ")), CONVERGENCE_TIMEOUT, || async {
+    wait::until_command(&format!("{service} runs on {}", nodes.join(", ")), CONVERGENCE_TIMEOUT, || async {
         let running = running_on(cli, manager, service).await?;
         if running == nodes { Ok(()) } else { Err(format!("it runs on {}", running.join(", "))) }
     })

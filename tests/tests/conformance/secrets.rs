@@ -242,7 +242,7 @@ async fn check_data_update(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outc
         spec["Data"] = SECOND_BASE64.into();
         api.post(&format!("/secrets/db/update?version={version}"), &spec).await?;
     }
-    wait::until("every task has the new data", UPDATE_TIMEOUT, || async {
+    wait::until_command("every task has the new data", UPDATE_TIMEOUT, || async {
         let logs = cli.ok(manager, &["service", "logs", "app"]).await?;
         let count = logs.matches(&format!("/run/secrets/db 0:0 444 tmpfs {SECOND}")).count();
         let now = tasks(cli, manager).await?;

@@ -166,7 +166,7 @@ async fn autolock_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     if done.code != 0 {
         return Err(done.report("expected the key to unlock the manager"));
     }
-    wait::until("the manager serves requests again", TIMEOUT, || async {
+    wait::until_command("the manager serves requests again", TIMEOUT, || async {
         let done = cli.run(two, &["node", "ls", "-q"]).await?;
         if done.code == 0 && done.stdout.lines().count() == 5 {
             Ok(())
