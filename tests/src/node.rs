@@ -47,6 +47,14 @@ pub fn binary() -> PathBuf {
         .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/debug/swarmlite"), PathBuf::from)
 }
 
+/// Reads a memory field from `/proc/PID/status`, in bytes.
+pub fn memory(pid: u32, field: &str) -> Outcome<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).map_err(|error| error.to_string())?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).ok_or_else(|| format!("no {field}"))?;
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse().map_err(|_| format!("{field} is {line}"))?;
+    Ok(kib * 1024)
+}
+
 // === impl Node ===
 
 impl Node {

@@ -34,9 +34,9 @@ fn upgrade_from(revision: &str) -> Result<(), String> {
 
 /// Builds `swarmlite` at a revision and returns the binary's path. The sources and the build are cached.
 fn build(revision: &str) -> Result<PathBuf, String> {
-    let directory = sources(revision)?;
-    let binary = directory.join("target/debug/swarmlite");
+    let binary = directory_of(revision)?.join("target/debug/swarmlite");
     if !binary.exists() {
+        let directory = sources(revision)?;
         println!("building {revision} (this takes minutes) …");
         let mut cargo = run::cargo(&["build", "--locked", "--package", "swarmlite", "--bins"]);
         run::show(cargo.current_dir(&directory).env("CARGO_TARGET_DIR", directory.join("target")))?;
@@ -44,13 +44,18 @@ fn build(revision: &str) -> Result<PathBuf, String> {
     Ok(binary)
 }
 
+/// Returns the directory for the sources and the build of a revision.
+fn directory_of(revision: &str) -> Result<PathBuf, String> {
+    let commit = run::output(git().args(["rev-parse", "--verify", "--short=12", &format!("{revision}^{{commit}}")]))?;
+    Ok(run::target().join("earlier").join(commit.trim()))
+}
+
 /// Extracts the sources of a revision into the target directory, and returns their path.
 pub(crate) fn sources(revision: &str) -> Result<PathBuf, String> {
-    let commit = run::output(git().args(["rev-parse", "--verify", "--short=12", &format!("{revision}^{{commit}}")]))?;
-    let directory = run::target().join("earlier").join(commit.trim());
+    let directory = directory_of(revision)?;
     std::fs::create_dir_all(&directory)
         .map_err(|error| format!("failed to create {}: {error}", directory.display()))?;
-    let mut archive = git().args(["archive", commit.trim()]).stdout(Stdio::piped()).spawn();
+    let mut archive = git().args(["archive", revision]).stdout(Stdio::piped()).spawn();
     let sources = archive.as_mut().ok().and_then(|archive| archive.stdout.take()).ok_or("failed to start git")?;
     run::show(Command::new("tar").arg("-x").arg("-C").arg(&directory).stdin(sources))?;
     let archived = archive.and_then(|mut archive| archive.wait()).map_err(|error| error.to_string())?;

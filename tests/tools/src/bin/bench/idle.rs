@@ -3,6 +3,7 @@
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::time::Duration;
 use swarmlite_tests::Outcome;
+use swarmlite_tests::node::memory;
 
 /// Tasks in the cluster.
 const TASKS: usize = 100;
@@ -45,14 +46,6 @@ fn total_memory(pids: &[u32], field: &str) -> Outcome<u64> {
 
 fn total_ticks(pids: &[u32]) -> Outcome<f64> {
     pids.iter().map(|pid| cpu_ticks(*pid)).sum()
-}
-
-/// Reads a memory field from `/proc/PID/status`, in bytes.
-pub(crate) fn memory(pid: u32, field: &str) -> Outcome<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).map_err(|error| error.to_string())?;
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).ok_or_else(|| format!("no {field}"))?;
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().map_err(|_| format!("{field} is {line}"))?;
-    Ok(kib * 1024)
 }
 
 /// Returns the CPU time used so far, in ticks. It includes the programs that the process has run, such as `nft`.

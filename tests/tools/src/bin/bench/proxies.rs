@@ -1,7 +1,6 @@
 //! Benchmarks the HTTPS performance of Swarmlite's proxy and of other proxies, with the same backend on the same host
 //! (row 17 of the results table). Also measures the cost of request metrics in Swarmlite's proxy (row 28).
 
-use crate::idle::memory;
 use crate::plan::Rounds;
 use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
@@ -15,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use swarmlite_tests::node::memory;
 use swarmlite_tests::programs::{BackgroundProcess, from_debian, from_python};
 use swarmlite_tests::{Outcome, node, wait};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};

@@ -3,12 +3,13 @@
 //! Collection cannot be turned off, so the benchmark measures the daemon's CPU and memory usage first without tasks and
 //! then with 100 idle tasks. The difference is an upper bound, because it also includes the cost of managing the tasks.
 
-use crate::idle::{TICKS_PER_SECOND, cpu_ticks, memory};
+use crate::idle::{TICKS_PER_SECOND, cpu_ticks};
 use crate::plan::Rounds;
 use crate::table::{Measurement, Product, ResultTable};
 use serde_json::json;
 use std::time::Duration;
 use swarmlite_tests::cluster::{service_spec, update_service};
+use swarmlite_tests::node::memory;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 
 /// The row of this benchmark.

@@ -3,7 +3,6 @@
 //!
 //! A move copies the volume in one or more passes while the task runs. It then stops the task and makes a final pass.
 
-use crate::idle::memory;
 use crate::plan::BenchPlan;
 use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
@@ -15,6 +14,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use swarmlite_tests::checks::wait_running_tasks;
 use swarmlite_tests::cluster::{READY_TIMEOUT, service_spec};
+use swarmlite_tests::node::memory;
 use swarmlite_tests::postgres::{self, Database};
 use swarmlite_tests::programs::{self, BackgroundProcess};
 use swarmlite_tests::volumes::{self, Operation};

@@ -4,7 +4,8 @@
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
-use swarmlite_tests::{Cluster, Node, Outcome};
+use swarmlite_tests::node::memory;
+use swarmlite_tests::{Cluster, Outcome};
 
 /// A script that counts a host's kernel objects and the resources of each Swarmlite process. It prints `NAME COUNT`
 /// lines.
@@ -60,7 +61,8 @@ impl ResourceUsage {
         for node in &cluster.nodes {
             counts.insert(format!("{} data files", node.name()), count_files(&node.data_dir()));
             if cluster.private_engines.is_empty() {
-                counts.insert(format!("{} daemon KiB", node.name()), daemon_kib(node)?);
+                let pid = node.pid().ok_or_else(|| format!("the daemon of {} is not running", node.name()))?;
+                counts.insert(format!("{} daemon KiB", node.name()), memory(pid, "RssAnon:")? / 1024);
             }
         }
         for path in ["services", "tasks", "networks", "secrets", "configs", "nodes"] {
@@ -127,14 +129,6 @@ fn allowed(resource: &str, before: u64) -> u64 {
 
 fn length(list: &Value) -> u64 {
     list.as_array().map_or(0, Vec::len) as u64
-}
-
-/// Returns the anonymous resident memory of a daemon that has no host of its own.
-fn daemon_kib(node: &Node) -> Outcome<u64> {
-    let status = node.pid().and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok());
-    let status = status.unwrap_or_default();
-    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse().ok());
-    kib.ok_or_else(|| format!("the daemon of {} is not running", node.name()))
 }
 
 /// Counts files, except the saved logs of removed tasks, which accumulate for days until they reach their own limit.
