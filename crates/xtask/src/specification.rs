@@ -19,7 +19,7 @@ const EXTENSIONS: [&str; 2] = ["rs", "txt"];
 /// The text that precedes the requirement IDs in a tag.
 const TAG_PREFIX: &str = "// Promise: ";
 /// The file that defines the numbered benchmarks. Benchmark N verifies the requirement `bench-N`.
-const BENCH: &str = "tests/src/bin/bench/lines.rs";
+const BENCH: &str = "tests/tools/src/bin/bench/lines.rs";
 /// Marks a requirement, or a part of one, that has no test.
 const UNTESTED: &str = "**no test**";
 

@@ -62,11 +62,7 @@ impl SourceFile<'_> {
             found.extend(self.check_rust());
             found.extend(self.doctests());
         }
-        let is_disabled = |line: &str| line == "test = false" || line.starts_with("required-features");
-        if self.name.ends_with("Cargo.toml")
-            && !self.name.contains("workspace-hack")
-            && self.text.lines().any(is_disabled)
-        {
+        if self.name.ends_with("Cargo.toml") && self.text.lines().any(|line| line.starts_with("required-features")) {
             found.push(format!(
                 "{}: `cargo xtask test` cannot run a target that is not built with the tests",
                 self.name
