@@ -6,9 +6,8 @@ use control::backup_settings::{SERVICE_LABELS, ServiceBackup};
 use docker_api::{Failure, GoDuration, ram_in_bytes};
 use model::{
     Backoff, ClusterPolicy, Concurrency, CronSpec, DependencyCondition, Device, DockerSocket, Gpus, HostAccess, Mode,
-    OnNodeLoss, ServiceName, UpdateBy, limits,
+    NativeRoute, OnNodeLoss, RouteLimits, ServiceName, UpdateBy, limits,
 };
-use routes::{BODY_LABEL, Limits, NativeRoute, ROUTE_LABEL, TIMEOUT_LABEL};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
@@ -76,7 +75,7 @@ pub(super) struct Extensions {
     pub(super) host_access: HostAccess,
     pub(super) routes: Vec<NativeRoute>,
     pub(super) has_traefik_routes: bool,
-    pub(super) route_limits: Limits,
+    pub(super) route_limits: RouteLimits,
 }
 
 /// The labels of one object, and the object's kind for error messages.
@@ -93,7 +92,7 @@ pub(super) fn extensions(
 ) -> Result<Extensions, Failure> {
     let uses_traefik_labels =
         policy.is_some_and(|policy| policy.route_nodes.is_some() && !policy.routes.ignores_traefik);
-    let defines_routes = || policy.is_some_and(|policy| policy.routes.traefik.has_routers(labels));
+    let defines_routes = || policy.is_some_and(|policy| routes::has_routers(&policy.routes.traefik, labels));
     let has_traefik_routes = uses_traefik_labels && !mode.is_job() && defines_routes();
     let labels = Labels::new("service", labels);
     labels.check_known(
@@ -117,7 +116,7 @@ pub(super) fn extensions(
         host_access: host_access(&labels)?,
         routes: own_routes(&labels, mode)?,
         has_traefik_routes,
-        route_limits: Limits {
+        route_limits: RouteLimits {
             body_bytes: labels.parsed(BODY_LABEL, "a size such as 512k or 10m", size)?,
             // The timeout is stored in whole milliseconds, so anything below 1 ms would become zero.
             timeout: labels.duration(TIMEOUT_LABEL)?.map(|limit| limit.max(Duration::from_millis(1))),
@@ -463,8 +462,8 @@ mod tests {
     fn parses_route_limit_labels() {
         let read = |label: &str, text: &str| read(&Mode::Global, &[(label, text)]).ok().map(|e| e.route_limits);
         let (second, mib) = (Some(Duration::from_secs(1)), Some(1 << 20));
-        assert_eq!(read(TIMEOUT_LABEL, "1s"), Some(Limits { timeout: second, body_bytes: None }));
-        assert_eq!(read(BODY_LABEL, "1m"), Some(Limits { timeout: None, body_bytes: mib }));
+        assert_eq!(read(TIMEOUT_LABEL, "1s"), Some(RouteLimits { timeout: second, body_bytes: None }));
+        assert_eq!(read(BODY_LABEL, "1m"), Some(RouteLimits { timeout: None, body_bytes: mib }));
         assert_eq!((read(TIMEOUT_LABEL, "0s"), read(BODY_LABEL, "much")), (None, None));
     }
 

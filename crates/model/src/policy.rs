@@ -1,9 +1,8 @@
 //! Cluster policies: automatic behavior and the host access that services may have. Rebalancing and autopilot are off
 //! by default, and host access is denied.
 
-use crate::{AcmePolicy, Constraint, DockerSocket, HostAccess, Node};
+use crate::{AcmePolicy, Constraint, DockerSocket, Host, HostAccess, Node, RouteSettings};
 use ipnet::IpNet;
-use routes::Host;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ pub struct RoutePolicy {
     pub reserved: Vec<ReservedHost>,
     /// The settings that replace Traefik's own configuration.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
-    pub traefik: routes::RouteSettings,
+    pub traefik: RouteSettings,
 }
 
 /// A reserved host name. A service may use it in a route only if the service has the given label.

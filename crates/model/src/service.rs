@@ -3,11 +3,10 @@
 
 use crate::text::checked_text;
 use crate::{
-    Backoff, CronSpec, DependencyCondition, Endpoint, GenericRequest, Meta, Mode, NetworkRequest, Placement, Runtime,
+    Backoff, CronSpec, DependencyCondition, Endpoint, GenericRequest, Meta, Mode, NativeRoute, NetworkRequest, Placement, RouteLimits, Runtime,
     ServiceId, ServiceProgress, Timestamp, UpdateDetails, limits,
 };
 use ipnet::IpNet;
-use routes::NativeRoute;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -116,8 +115,8 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_traefik_routes: bool,
     /// The limits on routed requests. Parsed from labels.
-    #[serde(default, skip_serializing_if = "routes::Limits::is_none")]
-    pub route_limits: routes::Limits,
+    #[serde(default, skip_serializing_if = "RouteLimits::is_none")]
+    pub route_limits: RouteLimits,
 }
 
 /// A service name: a DNS label, `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$`, at most 63 characters (SwarmKit controlapi).

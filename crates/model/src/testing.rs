@@ -101,7 +101,7 @@ pub fn service(name: &str) -> Service {
             shutdown_delay: None,
             routes: Vec::new(),
             has_traefik_routes: false,
-            route_limits: routes::Limits::default(),
+            route_limits: crate::RouteLimits::default(),
             after: Default::default(),
             prefer_local: false,
         },

@@ -1,6 +1,6 @@
 //! Finds the hosts that a rule can affect, in the built-in proxy and in Traefik.
 
-use crate::host::Host;
+use model::Host;
 use crate::rule::Rule;
 use crate::traefik1;
 

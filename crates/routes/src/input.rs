@@ -2,8 +2,7 @@
 //! receive them through [`wire`](crate::wire). Traefik labels can contain credentials, so these types have no `Debug`.
 
 use crate::forward_auth::Resolutions;
-use crate::limits::Limits;
-use crate::native::NativeRoute;
+use model::{NativeRoute, RouteLimits};
 use crate::parsed::Labels;
 use crate::values::parse_bool;
 use std::collections::BTreeMap;
@@ -47,7 +46,7 @@ pub struct ServiceInput {
     /// The container port for routes that specify none.
     pub port: Option<u16>,
     /// The limits for each request.
-    pub limits: Limits,
+    pub limits: RouteLimits,
     /// Whether the service scales to zero. A request to such a service starts it again.
     pub can_sleep: bool,
 }

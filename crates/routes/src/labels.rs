@@ -5,14 +5,14 @@ use crate::forward_auth::Resolutions;
 use crate::input::{RouteInput, ServiceInput, is_traefik_enabled};
 use crate::key::local_name;
 use crate::middleware::{MiddlewareScope, Middlewares, SharedMiddlewares};
-use crate::native::NativeRoute;
+use model::{NativeRoute, RouteSettings};
 use crate::parsed::{Labels, ParsedLabels};
 use crate::problem::{LabelProblem, Problem};
-use crate::settings::{RouteSettings, SharedSettings};
+use crate::settings::SharedSettings;
 use crate::tls::NamedTlsOptions;
 use crate::traefik_tcp::{self, TcpMiddlewares};
 use crate::users_file::UsersFiles;
-use crate::{ErrorBackend, MiddlewareChain, MiddlewareStep, Redirect, Route, traefik, traefik1};
+use crate::{ErrorBackend, MiddlewareChain, MiddlewareStep, Redirect, Route, native, traefik, traefik1};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The swarm label that lists the default middlewares. Errors in that list name it.
@@ -68,14 +68,12 @@ impl ServiceInput {
     }
 }
 
-impl RouteSettings {
-    /// Returns true if a service's Traefik labels define an HTTP or TCP route.
-    pub fn has_routers(&self, labels: &Labels) -> bool {
-        let mut service = ServiceInput::from_traefik(labels);
-        self.select(&mut service);
-        let parsed = service.read_alone();
-        !parsed.routes.is_empty() || !parsed.tcp_routes.is_empty()
-    }
+/// Returns true if a service's Traefik labels define an HTTP or TCP route in a swarm with these settings.
+pub fn has_routers(settings: &RouteSettings, labels: &Labels) -> bool {
+    let mut service = ServiceInput::from_traefik(labels);
+    service.apply_settings(settings);
+    let parsed = service.read_alone();
+    !parsed.routes.is_empty() || !parsed.tcp_routes.is_empty()
 }
 
 /// Returns the indexes of the services that provide the pages of an `errors` middleware. `file` is Traefik's dynamic
@@ -205,6 +203,6 @@ fn apply_default_middlewares(router: &str, chain: &mut MiddlewareChain, swarm: &
 fn native_route(route: &NativeRoute) -> Route {
     let name = format!("{}{}", route.host, route.path);
     let chain = MiddlewareChain { to_https: Some(Redirect::Permanent), ..MiddlewareChain::default() };
-    let defaults = Route::new(&name, route.rule(), &name, chain);
-    Route { is_native: true, priority: route.priority(), port: route.port, ..defaults }
+    let defaults = Route::new(&name, native::rule(route), &name, chain);
+    Route { is_native: true, priority: native::priority(route), port: route.port, ..defaults }
 }

@@ -16,7 +16,6 @@ mod error_pages;
 #[cfg(test)]
 mod fail_closed_tests;
 mod forward_auth;
-mod host;
 mod ignored;
 mod input;
 mod key;
@@ -27,7 +26,6 @@ mod matching_tests;
 mod middleware;
 mod native;
 mod parsed;
-mod path;
 mod pattern;
 mod problem;
 mod request;
@@ -57,26 +55,25 @@ pub use document::flatten_config;
 pub use dynamic_config::parse_dynamic_config;
 pub use error_pages::{ErrorBackend, ErrorPages};
 pub use forward_auth::{AuthService, ForwardAuth, Resolution, Resolutions};
-pub use host::{Host, HostError};
+pub use model::{Host, NativeRoute, RouteSettings, normal_path};
 pub use ignored::ignored_options;
 pub use input::{RouteInput, ServiceInput};
-pub use labels::{authenticator_hosts, error_page_services, read, read_with_users};
-pub use limits::{BODY_LABEL, Limits, Rate, TIMEOUT_LABEL, is_allowed};
-pub use native::{NativeRoute, NativeRouteError, ROUTE_LABEL};
+pub use labels::{authenticator_hosts, error_page_services, has_routers, read, read_with_users};
+pub use limits::{Rate, is_allowed};
 pub use parsed::{LabelError, Labels, ParsedLabels};
-pub use path::normal_path;
 pub use pattern::Pattern;
 pub use problem::{LabelErrorCause, Sensitive};
 pub use request::{RequestHeaders, RouteRequest};
 pub use rewrite::{PathChange, Rewrite};
 pub use rule::{Rule, RuleError};
-pub use settings::RouteSettings;
+pub use settings::exposes;
 pub use step::MiddlewareStep;
 pub use table::{Override, RouteConflict, RouteTable};
 pub use tcp::TcpRoute;
 pub use tls::{RouteTls, TlsDomain, TlsOptions};
 pub use users_file::{USERS_FILE_LABEL, check_users_file};
 
+use model::RouteLimits;
 use problem::Problem;
 
 /// A rule that selects requests, with their destination and middlewares.
@@ -144,7 +141,7 @@ pub struct MiddlewareChain {
     /// The cookie for sticky sessions.
     pub cookie: Option<Cookie>,
     /// Limits for each request.
-    pub limits: Limits,
+    pub limits: RouteLimits,
     /// Whether the task receives its own address as `Host` (`passhostheader=false`).
     pub replaces_host: bool,
     /// The number of access checks in `steps` that come from the swarm's default middlewares.

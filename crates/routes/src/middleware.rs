@@ -1,5 +1,6 @@
 //! Traefik middlewares. One service defines a middleware in its labels, and any service can use it.
 
+use model::RouteLimits;
 use crate::forward_auth::Resolutions;
 use crate::input::ServiceInput;
 use crate::key::{LabelKey, local_name};
@@ -9,7 +10,7 @@ use crate::problem::{LabelErrorCause, LabelProblem, Problem};
 use crate::users_file::{UsersFiles, parse_users};
 use crate::values::{is_forwardable_header, parse_bool, split_list, unsupported_option};
 use crate::{
-    Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange,
+    Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, MiddlewareChain, MiddlewareStep, PathChange,
     Rate, Redirect, Rewrite, normal_path,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +86,7 @@ pub(crate) struct Middleware {
     cors: Cors,
     request_headers: BTreeMap<String, String>,
     response_headers: BTreeMap<String, String>,
-    limits: Limits,
+    limits: RouteLimits,
     /// The middlewares of a `chain`, in order.
     chain: Vec<String>,
     /// The `regex` and `replacement` options.
@@ -397,7 +398,7 @@ impl Middleware {
             ("buffering", "maxrequestbodybytes") => {
                 // In Traefik, zero means unlimited.
                 let bytes = Some(parse_number(value)?).filter(|bytes| *bytes > 0);
-                self.limits = Limits { body_bytes: bytes, timeout: None };
+                self.limits = RouteLimits { body_bytes: bytes, timeout: None };
             }
             // These options only tune Traefik's buffers.
             ("buffering", "memrequestbodybytes" | "memresponsebodybytes" | "retryexpression") => {}

@@ -1,7 +1,7 @@
 //! Regular expressions in rules: those of Traefik 3, and the `{name:regex}` templates of Traefik 1 and 2.
 
 use crate::RouteRequest;
-use crate::path::percent_decode;
+use model::percent_decode;
 use regex::bytes::{Regex, RegexBuilder};
 
 /// The memory that one compiled expression may use.

@@ -1,9 +1,8 @@
 //! Routing rules, and a parser for the syntax of Traefik 2 and 3: ``Host(`a.org`) && (Path(`/x`) ||
 //! PathPrefix(`/y/`))``.
 
-use crate::host::{Host, HostError};
+use model::{Host, HostError, normal_path};
 use crate::limits::{is_allowed, parse_networks};
-use crate::path::normal_path;
 use crate::pattern::Pattern;
 use crate::problem::Problem;
 use crate::request::RouteRequest;

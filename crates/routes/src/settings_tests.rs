@@ -2,8 +2,8 @@
 
 use crate::tests::{inactive_labels, labels, parse_labels, read};
 use crate::{
-    Labels, MiddlewareStep, ParsedLabels, ROUTE_LABEL, RouteRequest, RouteSettings, RouteTable, flatten_config,
-    parse_dynamic_config, wire,
+    Labels, MiddlewareStep, ParsedLabels, RouteInput, RouteRequest, RouteSettings, RouteTable, flatten_config,
+    has_routers, parse_dynamic_config, wire,
 };
 
 const SITE: &str = "traefik.http.routers.site.rule=Host(`a.org`)";
@@ -44,7 +44,7 @@ fn settings(file: &str, defaults: &[&str]) -> RouteSettings {
 
 fn encode(settings: &RouteSettings, services: &[&str]) -> Vec<Labels> {
     let all: Vec<Labels> = services.iter().copied().map(labels).collect();
-    wire::encode(&settings.apply(wire::decode(&all).services))
+    wire::encode(&RouteInput::new(settings, wire::decode(&all).services))
 }
 
 fn parse(settings: &RouteSettings, service: &str) -> ParsedLabels {
@@ -108,7 +108,7 @@ fn defaults_protect_every_kind_of_route() {
 fn routes_are_invisible_without_the_settings() {
     for settings in [settings(YAML, &[]), settings("", &["login"])] {
         let all = encode(&settings, &[SITE, "swarmlite.route=b.org"]);
-        let is_old_label = |label: &String| label.starts_with("traefik.") || label == ROUTE_LABEL;
+        let is_old_label = |label: &String| label.starts_with("traefik.") || label == "swarmlite.route";
         assert!(!all.iter().flat_map(Labels::keys).any(is_old_label), "an older proxy would serve {all:?}");
         assert_eq!(read(&all[1..]), [ParsedLabels::default()]);
     }
@@ -155,7 +155,7 @@ fn settings_select_the_routers_to_serve() {
     let enabled = format!("{service}\ntraefik.enable=true");
     let route = parse(&settings, &enabled).routes.remove(0);
     assert!(route.is_open && route.entry_points.https && !route.entry_points.http, "{route:?}");
-    assert!(settings.has_routers(&labels(&enabled)) && !settings.has_routers(&labels(service)));
+    assert!(has_routers(&settings, &labels(&enabled)) && !has_routers(&settings, &labels(service)));
 }
 
 #[test]

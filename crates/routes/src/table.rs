@@ -284,11 +284,11 @@ fn wildcard(host: &str) -> Option<String> {
 mod tests {
     use super::{RouteConflict, RouteTable};
     use crate::tests::read;
-    use crate::{Labels, ROUTE_LABEL, RouteRequest};
+    use crate::{Labels, RouteRequest};
     use proptest::prelude::*;
 
     fn table(routes: &[&str]) -> (RouteTable, Vec<RouteConflict>) {
-        let label = |route: &&str| -> Labels { [(ROUTE_LABEL.to_owned(), (*route).to_owned())].into() };
+        let label = |route: &&str| -> Labels { [("swarmlite.route".to_owned(), (*route).to_owned())].into() };
         let labels: Vec<Labels> = routes.iter().map(label).collect();
         RouteTable::new(read(&labels))
     }

@@ -1,7 +1,8 @@
 //! Tests of parsing service labels into routes, with labels from real deployments.
 
+use model::RouteLimits;
 use crate::{
-    EntryPoints, Labels, Limits, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route, RouteInput,
+    EntryPoints, Labels, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route, RouteInput,
     RouteRequest, ServiceInput, wire,
 };
 use std::time::Duration;
@@ -249,8 +250,8 @@ fn parses_allow_list_rate_and_size_limits() {
     assert_eq!(parsed.errors, []);
     let [own, theirs] = &parsed.routes[..] else { panic!("{parsed:?}") };
     let (timeout, half) = (Some(Duration::from_millis(1500)), Duration::from_millis(500));
-    assert_eq!(own.middlewares.limits, Limits { body_bytes: Some(2000), timeout });
-    assert_eq!(theirs.middlewares.limits, Limits { body_bytes: Some(1000), timeout });
+    assert_eq!(own.middlewares.limits, RouteLimits { body_bytes: Some(2000), timeout });
+    assert_eq!(theirs.middlewares.limits, RouteLimits { body_bytes: Some(1000), timeout });
     let [MiddlewareStep::AllowList(office), MiddlewareStep::RateLimit(rate), MiddlewareStep::Preflight(_)] =
         &theirs.middlewares.steps[..]
     else {

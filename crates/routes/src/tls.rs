@@ -1,6 +1,6 @@
 //! A router's TLS options and certificate domains.
 
-use crate::host::Host;
+use model::Host;
 use crate::problem::{LabelProblem, Problem};
 use crate::values::{parse_bool, split_list};
 use std::collections::BTreeMap;

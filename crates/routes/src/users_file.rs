@@ -114,7 +114,7 @@ mod tests {
         let labels = Labels::from(own.map(|(key, value)| (format!("traefik.http.{key}"), value.to_owned())));
         let file = parse_dynamic_config("http.middlewares.m.basicAuth.usersFile = '/etc/staff'").unwrap();
         let mut input =
-            RouteSettings { file, ..RouteSettings::default() }.apply(vec![ServiceInput::from_traefik(&labels)]);
+            RouteInput::new(&RouteSettings { file, ..RouteSettings::default() }, vec![ServiceInput::from_traefik(&labels)]);
         let id = data.map(|data| check_users_file(data.as_bytes()).map(|()| "id".to_owned()));
         input.users_files.extend(id.map(|id| ("staff".to_owned(), id)));
         input

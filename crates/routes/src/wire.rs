@@ -4,7 +4,7 @@
 
 use crate::forward_auth::{Resolution, Resolutions};
 use crate::input::{RouteInput, ServiceInput};
-use crate::limits::Limits;
+use model::RouteLimits;
 use crate::parsed::Labels;
 use crate::values::split_list;
 use std::time::Duration;
@@ -92,7 +92,7 @@ fn decode_service(all: &Labels, is_guarded: bool) -> ServiceInput {
         backends: under_prefix(&labels, BACKEND),
         authenticators: decode_resolutions(&labels),
         port: text(PORT).parse().ok(),
-        limits: Limits { body_bytes: text(BODY_MAX).parse().ok(), timeout: millis.map(Duration::from_millis) },
+        limits: RouteLimits { body_bytes: text(BODY_MAX).parse().ok(), timeout: millis.map(Duration::from_millis) },
         can_sleep: all.contains_key(WAKE),
         ..ServiceInput::from_traefik(&labels)
     }
@@ -124,7 +124,7 @@ fn with_prefix(labels: &Labels, prefix: &str) -> Labels {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Limits, Resolution, RouteInput, ServiceInput, decode, encode};
+    use super::{Duration, RouteLimits, Resolution, RouteInput, ServiceInput, decode, encode};
     use crate::tests::labels;
 
     /// Two services that use every field, in a swarm without default middlewares or a dynamic configuration.
@@ -137,7 +137,7 @@ mod tests {
             ]
             .into(),
             port: Some(3000),
-            limits: Limits { body_bytes: Some(0), timeout: Some(Duration::from_millis(1500)) },
+            limits: RouteLimits { body_bytes: Some(0), timeout: Some(Duration::from_millis(1500)) },
             can_sleep: true,
             ..ServiceInput::from_traefik(&labels("Traefik.http.routers.a.rule=Host(`c.org`)\nteam=web"))
         };

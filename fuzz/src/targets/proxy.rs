@@ -114,7 +114,7 @@ fn start() -> InputRunner {
 }
 
 fn service(name: &str, route: &str, address: IpAddr) -> Service {
-    let labels = [(::routes::ROUTE_LABEL.to_owned(), route.to_owned())].into();
+    let labels = [("swarmlite.route".to_owned(), route.to_owned())].into();
     Service { name: name.into(), labels, port: 8080, tasks: vec![TaskAddress { address, is_local: true }] }
 }
 

@@ -3,7 +3,7 @@
 //! An *open* route serves requests. A route with a configuration error is *closed*, and rejects them.
 
 use super::{InputRunner, Target, ensure, texts};
-use ::routes::{Labels, Route, RouteRequest, RouteSettings, RouteTable, Rule, wire};
+use ::routes::{Labels, Route, RouteInput, RouteRequest, RouteSettings, RouteTable, Rule, wire};
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The sample requests to match against each rule.
@@ -118,9 +118,9 @@ fn start_dynamic_config() -> InputRunner {
     Box::new(move |input| {
         let file = ::routes::parse_dynamic_config(&String::from_utf8_lossy(input)).unwrap_or_default();
         let is_defined = file.keys().any(|key| key.starts_with("traefik.http.middlewares.m@file."));
-        let labels: Labels = [(::routes::ROUTE_LABEL.to_owned(), "a.org".to_owned())].into();
+        let labels: Labels = [("swarmlite.route".to_owned(), "a.org".to_owned())].into();
         let settings = RouteSettings { file, middlewares: vec!["m@file".into()], ..RouteSettings::default() };
-        let sent = wire::encode(&settings.apply(wire::decode([&labels]).services));
+        let sent = wire::encode(&RouteInput::new(&settings, wire::decode([&labels]).services));
         let parsed = ::routes::read(&wire::decode(&sent)).remove(0);
         let is_open = parsed.routes.iter().any(|route| route.is_open);
         ensure(is_defined || !is_open, || format!("a route is open without its default middleware: {parsed:?}"))?;

@@ -31,7 +31,7 @@ impl<'a> AuthenticatorResolver<'a> {
     pub fn of(&self, service: &Service) -> Vec<(String, Option<&'a Arc<Service>>)> {
         let policy = self.snapshot.cluster().map(|cluster| &cluster.spec.policy);
         let policy = policy.filter(|policy| policy.route_nodes.is_some() && !policy.routes.ignores_traefik);
-        if !policy.is_some_and(|policy| policy.routes.traefik.exposes(&service.effective_spec().labels)) {
+        if !policy.is_some_and(|policy| routes::exposes(&policy.routes.traefik, &service.effective_spec().labels)) {
             return Vec::new();
         }
         let hosts = routes::authenticator_hosts(&service.effective_spec().labels);

@@ -30,7 +30,7 @@ pub fn route_input(snapshot: &Snapshot) -> (Vec<&Arc<Service>>, RouteInput) {
 
 /// Adds the swarm's route settings and users files to the inputs from [`service_inputs`].
 pub fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: Vec<ServiceInput>) -> RouteInput {
-    let mut input = settings.apply(services);
+    let mut input = RouteInput::new(settings, services);
     if input.services.is_empty() {
         return input;
     }
@@ -214,7 +214,7 @@ pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
 pub fn spec_input(spec: &ServiceSpec, policy: &RoutePolicy) -> ServiceInput {
     let mut input =
         if policy.ignores_traefik { ServiceInput::default() } else { ServiceInput::from_traefik(&spec.labels) };
-    policy.traefik.select(&mut input);
+    input.apply_settings(&policy.traefik);
     if !spec.has_traefik_routes {
         input.deactivate();
     }

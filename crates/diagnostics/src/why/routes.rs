@@ -21,7 +21,10 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
     let own = routing::resolved_input(&AuthenticatorResolver::new(snapshot), &activated, &policy.routes);
     let labels = &service.spec.labels;
-    if own.is_empty() && !policy.routes.traefik.exposes(labels) && RouteSettings::default().has_routers(labels) {
+    if own.is_empty()
+        && !routes::exposes(&policy.routes.traefik, labels)
+        && routes::has_routers(&RouteSettings::default(), labels)
+    {
         return vec!["its Traefik labels are ignored, because the swarm requires the label traefik.enable=true".into()];
     }
     let Some(known) = snapshot.service(&service.id).filter(|_| !own.is_empty()) else { return Vec::new() };

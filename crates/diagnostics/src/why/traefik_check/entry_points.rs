@@ -62,7 +62,7 @@ fn served_as(settings: &RouteSettings, name: &str) -> Option<&'static str> {
     let options = [("rule", "Host(`example.org`)"), ("entrypoints", name)];
     let labels = Labels::from(options.map(|(key, value)| (format!("traefik.http.routers.a.{key}"), value.into())));
     let mut service = ServiceInput::from_traefik(&labels);
-    RouteSettings { entry_points: settings.entry_points.clone(), ..RouteSettings::default() }.select(&mut service);
+    service.apply_settings(&RouteSettings { entry_points: settings.entry_points.clone(), ..RouteSettings::default() });
     let is_https = service.read_alone().routes.first()?.entry_points.https;
     Some(if is_https { "https" } else { "http" })
 }

@@ -12,7 +12,7 @@ mod mocks;
 use generate::{Generator, Probe, enable_label, port_label};
 use mocks::{Client, Fallible, Reply};
 use proxy::{Config, EntryPoint, Proxy, Service, TaskAddress};
-use routes::{Labels, Resolution, RouteRequest, RouteSettings, RouteTable, wire};
+use routes::{Labels, Resolution, RouteInput, RouteRequest, RouteSettings, RouteTable, wire};
 use seams::real::{OsRand, SystemClock, TokioNet};
 use seams::{Net as _, ThreadPerCore};
 use std::net::Ipv4Addr;
@@ -210,7 +210,8 @@ impl Traefik {
         for input in &mut inputs {
             input.authenticators.insert("gate".into(), Resolution::Service("gate".into()));
         }
-        let services = services.iter().zip(wire::encode(&self.settings.apply(inputs))).map(|((name, _), labels)| {
+        let input = RouteInput::new(&self.settings, inputs);
+        let services = services.iter().zip(wire::encode(&input)).map(|((name, _), labels)| {
             let tasks = vec![TaskAddress { address: Ipv4Addr::LOCALHOST.into(), is_local: true }];
             Service { name: (*name).to_owned(), labels, port: 80, tasks }
         });

@@ -59,7 +59,7 @@ fn normalize_encoding(path: &str) -> Option<String> {
 }
 
 /// Decodes percent-escapes, except those of the bytes in `kept`. Returns `None` if an escape is invalid.
-pub(crate) fn percent_decode(text: &str, kept: &[u8]) -> Option<Vec<u8>> {
+pub fn percent_decode(text: &str, kept: &[u8]) -> Option<Vec<u8>> {
     let (mut decoded, mut bytes) = (Vec::with_capacity(text.len()), text.bytes());
     while let Some(byte) = bytes.next() {
         if byte != b'%' {
