@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub const TASK_LABEL: &str = "com.docker.swarm.task";
 /// The label with the ID of the container's node. It is specific to Swarmlite, where several nodes may share an engine.
 /// The agent manages a container only if this label has the ID of the agent's node.
-pub const NODE_LABEL: &str = "com.swarmlite.node";
+pub const NODE_LABEL: &str = labels::CONTAINER_NODE;
 /// The task's id.
 pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 /// The task's name, which is also the container's name.

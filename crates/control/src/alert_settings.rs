@@ -3,19 +3,14 @@
 
 use crate::alert_kind::{AlertKind, OVERFLOW_SUBJECT};
 use crate::backup_settings::parse_duration;
+use labels::{ALERT_DELAY, ALERT_FORMAT, ALERT_HEARTBEAT_SECRET, ALERT_MUTE, ALERT_NAME, ALERT_SECRET};
 use model::{AlertKey, ClusterSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Kind, Snapshot};
 
-const SECRET: &str = "swarmlite.alert.secret";
-const HEARTBEAT: &str = "swarmlite.alert.heartbeat-secret";
-const FORMAT: &str = "swarmlite.alert.format";
-const DELAY: &str = "swarmlite.alert.delay";
-const NAME: &str = "swarmlite.alert.name";
-const MUTE: &str = "swarmlite.alert.mute";
 /// The swarm labels of the alert settings.
-pub const LABELS: [&str; 6] = [SECRET, HEARTBEAT, FORMAT, DELAY, NAME, MUTE];
+pub const LABELS: [&str; 6] = [ALERT_SECRET, ALERT_HEARTBEAT_SECRET, ALERT_FORMAT, ALERT_DELAY, ALERT_NAME, ALERT_MUTE];
 
 const DELAY_DEFAULT: Duration = Duration::from_secs(60);
 const NAME_BYTES_MAX: usize = 63;
@@ -93,15 +88,15 @@ fn read_url(snapshot: &Snapshot, name: &str) -> (Result<String, String>, u64) {
 
 /// Describes an alert setting that release 0.2.0 does not understand, if there is one, even among invalid settings.
 pub fn format_4_setting(spec: &ClusterSpec) -> Option<String> {
-    let entries = value(&spec.labels, MUTE).into_iter().flat_map(|list| list.split(','));
+    let entries = value(&spec.labels, ALERT_MUTE).into_iter().flat_map(|list| list.split(','));
     let mut kinds = entries.filter_map(|entry| AlertKind::parse(entry.trim().split(':').next()?));
     let mute = kinds.find(|kind| !kind.is_before_format_4()).map(|kind| format!("mute {}", kind.as_str()));
-    mute.or_else(|| value(&spec.labels, HEARTBEAT).map(|_| "set a heartbeat URL".to_owned()))
+    mute.or_else(|| value(&spec.labels, ALERT_HEARTBEAT_SECRET).map(|_| "set a heartbeat URL".to_owned()))
 }
 
 /// Returns the flag of `swarm update` that names the secret, if there is one, even among invalid settings.
 pub(crate) fn flag_naming(spec: &ClusterSpec, secret: &str) -> Option<&'static str> {
-    let flags = [(SECRET, "--alert-secret"), (HEARTBEAT, "--alert-heartbeat-secret")];
+    let flags = [(ALERT_SECRET, "--alert-secret"), (ALERT_HEARTBEAT_SECRET, "--alert-heartbeat-secret")];
     flags.into_iter().find(|(label, _)| value(&spec.labels, label) == Some(secret)).map(|(_, flag)| flag)
 }
 
@@ -143,30 +138,35 @@ impl AlertSettings {
             format!("invalid swarm label {label} ({flag}): expected {expected}")
         };
         let mut settings = AlertSettings::default();
-        for (label, setting) in [(SECRET, &mut settings.secret), (HEARTBEAT, &mut settings.heartbeat_secret)] {
+        for (label, setting) in
+            [(ALERT_SECRET, &mut settings.secret), (ALERT_HEARTBEAT_SECRET, &mut settings.heartbeat_secret)]
+        {
             if get(label).is_some_and(|secret| secret.parse::<model::DependencyName>().is_err()) {
                 return Err(invalid(label, "the name of a secret that contains the URL, and not the URL itself"));
             }
             *setting = get(label).map(str::to_owned);
         }
-        if let Some(name) = get(FORMAT) {
+        if let Some(name) = get(ALERT_FORMAT) {
             let format = WebhookFormat::ALL.into_iter().find(|format| format.as_str() == name);
-            settings.format = format.ok_or_else(|| invalid(FORMAT, "slack, ntfy or alertmanager"))?;
+            settings.format = format.ok_or_else(|| invalid(ALERT_FORMAT, "slack, ntfy or alertmanager"))?;
         }
-        if let Some(text) = get(DELAY) {
+        if let Some(text) = get(ALERT_DELAY) {
             let delay = parse_duration(text).filter(|delay| (1..=3600).contains(&delay.as_secs()));
-            settings.delay = delay.ok_or_else(|| invalid(DELAY, "a duration from 1s to 1h"))?;
+            settings.delay = delay.ok_or_else(|| invalid(ALERT_DELAY, "a duration from 1s to 1h"))?;
         }
-        if let Some(name) = get(NAME) {
+        if let Some(name) = get(ALERT_NAME) {
             if name.len() > NAME_BYTES_MAX || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-.".contains(c)) {
-                return Err(invalid(NAME, &format!("at most {NAME_BYTES_MAX} letters, digits, '-' and '.'")));
+                return Err(invalid(ALERT_NAME, &format!("at most {NAME_BYTES_MAX} letters, digits, '-' and '.'")));
             }
             settings.name = Some(name.to_owned());
         }
-        for entry in get(MUTE).into_iter().flat_map(|list| list.split(',')).map(str::trim) {
+        for entry in get(ALERT_MUTE).into_iter().flat_map(|list| list.split(',')).map(str::trim) {
             if AlertKind::parse(entry.split_once(':').map_or(entry, |(kind, _)| kind)).is_none() {
                 let kinds = AlertKind::ALL.map(AlertKind::as_str).join(", ");
-                return Err(invalid(MUTE, &format!("a list of ALERT or ALERT:SUBJECT, where ALERT is one of {kinds}")));
+                return Err(invalid(
+                    ALERT_MUTE,
+                    &format!("a list of ALERT or ALERT:SUBJECT, where ALERT is one of {kinds}"),
+                ));
             }
             settings.muted.insert(entry.to_owned());
         }

@@ -2,8 +2,13 @@
 //! unmodified clients and stack files. Unknown labels with this prefix are rejected, so that a typo cannot silently
 //! drop a setting.
 
-use control::backup_settings::{SERVICE_LABELS, ServiceBackup};
+use control::backup_settings::ServiceBackup;
 use docker_api::{Failure, GoDuration, ram_in_bytes};
+use labels::{
+    CRON_CONCURRENCY, CRON_HISTORY, CRON_MISSED_RUN_WINDOW, CRON_SCHEDULE, CRON_TIMEZONE, DEPENDS_ON, DEVICES,
+    DOCKER_SOCKET, GPUS, MESH_PREFER_LOCAL, Object, PREFIX, PRIVILEGED, RESTART_BACKOFF, RESTART_BACKOFF_MAX, ROUTE,
+    ROUTE_BODY_MAX, ROUTE_TIMEOUT, SHM_SIZE, SHUTDOWN_DELAY,
+};
 use model::{
     Backoff, ClusterPolicy, Concurrency, CronSpec, DependencyCondition, Device, DockerSocket, Gpus, HostAccess, Mode,
     NativeRoute, OnNodeLoss, RouteLimits, ServiceName, UpdateBy, limits,
@@ -12,52 +17,13 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-/// The prefix of Swarmlite's labels.
-pub(super) const PREFIX: &str = "swarmlite.";
-
-const SCHEDULE: &str = "swarmlite.cron.schedule";
-const TIMEZONE: &str = "swarmlite.cron.timezone";
-const MISSED_RUN_WINDOW: &str = "swarmlite.cron.missed-run-window";
-const CONCURRENCY: &str = "swarmlite.cron.concurrency";
-const HISTORY: &str = "swarmlite.cron.history";
-const BACKOFF: &str = "swarmlite.restart.backoff";
-const BACKOFF_MAX: &str = "swarmlite.restart.backoff-max";
-const SHUTDOWN_DELAY: &str = "swarmlite.shutdown-delay";
-const DEPENDS_ON: &str = "swarmlite.depends-on";
-const PREFER_LOCAL: &str = "swarmlite.mesh.prefer-local";
-const PRIVILEGED: &str = "swarmlite.privileged";
-const DEVICES: &str = "swarmlite.devices";
-const SHM_SIZE: &str = "swarmlite.shm-size";
-const GPUS: &str = "swarmlite.gpus";
-const DOCKER_SOCKET: &str = "swarmlite.docker-socket";
 /// The valid values of the `docker-socket` label on a service or the swarm. The label selects the API that a container
 /// reaches through a mounted Docker socket.
 pub(super) const DOCKER_SOCKET_VALUES: [(&str, DockerSocket); 2] =
     [("swarm", DockerSocket::Swarm), ("engine", DockerSocket::Engine)];
 
 /// The labels that require a schedule.
-const SCHEDULE_OPTION_LABELS: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
-const OTHER_LABELS: [&str; 19] = [
-    SCHEDULE,
-    BACKOFF,
-    BACKOFF_MAX,
-    SHUTDOWN_DELAY,
-    DEPENDS_ON,
-    PREFER_LOCAL,
-    docker_api::HOST_IP_LABEL,
-    super::allow_from::LABEL,
-    ROUTE_LABEL,
-    TIMEOUT_LABEL,
-    BODY_LABEL,
-    PRIVILEGED,
-    DEVICES,
-    SHM_SIZE,
-    GPUS,
-    DOCKER_SOCKET,
-    model::secret_env::SERVICE_LABEL,
-    UpdateBy::LABEL,
-    OnNodeLoss::LABEL,
-];
+const SCHEDULE_OPTION_LABELS: [&str; 4] = [CRON_TIMEZONE, CRON_MISSED_RUN_WINDOW, CRON_CONCURRENCY, CRON_HISTORY];
 
 /// The default for how late a scheduled run may still start.
 const MISSED_RUN_WINDOW_DEFAULT: Duration = Duration::from_secs(60);
@@ -95,16 +61,7 @@ pub(super) fn extensions(
     let defines_routes = || policy.is_some_and(|policy| routes::has_routers(&policy.routes.traefik, labels));
     let has_traefik_routes = uses_traefik_labels && !mode.is_job() && defines_routes();
     let labels = Labels::new("service", labels);
-    labels.check_known(
-        &[
-            &SCHEDULE_OPTION_LABELS[..],
-            &OTHER_LABELS,
-            &[model::AUTOSCALE_LABEL],
-            &control::canary::LABELS,
-            &SERVICE_LABELS,
-        ]
-        .concat(),
-    )?;
+    labels.check_known(Object::Service)?;
     labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
     ServiceBackup::from_labels(labels.all).map_err(Failure::invalid)?;
     Ok(Extensions {
@@ -112,14 +69,14 @@ pub(super) fn extensions(
         backoff: backoff(&labels)?,
         shutdown_delay: shutdown_delay(&labels)?,
         depends_on: depends_on(&labels)?,
-        prefer_local: labels.one_of(PREFER_LOCAL, &[("true", true), ("false", false)])?.unwrap_or(false),
+        prefer_local: labels.one_of(MESH_PREFER_LOCAL, &[("true", true), ("false", false)])?.unwrap_or(false),
         host_access: host_access(&labels)?,
         routes: own_routes(&labels, mode)?,
         has_traefik_routes,
         route_limits: RouteLimits {
-            body_bytes: labels.parsed(BODY_LABEL, "a size such as 512k or 10m", size)?,
+            body_bytes: labels.parsed(ROUTE_BODY_MAX, "a size such as 512k or 10m", size)?,
             // The timeout is stored in whole milliseconds, so anything below 1 ms would become zero.
-            timeout: labels.duration(TIMEOUT_LABEL)?.map(|limit| limit.max(Duration::from_millis(1))),
+            timeout: labels.duration(ROUTE_TIMEOUT)?.map(|limit| limit.max(Duration::from_millis(1))),
         },
     })
 }
@@ -134,33 +91,33 @@ pub fn check_update_label(labels: &BTreeMap<String, String>) -> Result<(), Failu
 }
 
 fn cron(labels: &Labels<'_>, mode: &Mode) -> Result<Option<CronSpec>, Failure> {
-    let Some(schedule) = labels.get(SCHEDULE) else {
+    let Some(schedule) = labels.get(CRON_SCHEDULE) else {
         return match SCHEDULE_OPTION_LABELS.into_iter().find(|l| labels.get(l).is_some()) {
             Some(orphan) => Err(Failure::invalid(format_args!(
-                "the service label {orphan} requires a schedule: also set {SCHEDULE}, or remove the label"
+                "the service label {orphan} requires a schedule: also set {CRON_SCHEDULE}, or remove the label"
             ))),
             None => Ok(None),
         };
     };
     if !mode.is_job() {
         return Err(Failure::invalid(format_args!(
-            "only jobs can have a schedule, but the service mode is {}: use the mode replicated-job or global-job, or remove the service label {SCHEDULE}",
+            "only jobs can have a schedule, but the service mode is {}: use the mode replicated-job or global-job, or remove the service label {CRON_SCHEDULE}",
             mode.as_str()
         )));
     }
     let concurrency = labels.one_of(
-        CONCURRENCY,
+        CRON_CONCURRENCY,
         &[("forbid", Concurrency::Forbid), ("allow", Concurrency::Allow), ("replace", Concurrency::Replace)],
     )?;
-    let history = labels.parsed(HISTORY, "the number of finished runs to keep, at most 100", |text| {
+    let history = labels.parsed(CRON_HISTORY, "the number of finished runs to keep, at most 100", |text| {
         text.parse().ok().filter(|n| *n <= limits::CRON_HISTORY_MAX)
     })?;
     let invalid =
         |label: &str, reason: &dyn Display| Failure::invalid(format_args!("invalid service label {label}: {reason}"));
     Ok(Some(CronSpec {
-        schedule: schedule.parse().map_err(|e| invalid(SCHEDULE, &e))?,
-        timezone: labels.get(TIMEZONE).unwrap_or("UTC").parse().map_err(|e| invalid(TIMEZONE, &e))?,
-        missed_run_window: labels.duration(MISSED_RUN_WINDOW)?.unwrap_or(MISSED_RUN_WINDOW_DEFAULT),
+        schedule: schedule.parse().map_err(|e| invalid(CRON_SCHEDULE, &e))?,
+        timezone: labels.get(CRON_TIMEZONE).unwrap_or("UTC").parse().map_err(|e| invalid(CRON_TIMEZONE, &e))?,
+        missed_run_window: labels.duration(CRON_MISSED_RUN_WINDOW)?.unwrap_or(MISSED_RUN_WINDOW_DEFAULT),
         concurrency: concurrency.unwrap_or_default(),
         history: history.unwrap_or(HISTORY_DEFAULT),
     }))
@@ -169,8 +126,8 @@ fn cron(labels: &Labels<'_>, mode: &Mode) -> Result<Option<CronSpec>, Failure> {
 fn backoff(labels: &Labels<'_>) -> Result<Backoff, Failure> {
     let default = Backoff::default();
     Ok(Backoff {
-        on: labels.one_of(BACKOFF, &[("on", true), ("off", false)])?.unwrap_or(default.on),
-        max: labels.duration(BACKOFF_MAX)?.unwrap_or(default.max),
+        on: labels.one_of(RESTART_BACKOFF, &[("on", true), ("off", false)])?.unwrap_or(default.on),
+        max: labels.duration(RESTART_BACKOFF_MAX)?.unwrap_or(default.max),
     })
 }
 
@@ -203,15 +160,14 @@ fn dependency(text: &str) -> Option<(ServiceName, DependencyCondition)> {
 
 /// Parses the `swarmlite.route` label, a list such as `app.example.org,app.example.org/api=8080`.
 fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Failure> {
-    let Some(text) = labels.get(ROUTE_LABEL) else { return Ok(Vec::new()) };
+    let Some(text) = labels.get(ROUTE) else { return Ok(Vec::new()) };
     if mode.is_job() {
         return Err(Failure::invalid(format_args!(
-            "a job cannot have an HTTP route: remove the route (--route or the label {ROUTE_LABEL}), or use the mode \
+            "a job cannot have an HTTP route: remove the route (--route or the label {ROUTE}), or use the mode \
              replicated or global"
         )));
     }
-    let invalid =
-        |reason: &dyn Display| Failure::invalid(format_args!("invalid service label {ROUTE_LABEL}: {reason}"));
+    let invalid = |reason: &dyn Display| Failure::invalid(format_args!("invalid service label {ROUTE}: {reason}"));
     let routes: Result<Vec<NativeRoute>, Failure> =
         list(text).map(|route| route.parse().map_err(|e| invalid(&e))).collect();
     let mut routes = routes?;
@@ -311,22 +267,17 @@ impl<'a> Labels<'a> {
         Labels { kind, all }
     }
 
-    /// Rejects unknown labels that start with [`PREFIX`].
-    pub(super) fn check_known(&self, known: &[&str]) -> Result<(), Failure> {
-        let prefixed = self.all.range(PREFIX.to_owned()..).map(|(k, _)| k).take_while(|k| k.starts_with(PREFIX));
-        match prefixed.into_iter().find(|k| !known.contains(&k.as_str())) {
-            None => Ok(()),
-            Some(unknown) => {
-                let unknown: String = unknown.chars().take(64).collect();
-                let mut known = known.to_vec();
-                known.sort_unstable();
-                Err(Failure::invalid(format_args!(
-                    "unknown {} label {unknown}: the supported labels that start with {PREFIX} are {}",
-                    self.kind,
-                    known.join(", ")
-                )))
-            }
-        }
+    /// Rejects the labels that start with [`PREFIX`] and are not declared for `object`.
+    pub(super) fn check_known(&self, object: Object) -> Result<(), Failure> {
+        let Some(unknown) = self.all.keys().find(|name| labels::is_unknown(object, name)) else { return Ok(()) };
+        let unknown: String = unknown.chars().take(64).collect();
+        let mut known: Vec<&str> = labels::of(object).map(|label| label.name).collect();
+        known.sort_unstable();
+        Err(Failure::invalid(format_args!(
+            "unknown {} label {unknown}: the supported labels that start with {PREFIX} are {}",
+            self.kind,
+            known.join(", ")
+        )))
     }
 
     pub(super) fn get(&self, label: &str) -> Option<&'a str> {
@@ -356,11 +307,7 @@ impl<'a> Labels<'a> {
     /// Parses a label that must have one of the given values.
     pub(super) fn one_of<T: Clone>(&self, label: &str, choices: &[(&str, T)]) -> Result<Option<T>, Failure> {
         let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
-        let expected = match words.split_last() {
-            Some((last, rest)) if !rest.is_empty() => format!("{} or {last}", rest.join(", ")),
-            _ => words.concat(),
-        };
-        self.parsed(label, &expected, |text| {
+        self.parsed(label, &labels::alternatives(&words), |text| {
             choices.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
         })
     }
@@ -392,6 +339,18 @@ mod tests {
     fn unrelated_labels_yield_defaults() {
         let nothing = read(&Mode::Global, &[("team", "core"), ("swarmlit", "x"), ("swarmlitf.x", "y")]);
         assert_eq!(nothing, Ok(Extensions::default()));
+    }
+
+    #[test]
+    fn declared_labels_and_choices_are_those_of_the_parser() {
+        for label in labels::of(Object::Service) {
+            let given = [(CRON_SCHEDULE, "@daily"), (labels::BACKUP_SCHEDULE, "@daily"), (label.name, "?")];
+            let error = read(&JOB, &given).err().unwrap_or_default();
+            assert!(!error.contains("unknown service label"), "{error}");
+            if let labels::ValueType::Choice(words) = label.value {
+                assert!(error.ends_with(&format!("expected {}", labels::alternatives(words))), "{label:?}: {error}");
+            }
+        }
     }
 
     #[test]
@@ -462,16 +421,16 @@ mod tests {
     fn parses_route_limit_labels() {
         let read = |label: &str, text: &str| read(&Mode::Global, &[(label, text)]).ok().map(|e| e.route_limits);
         let (second, mib) = (Some(Duration::from_secs(1)), Some(1 << 20));
-        assert_eq!(read(TIMEOUT_LABEL, "1s"), Some(RouteLimits { timeout: second, body_bytes: None }));
-        assert_eq!(read(BODY_LABEL, "1m"), Some(RouteLimits { timeout: None, body_bytes: mib }));
-        assert_eq!((read(TIMEOUT_LABEL, "0s"), read(BODY_LABEL, "much")), (None, None));
+        assert_eq!(read(ROUTE_TIMEOUT, "1s"), Some(RouteLimits { timeout: second, body_bytes: None }));
+        assert_eq!(read(ROUTE_BODY_MAX, "1m"), Some(RouteLimits { timeout: None, body_bytes: mib }));
+        assert_eq!((read(ROUTE_TIMEOUT, "0s"), read(ROUTE_BODY_MAX, "much")), (None, None));
     }
 
     #[test]
     fn parses_prefer_local_label() {
         let read = |labels: &[(&str, &str)]| read(&Mode::Global, labels).map(|e| e.prefer_local);
-        assert_eq!((read(&[]), read(&[(PREFER_LOCAL, "true")])), (Ok(false), Ok(true)));
-        assert!(read(&[(PREFER_LOCAL, "1")]).is_err());
+        assert_eq!((read(&[]), read(&[(MESH_PREFER_LOCAL, "true")])), (Ok(false), Ok(true)));
+        assert!(read(&[(MESH_PREFER_LOCAL, "1")]).is_err());
     }
 
     // Promise: api-labels
@@ -483,7 +442,7 @@ mod tests {
             invalid("invalid value \"maybe\" for the service label swarmlite.privileged: expected true or false")
         );
         assert_eq!(
-            read(&JOB, &[(BACKOFF_MAX, "5")]),
+            read(&JOB, &[(RESTART_BACKOFF_MAX, "5")]),
             invalid(
                 "invalid value \"5\" for the service label swarmlite.restart.backoff-max: expected a duration above \
                  zero, such as 90s or 1h30m"
@@ -491,33 +450,33 @@ mod tests {
         );
         let unknown = read(&JOB, &[("swarmlite.cron.shedule", "@daily")]).expect_err("the label is misspelled");
         assert!(unknown.contains("unknown service label swarmlite.cron.shedule"), "{unknown}");
-        assert!(unknown.contains(SCHEDULE) && unknown.contains(UpdateBy::LABEL), "{unknown}");
+        assert!(unknown.contains(CRON_SCHEDULE) && unknown.contains(UpdateBy::LABEL), "{unknown}");
     }
 
     #[test]
     fn backoff_is_on_by_default() {
         let read = |labels: &[(&str, &str)]| read(&Mode::Global, labels).map(|e| e.backoff);
         assert_eq!(read(&[]), Ok(Backoff { on: true, max: Duration::from_secs(300) }));
-        let off = read(&[(BACKOFF, "off"), (BACKOFF_MAX, "1m")]);
+        let off = read(&[(RESTART_BACKOFF, "off"), (RESTART_BACKOFF_MAX, "1m")]);
         assert_eq!(off, Ok(Backoff { on: false, max: Duration::from_secs(60) }));
-        assert!(read(&[(BACKOFF, "no")]).is_err());
+        assert!(read(&[(RESTART_BACKOFF, "no")]).is_err());
     }
 
     // Promise: limit-kinds
     #[test]
     fn schedule_requires_job_mode() {
         let read = |mode: &Mode, labels: &[(&str, &str)]| read(mode, labels).map(|e| e.cron);
-        let cron = read(&JOB, &[(SCHEDULE, "@hourly")]).expect("valid labels").expect("a schedule");
+        let cron = read(&JOB, &[(CRON_SCHEDULE, "@hourly")]).expect("valid labels").expect("a schedule");
         assert_eq!(
             (cron.missed_run_window, cron.concurrency, cron.history),
             (Duration::from_secs(60), Concurrency::Forbid, 3)
         );
         let all = [
-            (SCHEDULE, "30 3 * * 1"),
-            (TIMEZONE, "Europe/Berlin"),
-            (MISSED_RUN_WINDOW, "10m"),
-            (CONCURRENCY, "replace"),
-            (HISTORY, "7"),
+            (CRON_SCHEDULE, "30 3 * * 1"),
+            (CRON_TIMEZONE, "Europe/Berlin"),
+            (CRON_MISSED_RUN_WINDOW, "10m"),
+            (CRON_CONCURRENCY, "replace"),
+            (CRON_HISTORY, "7"),
         ];
         let cron = read(&Mode::GlobalJob, &all).expect("valid labels").expect("a schedule");
         assert_eq!(
@@ -527,19 +486,19 @@ mod tests {
         for (mode, labels, part) in [
             (
                 &Mode::Global,
-                &[(SCHEDULE, "@hourly")][..],
+                &[(CRON_SCHEDULE, "@hourly")][..],
                 "only jobs can have a schedule, but the service mode is global",
             ),
-            (&JOB, &[(TIMEZONE, "UTC")], "swarmlite.cron.timezone requires a schedule"),
-            (&JOB, &[(SCHEDULE, "every day")], "invalid service label swarmlite.cron.schedule: "),
+            (&JOB, &[(CRON_TIMEZONE, "UTC")], "swarmlite.cron.timezone requires a schedule"),
+            (&JOB, &[(CRON_SCHEDULE, "every day")], "invalid service label swarmlite.cron.schedule: "),
             (
                 &JOB,
-                &[(SCHEDULE, "@hourly"), (TIMEZONE, "Mars")],
+                &[(CRON_SCHEDULE, "@hourly"), (CRON_TIMEZONE, "Mars")],
                 "invalid service label swarmlite.cron.timezone: unknown time zone",
             ),
-            (&JOB, &[(SCHEDULE, "@hourly"), (CONCURRENCY, "queue")], "expected forbid, allow or replace"),
-            (&JOB, &[(SCHEDULE, "@hourly"), (HISTORY, "101")], "at most 100"),
-            (&JOB, &[(SCHEDULE, "@hourly"), (MISSED_RUN_WINDOW, "-1m")], "expected a duration"),
+            (&JOB, &[(CRON_SCHEDULE, "@hourly"), (CRON_CONCURRENCY, "queue")], "expected forbid, allow or replace"),
+            (&JOB, &[(CRON_SCHEDULE, "@hourly"), (CRON_HISTORY, "101")], "at most 100"),
+            (&JOB, &[(CRON_SCHEDULE, "@hourly"), (CRON_MISSED_RUN_WINDOW, "-1m")], "expected a duration"),
         ] {
             let error = read(mode, labels).expect_err(part);
             assert!(error.contains(part), "{error}");

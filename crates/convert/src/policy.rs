@@ -2,10 +2,16 @@
 
 use super::labels::{DOCKER_SOCKET_VALUES, Labels, is_normalized_path, list, size};
 use super::route_dns;
-use control::acme_settings::{self, AcmeSettings};
-use control::backup_settings::{SWARM_LABELS, SwarmBackup};
+use control::acme_settings::AcmeSettings;
+use control::backup_settings::SwarmBackup;
 use docker_api::{Failure, GoDuration};
 use ipnet::IpNet;
+use labels::{
+    ACME_CA, ACME_EMAIL, ACME_SERVER, AUTOPILOT, AUTOPILOT_AFTER, Object, POLICY_DEVICES, POLICY_DOCKER_SOCKET,
+    POLICY_ENCRYPTION, POLICY_GPUS, POLICY_IMAGE_CLEANUP, POLICY_LOG_ROTATION, POLICY_PRIVILEGED, POLICY_SHM_SIZE,
+    REBALANCE, ROUTE_ANY_HOST, ROUTE_ENTRYPOINTS, ROUTE_LOG, ROUTE_MIDDLEWARES, ROUTE_NODES, ROUTE_PROXY_PROTOCOL,
+    ROUTE_RESERVED, ROUTE_TRAEFIK_CONFIG, ROUTE_TRAEFIK_LABELS, ROUTE_TRUSTED_PROXIES,
+};
 use model::{
     AcmePolicy, AllowedDevices, Autopilot, ClusterPolicy, Constraint, DiskPolicy, HostPolicy, ImageCleanup, OnNodeLoss,
     RebalancePolicy, ReservedHost, RoutePolicy, StackCopy, limits,
@@ -13,58 +19,6 @@ use model::{
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-const PRIVILEGED: &str = "swarmlite.policy.privileged";
-const DEVICES: &str = "swarmlite.policy.devices";
-const SHM_SIZE: &str = "swarmlite.policy.shm-size";
-const GPUS: &str = "swarmlite.policy.gpus";
-const DOCKER_SOCKET: &str = "swarmlite.policy.docker-socket";
-const IMAGE_CLEANUP: &str = "swarmlite.policy.image-cleanup";
-const ENCRYPTION: &str = "swarmlite.policy.encryption";
-const LOG_ROTATION: &str = "swarmlite.policy.log-rotation";
-const REBALANCE: &str = "swarmlite.rebalance";
-const AUTOPILOT: &str = "swarmlite.autopilot";
-const AUTOPILOT_AFTER: &str = "swarmlite.autopilot.after";
-const ROUTE_NODES: &str = "swarmlite.route.nodes";
-const ROUTE_TRAEFIK: &str = "swarmlite.route.traefik-labels";
-const ROUTE_TRAEFIK_CONFIG: &str = "swarmlite.route.traefik-config";
-const ROUTE_MIDDLEWARES: &str = "swarmlite.route.middlewares";
-const ROUTE_ENTRYPOINTS: &str = "swarmlite.route.entrypoints";
-const ROUTE_ANY_HOST: &str = "swarmlite.route.any-host";
-const ROUTE_LOG: &str = "swarmlite.route.log";
-const ROUTE_PROXY_PROTOCOL: &str = "swarmlite.route.proxy-protocol";
-const ROUTE_PROXIES: &str = "swarmlite.route.trusted-proxies";
-const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
-const ACME_SERVER: &str = "swarmlite.acme.server";
-const ACME_EMAIL: &str = "swarmlite.acme.email";
-const ACME_CA: &str = "swarmlite.acme.ca";
-const KNOWN_LABELS: &[&str] = &[
-    PRIVILEGED,
-    DEVICES,
-    SHM_SIZE,
-    GPUS,
-    DOCKER_SOCKET,
-    IMAGE_CLEANUP,
-    LOG_ROTATION,
-    ENCRYPTION,
-    OnNodeLoss::POLICY_LABEL,
-    StackCopy::DOMAIN_LABEL,
-    REBALANCE,
-    AUTOPILOT,
-    AUTOPILOT_AFTER,
-    ROUTE_NODES,
-    ROUTE_TRAEFIK,
-    ROUTE_TRAEFIK_CONFIG,
-    ROUTE_MIDDLEWARES,
-    ROUTE_ENTRYPOINTS,
-    ROUTE_ANY_HOST,
-    ROUTE_LOG,
-    ROUTE_PROXY_PROTOCOL,
-    ROUTE_PROXIES,
-    ROUTE_RESERVED,
-    ACME_SERVER,
-    ACME_EMAIL,
-    ACME_CA,
-];
 /// The directory URLs of well-known ACME servers, by name.
 const ACME_SERVERS: [(&str, &str); 2] = [
     ("letsencrypt", "https://acme-v02.api.letsencrypt.org/directory"),
@@ -76,10 +30,7 @@ const ACME_SERVERS: [(&str, &str); 2] = [
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
     let all = labels;
     let labels = Labels::new("swarm", all);
-    labels.check_known(
-        &[KNOWN_LABELS, &route_dns::LABELS, &acme_settings::LABELS, &SWARM_LABELS, &diagnostics::alerts::LABELS]
-            .concat(),
-    )?;
+    labels.check_known(Object::Swarm)?;
     let acme_settings = AcmeSettings::from_labels(all).map_err(Failure::invalid)?;
     diagnostics::alerts::AlertSettings::from_labels(all).map_err(Failure::invalid)?;
     SwarmBackup::from_labels(all).map_err(Failure::invalid)?;
@@ -91,15 +42,15 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
     let on = [("on", true), ("off", false)];
     let default = Autopilot::default();
     let traefik_modes = [("on", (false, false)), ("off", (true, false)), (OPT_IN, (false, true))];
-    let (ignores_traefik, is_opt_in) = labels.one_of(ROUTE_TRAEFIK, &traefik_modes)?.unwrap_or_default();
+    let (ignores_traefik, is_opt_in) = labels.one_of(ROUTE_TRAEFIK_LABELS, &traefik_modes)?.unwrap_or_default();
     let proxy_nodes = labels.parsed(ROUTE_NODES, EXPECTED_NODES, route_nodes)?.flatten();
     Ok(ClusterPolicy {
         host: HostPolicy {
-            privileged: allowed(PRIVILEGED)?.unwrap_or(false),
+            privileged: allowed(POLICY_PRIVILEGED)?.unwrap_or(false),
             devices: devices(&labels)?,
-            shm_size_bytes_max: labels.parsed(SHM_SIZE, "a maximum size such as 1g", size)?,
-            gpus: allowed(GPUS)?.unwrap_or(false),
-            docker_socket: labels.one_of(DOCKER_SOCKET, &DOCKER_SOCKET_VALUES)?.unwrap_or_default(),
+            shm_size_bytes_max: labels.parsed(POLICY_SHM_SIZE, "a maximum size such as 1g", size)?,
+            gpus: allowed(POLICY_GPUS)?.unwrap_or(false),
+            docker_socket: labels.one_of(POLICY_DOCKER_SOCKET, &DOCKER_SOCKET_VALUES)?.unwrap_or_default(),
         },
         rebalance: labels
             .one_of(REBALANCE, &[("off", RebalancePolicy::Off), ("on-join", RebalancePolicy::OnJoin)])?
@@ -130,14 +81,18 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
             },
             is_logged: labels.one_of(ROUTE_LOG, &on)?.unwrap_or(false),
             balancers: labels.parsed(ROUTE_PROXY_PROTOCOL, EXPECTED_SUBNETS, subnets)?.unwrap_or_default(),
-            trusted_proxies: labels.parsed(ROUTE_PROXIES, EXPECTED_SUBNETS, subnets)?.unwrap_or_default(),
+            trusted_proxies: labels.parsed(ROUTE_TRUSTED_PROXIES, EXPECTED_SUBNETS, subnets)?.unwrap_or_default(),
             reserved: labels.parsed(ROUTE_RESERVED, EXPECTED_RESERVED, reserved)?.unwrap_or_default(),
         },
-        encrypts_all: labels.one_of(ENCRYPTION, &[("all", true), ("per-network", false)])?.unwrap_or(false),
+        encrypts_all: labels.one_of(POLICY_ENCRYPTION, &[("all", true), ("per-network", false)])?.unwrap_or(false),
         acme: acme(&labels)?,
         disk: DiskPolicy {
-            image_cleanup: labels.parsed(IMAGE_CLEANUP, "on, off, or a grace period such as 24h", image_cleanup)?,
-            log_rotation: labels.one_of(LOG_ROTATION, &on)?,
+            image_cleanup: labels.parsed(
+                POLICY_IMAGE_CLEANUP,
+                "on, off, or a grace period such as 24h",
+                image_cleanup,
+            )?,
+            log_rotation: labels.one_of(POLICY_LOG_ROTATION, &on)?,
         },
     })
 }
@@ -212,7 +167,7 @@ fn route_nodes(text: &str) -> Option<Option<Vec<Constraint>>> {
 
 fn devices(labels: &Labels<'_>) -> Result<AllowedDevices, Failure> {
     let expected = "* or a list of at most 64 device paths, such as /dev/fuse,/dev/kvm";
-    let allowed = labels.parsed(DEVICES, expected, |text| {
+    let allowed = labels.parsed(POLICY_DEVICES, expected, |text| {
         if text == "*" {
             return Some(AllowedDevices::All);
         }
@@ -234,27 +189,36 @@ mod tests {
     }
 
     #[test]
+    fn declared_choices_are_those_of_the_parser() {
+        for label in labels::of(Object::Swarm) {
+            let labels::ValueType::Choice(words) = label.value else { continue };
+            let error = read(&[(label.name, "?")]).unwrap_err();
+            assert!(error.ends_with(&format!("expected {}", labels::alternatives(words))), "{error}");
+        }
+    }
+
+    #[test]
     fn policy_is_restrictive_unless_labels_enable_it() {
         assert_eq!(read(&[("team", "core")]), Ok(ClusterPolicy::default()));
         let open = read(&[
-            (PRIVILEGED, "allow"),
-            (DEVICES, "/dev/fuse, /dev/kvm"),
-            (SHM_SIZE, "1g"),
-            (GPUS, "allow"),
-            (DOCKER_SOCKET, "engine"),
+            (POLICY_PRIVILEGED, "allow"),
+            (POLICY_DEVICES, "/dev/fuse, /dev/kvm"),
+            (POLICY_SHM_SIZE, "1g"),
+            (POLICY_GPUS, "allow"),
+            (POLICY_DOCKER_SOCKET, "engine"),
             (REBALANCE, "on-join"),
             (AUTOPILOT, "on"),
             (AUTOPILOT_AFTER, "30m"),
             (ROUTE_NODES, "managers"),
-            (ROUTE_TRAEFIK, "off"),
+            (ROUTE_TRAEFIK_LABELS, "off"),
             (ROUTE_LOG, "on"),
             (ROUTE_PROXY_PROTOCOL, "10.0.0.5, 10.1.0.0/24"),
-            (ROUTE_PROXIES, "2001:db8::/32"),
+            (ROUTE_TRUSTED_PROXIES, "2001:db8::/32"),
             (ROUTE_RESERVED, "*.a.org:team=pay"),
             (ACME_SERVER, "letsencrypt"),
             (ACME_EMAIL, "ops@example.org"),
-            (IMAGE_CLEANUP, "2m"),
-            (LOG_ROTATION, "off"),
+            (POLICY_IMAGE_CLEANUP, "2m"),
+            (POLICY_LOG_ROTATION, "off"),
         ]);
         let devices = AllowedDevices::These(vec!["/dev/fuse".into(), "/dev/kvm".into()]);
         let docker_socket = DockerSocket::Engine;
@@ -296,19 +260,19 @@ mod tests {
             })
         );
         let closed = read(&[
-            (PRIVILEGED, "deny"),
-            (GPUS, "deny"),
+            (POLICY_PRIVILEGED, "deny"),
+            (POLICY_GPUS, "deny"),
             (REBALANCE, "off"),
             (AUTOPILOT, "off"),
             (ROUTE_NODES, "off"),
             (ACME_SERVER, "off"),
         ]);
         assert_eq!(closed, Ok(ClusterPolicy::default()));
-        let encrypts_all = |value| read(&[(ENCRYPTION, value)]).map(|policy| policy.encrypts_all);
+        let encrypts_all = |value| read(&[(POLICY_ENCRYPTION, value)]).map(|policy| policy.encrypts_all);
         assert_eq!(["all", "per-network"].map(encrypts_all), [Ok(true), Ok(false)]);
-        let any = read(&[(DEVICES, "*")]).map(|p| p.host.devices);
+        let any = read(&[(POLICY_DEVICES, "*")]).map(|p| p.host.devices);
         assert_eq!(any, Ok(AllowedDevices::All));
-        assert_eq!(read(&[(DEVICES, "")]), Ok(ClusterPolicy::default()));
+        assert_eq!(read(&[(POLICY_DEVICES, "")]), Ok(ClusterPolicy::default()));
     }
 
     // Promise: api-labels
@@ -316,18 +280,18 @@ mod tests {
     fn invalid_policy_labels_are_rejected() {
         for (label, value, part) in [
             (
-                PRIVILEGED,
+                POLICY_PRIVILEGED,
                 "true",
                 "invalid value \"true\" for the swarm label swarmlite.policy.privileged: expected allow or deny",
             ),
-            (DEVICES, "fuse", "expected * or a list of at most 64 device paths"),
-            (DEVICES, "/dev/../etc", "expected * or a list of at most 64 device paths"),
-            (SHM_SIZE, "0", "expected a maximum size"),
-            (DOCKER_SOCKET, "deny", "expected swarm or engine"),
+            (POLICY_DEVICES, "fuse", "expected * or a list of at most 64 device paths"),
+            (POLICY_DEVICES, "/dev/../etc", "expected * or a list of at most 64 device paths"),
+            (POLICY_SHM_SIZE, "0", "expected a maximum size"),
+            (POLICY_DOCKER_SOCKET, "deny", "expected swarm or engine"),
             (OnNodeLoss::POLICY_LABEL, "move", "start-empty or restore"),
-            (IMAGE_CLEANUP, "0s", "expected on, off, or a grace period"),
+            (POLICY_IMAGE_CLEANUP, "0s", "expected on, off, or a grace period"),
             (StackCopy::DOMAIN_LABEL, "https://preview.example.org", "expected a domain in lowercase"),
-            (ENCRYPTION, "on", "expected all or per-network"),
+            (POLICY_ENCRYPTION, "on", "expected all or per-network"),
             (REBALANCE, "on", "expected off or on-join"),
             (AUTOPILOT_AFTER, "10", "expected a duration"),
             (ROUTE_NODES, "edge", "expected managers, all, off, or comma-separated constraints"),

@@ -6,6 +6,7 @@ use control::acme_credentials::{HOOK_WITHOUT_ADDRESSES, ProviderKind};
 use control::acme_settings::AcmeSettings;
 use docker_api::{Failure, GoDuration};
 use features::route_dns::{PUBLIC_ADDR_LABEL, parse_public_addresses};
+use labels::{ROUTE_DNS, ROUTE_DNS_TTL};
 use model::{Cluster, Feature, Node, NodeSpec, RouteDnsPolicy};
 use routes::Host;
 use std::collections::BTreeSet;
@@ -14,10 +15,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 use store::Snapshot;
 
-const NAMES: &str = "swarmlite.route.dns";
-const TTL: &str = "swarmlite.route.dns-ttl";
 /// The swarm labels of DNS failover.
-pub(super) const LABELS: [&str; 2] = [NAMES, TTL];
+const LABELS: [&str; 2] = [ROUTE_DNS, ROUTE_DNS_TTL];
 /// The maximum number of names. A failover needs requests to the provider for each of them.
 const NAMES_MAX: usize = 20;
 const TTL_DEFAULT: Duration = Duration::from_secs(60);
@@ -29,12 +28,12 @@ pub(super) fn policy(
     acme: &AcmeSettings,
     has_proxy: bool,
 ) -> Result<Option<RouteDnsPolicy>, Failure> {
-    let ttl = labels.parsed(TTL, "whole seconds from 1s to 1h, such as 60s", |text| {
+    let ttl = labels.parsed(ROUTE_DNS_TTL, "whole seconds from 1s to 1h, such as 60s", |text| {
         let ttl = text.parse::<GoDuration>().ok()?.to_std()?;
         (ttl.subsec_nanos() == 0 && TTL_SECONDS.contains(&ttl.as_secs())).then_some(ttl)
     })?;
-    let names = names(labels.get(NAMES).unwrap_or_default())
-        .map_err(|reason| Failure::invalid(format_args!("invalid value for the swarm label {NAMES}: {reason}")))?;
+    let names = names(labels.get(ROUTE_DNS).unwrap_or_default())
+        .map_err(|reason| Failure::invalid(format_args!("invalid value for the swarm label {ROUTE_DNS}: {reason}")))?;
     let missing = match acme.dns {
         _ if names.is_empty() => return Ok(None),
         _ if !has_proxy => "nodes that run the proxy: set --route-nodes",
@@ -84,7 +83,7 @@ pub fn check_route_dns_settings(state: &Snapshot, cluster: &Cluster) -> Result<(
     let Some(credentials) = settings.dns_credentials(state).map_err(Failure::invalid)? else { return Ok(()) };
     credentials
         .check_address_ttl(policy.ttl)
-        .map_err(|reason| Failure::invalid(format_args!("invalid value for the swarm label {TTL}: {reason}")))
+        .map_err(|reason| Failure::invalid(format_args!("invalid value for the swarm label {ROUTE_DNS_TTL}: {reason}")))
 }
 
 /// Checks the public addresses in a node's new spec. An unchanged label passes, because earlier releases accepted any

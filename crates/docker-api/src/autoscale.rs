@@ -3,7 +3,7 @@
 use crate::ServiceSpec;
 
 /// The service label that enables autoscaling, such as `min=2,max=10,cpu=70`.
-pub const AUTOSCALE_LABEL: &str = "swarmlite.autoscale";
+pub const AUTOSCALE_LABEL: &str = labels::AUTOSCALE;
 
 impl ServiceSpec {
     /// Returns true if the swarm chooses the replica count. The replica count in a service update is then ignored.

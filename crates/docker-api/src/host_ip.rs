@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The service label that binds published ports to node addresses.
-pub const HOST_IP_LABEL: &str = "swarmlite.publish.host-ip";
+pub const HOST_IP_LABEL: &str = labels::PUBLISH_HOST_IP;
 
 /// The maximum number of addresses that one port can be bound to.
 const HOST_IPS_MAX: usize = 16;

@@ -153,7 +153,7 @@ impl Findings {
                 "on swarm networks, it can use only its own IP addresses, so it cannot be a gateway or hold a floating IP",
             );
         }
-        for label in service.spec.labels.keys().filter(|label| label.starts_with("swarmlite.")) {
+        for label in service.spec.labels.keys().filter(|label| label.starts_with(labels::PREFIX)) {
             differ(&format!("its label {label}, which Docker ignored, will take effect"));
         }
     }

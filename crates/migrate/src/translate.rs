@@ -30,7 +30,7 @@ impl DockerSwarm {
             spec.raft.snapshot_interval = 0;
         }
         if self.uses_traefik() {
-            spec.labels.insert("swarmlite.route.traefik-labels".into(), "off".into());
+            spec.labels.insert(labels::ROUTE_TRAEFIK_LABELS.into(), "off".into());
         }
         spec
     }

@@ -108,9 +108,6 @@ pub use expand::ExpandError;
 pub use feature::{Feature, UpgradeRequired};
 pub use generic::InvalidGenericResource;
 pub use host::{Host, HostError};
-pub use native_route::{NativeRoute, NativeRouteError};
-pub use route_settings::{RouteLimits, RouteSettings};
-pub use url_path::{normal_path, percent_decode};
 pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};
 pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
@@ -123,6 +120,7 @@ pub use local_data::{AnonymousVolumes, Parked};
 pub use logs::{LastLines, SavedLog, SavedLogsQuery};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};
+pub use native_route::{NativeRoute, NativeRouteError};
 pub use network::{
     Attachment, Endpoint, EndpointRecord, KeysRecord, Network, NetworkName, NetworkRequest, NetworkSpec, NetworkTarget,
     NodeRecord, ServiceRecord, Subnet, SubnetSpec, VirtualIp, Vni, encrypted_port,
@@ -146,6 +144,7 @@ pub use reference::{
     InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
 };
 pub use route_dns::{AddressClaim, DnsNode, DnsPhase, PublishedName, RouteDnsPolicy, RouteDnsState};
+pub use route_settings::{RouteLimits, RouteSettings};
 pub use runtime::{PluginPrivilege, PluginSpec, Runtime};
 pub use sample::{
     HostSample, LatencyHistogram, RequestCounts, ResourceSample, ServiceTraffic, TrafficSample, UsageReport,
@@ -167,6 +166,7 @@ pub use task_cause::TaskCause;
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use template_context::TemplateContext;
 pub use update_details::UpdateDetails;
+pub use url_path::{normal_path, percent_decode};
 pub use usage::{HostPort, NodeUsage, SlotUsage};
 pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, ReplacedCopy, Volume, VolumeCopy, VolumeName};
 pub use volume_operation::{

@@ -115,7 +115,7 @@ pub struct Autopilot {
 }
 
 /// The label of nodes that autopilot may promote; its value is `true`.
-pub const SPARE_MANAGER_LABEL: &str = "swarmlite.spare-manager";
+pub const SPARE_MANAGER_LABEL: &str = labels::SPARE_MANAGER;
 
 /// The restart backoff of a task that keeps failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

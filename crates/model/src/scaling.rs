@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The service label that enables autoscaling and holds its settings.
-pub const AUTOSCALE_LABEL: &str = "swarmlite.autoscale";
+pub const AUTOSCALE_LABEL: &str = labels::AUTOSCALE;
 
 /// A change of a service's replica count by the autoscaler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

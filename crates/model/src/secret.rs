@@ -178,7 +178,7 @@ impl<Id> Dependency<Id> {
 impl DependencySpec {
     /// The label that marks a secret as a TLS certificate. Such a secret holds the certificate chain and the private
     /// key.
-    pub const CERTIFICATE: &str = "swarmlite.certificate";
+    pub const CERTIFICATE: &str = labels::CERTIFICATE;
 
     /// Returns true if the swarm's HTTP proxy serves this secret as a TLS certificate.
     pub fn is_certificate(&self) -> bool {
@@ -339,7 +339,7 @@ impl<'de> Deserialize<'de> for Data {
 impl UpdateBy {
     /// The label on a secret, config or service that selects the effect of a data update: `roll`, `keep`, `signal` or
     /// `signal:<name>`. A service's label takes precedence.
-    pub const LABEL: &'static str = "swarmlite.update";
+    pub const LABEL: &'static str = labels::UPDATE;
 
     /// Parses the label. Returns `None` if it is absent.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<Option<UpdateBy>, InvalidUpdateBy> {

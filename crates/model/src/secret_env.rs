@@ -9,9 +9,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// The service label with comma-separated `VARIABLE=SECRET` entries.
-pub const SERVICE_LABEL: &str = "swarmlite.secret-env";
+pub const SERVICE_LABEL: &str = labels::SECRET_ENV;
 /// The label in which the agent lists a container's secret variables, separated by commas.
-pub const CONTAINER_LABEL: &str = "com.swarmlite.secret-env";
+pub const CONTAINER_LABEL: &str = labels::CONTAINER_SECRET_ENV;
 /// The text that is shown in place of a value.
 pub const HIDDEN: &str = "***";
 

@@ -3,8 +3,8 @@
 
 use crate::text::checked_text;
 use crate::{
-    Backoff, CronSpec, DependencyCondition, Endpoint, GenericRequest, Meta, Mode, NativeRoute, NetworkRequest, Placement, RouteLimits, Runtime,
-    ServiceId, ServiceProgress, Timestamp, UpdateDetails, limits,
+    Backoff, CronSpec, DependencyCondition, Endpoint, GenericRequest, Meta, Mode, NativeRoute, NetworkRequest,
+    Placement, RouteLimits, Runtime, ServiceId, ServiceProgress, Timestamp, UpdateDetails, limits,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -400,7 +400,7 @@ impl std::str::FromStr for ServiceName {
 
 impl PortConfig {
     /// The service label that sets [`PortConfig::allow_from`].
-    pub const ALLOW_FROM_LABEL: &str = "swarmlite.publish.allow-from";
+    pub const ALLOW_FROM_LABEL: &str = labels::PUBLISH_ALLOW_FROM;
 }
 
 impl From<PortConfig> for StoredPort {

@@ -98,9 +98,9 @@ impl Cluster {
 
 impl StackCopy {
     /// The label that marks a volume as created by a copy. Its value is the copy's name.
-    pub const VOLUME_LABEL: &str = "swarmlite.copy";
+    pub const VOLUME_LABEL: &str = labels::COPY;
     /// The swarm label with the domain below which the copies have their hosts.
-    pub const DOMAIN_LABEL: &str = "swarmlite.policy.preview-domain";
+    pub const DOMAIN_LABEL: &str = labels::POLICY_PREVIEW_DOMAIN;
     /// The start of the names of the copies that belong to restore drills.
     pub const DRILL_PREFIX: &str = "swarmlite-drill-";
 

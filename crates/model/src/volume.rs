@@ -185,9 +185,9 @@ impl Mode {
 
 impl OnNodeLoss {
     /// The service label that selects the behavior.
-    pub const LABEL: &str = "swarmlite.volume.on-node-loss";
+    pub const LABEL: &str = labels::VOLUME_ON_NODE_LOSS;
     /// The swarm label that sets the default.
-    pub const POLICY_LABEL: &str = "swarmlite.policy.volume-on-node-loss";
+    pub const POLICY_LABEL: &str = labels::POLICY_VOLUME_ON_NODE_LOSS;
     /// The values of both labels.
     pub const VALUES: [(&str, OnNodeLoss); 3] =
         [("wait", OnNodeLoss::Wait), ("start-empty", OnNodeLoss::StartEmpty), ("restore", OnNodeLoss::Restore)];

@@ -1,8 +1,8 @@
 //! Finds the hosts that a rule can affect, in the built-in proxy and in Traefik.
 
-use model::Host;
 use crate::rule::Rule;
 use crate::traefik1;
+use model::Host;
 
 /// The language of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

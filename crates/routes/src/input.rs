@@ -2,9 +2,9 @@
 //! receive them through [`wire`](crate::wire). Traefik labels can contain credentials, so these types have no `Debug`.
 
 use crate::forward_auth::Resolutions;
-use model::{NativeRoute, RouteLimits};
 use crate::parsed::Labels;
 use crate::values::parse_bool;
+use model::{NativeRoute, RouteLimits};
 use std::collections::BTreeMap;
 
 /// The label that enables or disables Traefik for a service.

@@ -5,7 +5,6 @@ use crate::forward_auth::Resolutions;
 use crate::input::{RouteInput, ServiceInput, is_traefik_enabled};
 use crate::key::local_name;
 use crate::middleware::{MiddlewareScope, Middlewares, SharedMiddlewares};
-use model::{NativeRoute, RouteSettings};
 use crate::parsed::{Labels, ParsedLabels};
 use crate::problem::{LabelProblem, Problem};
 use crate::settings::SharedSettings;
@@ -13,10 +12,9 @@ use crate::tls::NamedTlsOptions;
 use crate::traefik_tcp::{self, TcpMiddlewares};
 use crate::users_file::UsersFiles;
 use crate::{ErrorBackend, MiddlewareChain, MiddlewareStep, Redirect, Route, native, traefik, traefik1};
+use labels::ROUTE_MIDDLEWARES;
+use model::{NativeRoute, RouteSettings};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The swarm label that lists the default middlewares. Errors in that list name it.
-const MIDDLEWARES_LABEL: &str = "swarmlite.route.middlewares";
 
 /// Everything outside a service's own labels that affects its routes.
 #[derive(Default)]
@@ -53,7 +51,7 @@ pub fn read_with_users(input: &RouteInput, data: Option<&BTreeMap<&str, &str>>) 
     // Resolve the default middlewares in a scope that belongs to no service. In a service's scope, the service's own
     // middleware with the same name would take precedence.
     let scope = MiddlewareScope::new(&ServiceInput::default(), &swarm.http);
-    swarm.default_errors = scope.apply(&input.middlewares.join(","), MIDDLEWARES_LABEL, &mut swarm.defaults);
+    swarm.default_errors = scope.apply(&input.middlewares.join(","), ROUTE_MIDDLEWARES, &mut swarm.defaults);
     let mut parsed: Vec<ParsedLabels> = services.iter().map(|service| read_service(service, &swarm)).collect();
     if let Some(first) = parsed.first_mut().filter(|_| !file.is_empty()) {
         first.default_tls = swarm.settings.tls.default_options().ok();

@@ -1,6 +1,5 @@
 //! Traefik middlewares. One service defines a middleware in its labels, and any service can use it.
 
-use model::RouteLimits;
 use crate::forward_auth::Resolutions;
 use crate::input::ServiceInput;
 use crate::key::{LabelKey, local_name};
@@ -10,9 +9,10 @@ use crate::problem::{LabelErrorCause, LabelProblem, Problem};
 use crate::users_file::{UsersFiles, parse_users};
 use crate::values::{is_forwardable_header, parse_bool, split_list, unsupported_option};
 use crate::{
-    Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, MiddlewareChain, MiddlewareStep, PathChange,
-    Rate, Redirect, Rewrite, normal_path,
+    Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, MiddlewareChain, MiddlewareStep, PathChange, Rate,
+    Redirect, Rewrite, normal_path,
 };
+use model::RouteLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;

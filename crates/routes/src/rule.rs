@@ -1,12 +1,12 @@
 //! Routing rules, and a parser for the syntax of Traefik 2 and 3: ``Host(`a.org`) && (Path(`/x`) ||
 //! PathPrefix(`/y/`))``.
 
-use model::{Host, HostError, normal_path};
 use crate::limits::{is_allowed, parse_networks};
 use crate::pattern::Pattern;
 use crate::problem::Problem;
 use crate::request::RouteRequest;
 use ipnet::IpNet;
+use model::{Host, HostError, normal_path};
 
 /// The maximum length of a rule.
 const MAX_RULE_BYTES: usize = 16 << 10;

@@ -31,11 +31,12 @@ impl ServiceInput {
         }
         let labels = self.traefik.iter_mut().chain(&mut self.inactive);
         for (_, names) in labels.filter(|(label, _)| label.to_ascii_lowercase().ends_with(".entrypoints")) {
-            let translated = split_list(names).map(|name| match settings.entry_points.get(&name.to_ascii_lowercase()) {
-                Some(port) if port == "https" => "port443",
-                Some(_) => "port80",
-                None => name,
-            });
+            let translated =
+                split_list(names).map(|name| match settings.entry_points.get(&name.to_ascii_lowercase()) {
+                    Some(port) if port == "https" => "port443",
+                    Some(_) => "port80",
+                    None => name,
+                });
             *names = translated.collect::<Vec<_>>().join(",");
         }
     }

@@ -1,10 +1,10 @@
 //! Tests of parsing service labels into routes, with labels from real deployments.
 
-use model::RouteLimits;
 use crate::{
     EntryPoints, Labels, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route, RouteInput,
     RouteRequest, ServiceInput, wire,
 };
+use model::RouteLimits;
 use std::time::Duration;
 
 /// Parses labels in Compose list syntax, one per line.

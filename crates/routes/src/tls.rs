@@ -1,8 +1,8 @@
 //! A router's TLS options and certificate domains.
 
-use model::Host;
 use crate::problem::{LabelProblem, Problem};
 use crate::values::{parse_bool, split_list};
+use model::Host;
 use std::collections::BTreeMap;
 
 /// The TLS settings of a route.

@@ -4,12 +4,11 @@
 
 use crate::problem::{Problem, Sensitive};
 use crate::values::split_list;
+use labels::HTPASSWD;
 use std::collections::BTreeMap;
 
 /// The maximum bcrypt cost. Each increment doubles the time, and 14 takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;
-/// The label that makes a secret available to the proxies as a users file.
-pub const USERS_FILE_LABEL: &str = "swarmlite.htpasswd";
 const MAX_BYTES: usize = 64 * 1024;
 
 /// The users of each secret, or the reason why it is unusable, by secret name.
@@ -65,7 +64,7 @@ impl UsersFiles {
         match self.0.get(name) {
             Some(users) => users.clone().map_err(|error| format!("secret {name} {error}")),
             None => Err(format!(
-                "basicauth.usersfile needs a secret named {name} with the label {USERS_FILE_LABEL}=true: create the secret, or add the label"
+                "basicauth.usersfile needs a secret named {name} with the label {HTPASSWD}=true: create the secret, or add the label"
             )),
         }
     }
@@ -113,8 +112,10 @@ mod tests {
         ];
         let labels = Labels::from(own.map(|(key, value)| (format!("traefik.http.{key}"), value.to_owned())));
         let file = parse_dynamic_config("http.middlewares.m.basicAuth.usersFile = '/etc/staff'").unwrap();
-        let mut input =
-            RouteInput::new(&RouteSettings { file, ..RouteSettings::default() }, vec![ServiceInput::from_traefik(&labels)]);
+        let mut input = RouteInput::new(
+            &RouteSettings { file, ..RouteSettings::default() },
+            vec![ServiceInput::from_traefik(&labels)],
+        );
         let id = data.map(|data| check_users_file(data.as_bytes()).map(|()| "id".to_owned()));
         input.users_files.extend(id.map(|id| ("staff".to_owned(), id)));
         input

@@ -4,25 +4,25 @@
 
 use crate::forward_auth::{Resolution, Resolutions};
 use crate::input::{RouteInput, ServiceInput};
-use model::RouteLimits;
 use crate::parsed::Labels;
 use crate::values::split_list;
+use model::RouteLimits;
 use std::time::Duration;
 
-const ROUTES: &str = "swarmlite.route";
+const ROUTES: &str = labels::ROUTE;
 const PORT: &str = "swarmlite.route.port";
-const TIMEOUT: &str = "swarmlite.route.timeout";
-const BODY_MAX: &str = "swarmlite.route.body-max";
+const TIMEOUT: &str = labels::ROUTE_TIMEOUT;
+const BODY_MAX: &str = labels::ROUTE_BODY_MAX;
 const WAKE: &str = "swarmlite.route.wake";
 const INACTIVE: &str = "swarmlite.route.inactive.";
 const BACKEND: &str = "swarmlite.route.backend.";
 const AUTHENTICATOR: &str = "swarmlite.route.authenticator.";
 const FILE: &str = "swarmlite.route.file.";
-const ANY_HOST: &str = "swarmlite.route.any-host";
+const ANY_HOST: &str = labels::ROUTE_ANY_HOST;
 const USERS_FILE: &str = "swarmlite.route.users-file.";
 const USERS_FILE_ERROR: &str = "swarmlite.route.users-file-error.";
 /// The default middlewares. This label is present, possibly empty, exactly when the services' labels have `GUARDED`.
-const MIDDLEWARES: &str = "swarmlite.route.middlewares";
+const MIDDLEWARES: &str = labels::ROUTE_MIDDLEWARES;
 /// A prefix that hides service labels from proxies of earlier releases. It is added when the swarm has default
 /// middlewares or a dynamic configuration. These settings can protect routes, but earlier proxies ignore them. If those
 /// proxies saw the labels, they would serve the routes unprotected.
@@ -124,7 +124,7 @@ fn with_prefix(labels: &Labels, prefix: &str) -> Labels {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, RouteLimits, Resolution, RouteInput, ServiceInput, decode, encode};
+    use super::{Duration, Resolution, RouteInput, RouteLimits, ServiceInput, decode, encode};
     use crate::tests::labels;
 
     /// Two services that use every field, in a swarm without default middlewares or a dynamic configuration.

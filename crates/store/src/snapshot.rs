@@ -124,7 +124,7 @@ impl Snapshot {
             || self.cluster().is_some_and(|cluster| !cluster.stack_copies.is_empty())
             || self.volume_operations().any(|operation| depends_on_details(operation) || has_new_variant(operation))
             // An earlier release takes no backups of a service with a backup label that it does not know.
-            || self.services().any(|s| s.spec.labels.keys().any(|label| label.starts_with("swarmlite.backup.verify")))
+            || self.services().any(|s| s.spec.labels.keys().any(|label| label.starts_with(labels::BACKUP_VERIFY)))
             // Without its claims, the swarm would never remove the DNS record of a failed node.
             || self.cluster().is_some_and(|cluster| cluster.spec.policy.route_dns.is_some())
             || self.cluster().is_some_and(|cluster| cluster.uses_full_encryption())

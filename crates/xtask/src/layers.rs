@@ -8,6 +8,7 @@ use std::fs;
 const LAYERS: &[&str] = &[
     "seams",
     "text",
+    "labels",
     "sources",
     "model",
     "routes",
@@ -47,7 +48,8 @@ const LAYERS: &[&str] = &[
     "cli",
 ];
 /// The crates that perform no I/O. They must not depend on [`IO_LIBRARIES`].
-const PURE_CRATES: &[&str] = &["model", "routes", "store", "control", "features", "diagnostics", "invariants"];
+const PURE_CRATES: &[&str] =
+    &["labels", "model", "routes", "store", "control", "features", "diagnostics", "invariants"];
 const IO_LIBRARIES: &[&str] = &["hyper", "tonic", "axum", "bollard", "sled", "chitchat", "openraft", "libc", "rustix"];
 /// Pairs of a library and the only crate that may depend on it. Replacing such a library affects only that crate.
 const CONFINED_LIBRARIES: &[(&str, &str)] = &[

@@ -133,12 +133,12 @@ impl AlertFlags {
     /// Stores each flag's value in a swarm label. The daemon validates the values. An empty value removes its label.
     pub(crate) fn apply(&self, labels: &mut BTreeMap<String, String>) {
         for (label, value) in [
-            ("swarmlite.alert.secret", &self.alert_secret),
-            ("swarmlite.alert.heartbeat-secret", &self.alert_heartbeat_secret),
-            ("swarmlite.alert.format", &self.alert_format),
-            ("swarmlite.alert.delay", &self.alert_delay),
-            ("swarmlite.alert.name", &self.alert_name),
-            ("swarmlite.alert.mute", &self.alert_mute),
+            (labels::ALERT_SECRET, &self.alert_secret),
+            (labels::ALERT_HEARTBEAT_SECRET, &self.alert_heartbeat_secret),
+            (labels::ALERT_FORMAT, &self.alert_format),
+            (labels::ALERT_DELAY, &self.alert_delay),
+            (labels::ALERT_NAME, &self.alert_name),
+            (labels::ALERT_MUTE, &self.alert_mute),
         ] {
             match value.as_deref() {
                 None => {}

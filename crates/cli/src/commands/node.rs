@@ -28,6 +28,7 @@ use crate::format::{capitalized, natural_cmp, size};
 use crate::opts;
 use clap::{Args, Subcommand};
 use docker_api::{GenericResource, Node, NodeSpec, SwarmVolume};
+use labels::PUBLIC_ADDR;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
@@ -127,8 +128,6 @@ pub(crate) struct UpdateArgs {
     /// Node hostname or ID
     node: String,
 }
-
-const PUBLIC_ADDR_LABEL: &str = "swarmlite.public-addr";
 
 const VIEW: TableView = TableView {
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
@@ -375,8 +374,8 @@ async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
         }
         spec.labels.extend(args.label_add.iter().cloned());
         match args.public_addr.as_deref() {
-            Some("") => drop(spec.labels.remove(PUBLIC_ADDR_LABEL)),
-            Some(addresses) => drop(spec.labels.insert(PUBLIC_ADDR_LABEL.to_owned(), addresses.to_owned())),
+            Some("") => drop(spec.labels.remove(PUBLIC_ADDR)),
+            Some(addresses) => drop(spec.labels.insert(PUBLIC_ADDR.to_owned(), addresses.to_owned())),
             None => {}
         }
         for key in args.label_rm.iter().map(|named| opts::key(named)) {

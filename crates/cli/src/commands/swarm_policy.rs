@@ -7,33 +7,9 @@ use crate::error::CliError;
 use crate::opts;
 use clap::Args;
 use docker_api::GoDuration;
+use labels::{Label, POLICY_PREFIX, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-
-const POLICY_PREFIX: &str = "swarmlite.policy.";
-const REBALANCE: &str = "swarmlite.rebalance";
-const AUTOPILOT: &str = "swarmlite.autopilot";
-const AUTOPILOT_AFTER: &str = "swarmlite.autopilot.after";
-pub(super) const ROUTE_NODES: &str = "swarmlite.route.nodes";
-const ROUTE_DNS: &str = "swarmlite.route.dns";
-const ROUTE_DNS_TTL: &str = "swarmlite.route.dns-ttl";
-const ROUTE_TRAEFIK: &str = "swarmlite.route.traefik-labels";
-const ROUTE_TRAEFIK_CONFIG: &str = "swarmlite.route.traefik-config";
-const ROUTE_MIDDLEWARES: &str = "swarmlite.route.middlewares";
-const ROUTE_ENTRYPOINTS: &str = "swarmlite.route.entrypoints";
-const ROUTE_ANY_HOST: &str = "swarmlite.route.any-host";
-const ROUTE_LOG: &str = "swarmlite.route.log";
-const ROUTE_PROXY_PROTOCOL: &str = "swarmlite.route.proxy-protocol";
-const ROUTE_TRUSTED_PROXIES: &str = "swarmlite.route.trusted-proxies";
-const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
-const ACME_SERVER: &str = "swarmlite.acme.server";
-const ACME_EMAIL: &str = "swarmlite.acme.email";
-const ACME_CA: &str = "swarmlite.acme.ca";
-const ACME_DNS_PROVIDER: &str = "swarmlite.acme.dns-provider";
-const ACME_DNS_SECRET: &str = "swarmlite.acme.dns-secret";
-const ACME_DNS_RESOLVERS: &str = "swarmlite.acme.dns-resolvers";
-const ACME_WILDCARDS: &str = "swarmlite.acme.wildcards";
-const ACME_EAB_SECRET: &str = "swarmlite.acme.eab-secret";
 
 /// The policy flags of `swarm update`.
 #[derive(Args, Debug, Default)]
@@ -136,33 +112,14 @@ pub(crate) struct PolicyFlags {
     acme_eab_secret: Option<String>,
 }
 
-/// The names that `--policy` accepts.
-const POLICIES: [&str; 15] = [
-    "privileged",
-    "devices",
-    "shm-size",
-    "gpus",
-    "docker-socket",
-    "volume-on-node-loss",
-    "image-cleanup",
-    "log-rotation",
-    "encryption",
-    "preview-domain",
-    "backup-repository",
-    "backup-secret",
-    "backup-schedule",
-    "backup-keep",
-    "backup-check",
-];
-
 /// Returns whether the swarm's labels turn on the policy `encryption=all`.
 pub(super) fn encrypts_all(labels: &BTreeMap<String, String>) -> bool {
-    labels.get(&format!("{POLICY_PREFIX}encryption")).is_some_and(|value| value == "all")
+    labels.get(labels::POLICY_ENCRYPTION).is_some_and(|value| value == "all")
 }
 
 /// Returns the names of DNS failover in the swarm's labels, in lowercase and without a trailing dot.
 pub(super) fn route_dns_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
-    let text = labels.get(ROUTE_DNS).map(|text| text.trim()).filter(|text| *text != "off").unwrap_or_default();
+    let text = labels.get(labels::ROUTE_DNS).map(|text| text.trim()).filter(|text| *text != "off").unwrap_or_default();
     let names = text.split(',').map(|name| name.trim().trim_end_matches('.').to_ascii_lowercase());
     names.filter(|name| !name.is_empty()).collect()
 }
@@ -170,27 +127,21 @@ pub(super) fn route_dns_names(labels: &BTreeMap<String, String>) -> BTreeSet<Str
 /// Parses and validates a `--policy` value.
 fn policy(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected POLICY=VALUE, such as privileged=allow")?;
-    if !POLICIES.contains(&name) {
-        let [others @ .., last] = POLICIES;
-        return Err(format!("unknown policy {name:?}: must be {} or {last}", others.join(", ")));
-    }
+    let Some(label) = labels::all().find(|label| label.policy_name() == Some(name)) else {
+        let names: Vec<&str> = labels::all().filter_map(Label::policy_name).collect();
+        return Err(format!("unknown policy {name:?}: must be {}", labels::alternatives(&names)));
+    };
     let bad = |want: &str| Err(format!("policy {name} must be {want}"));
-    let valid = match name {
+    let valid = match (label.name, label.value) {
         _ if value.is_empty() => Ok(()),
-        "privileged" | "gpus" if !matches!(value, "allow" | "deny") => bad("allow or deny"),
-        "docker-socket" if !matches!(value, "swarm" | "engine") => bad("swarm or engine"),
-        "volume-on-node-loss" if !matches!(value, "wait" | "start-empty" | "restore") => {
-            bad("wait, start-empty or restore")
-        }
-        "devices" if value != "*" && !value.split(',').all(|path| path.trim().starts_with('/')) => {
+        (_, ValueType::Choice(words)) if !words.contains(&value) => bad(&labels::alternatives(words)),
+        (_, ValueType::Size) => opts::bytes(value).map(drop),
+        (labels::POLICY_DEVICES, _) if value != "*" && !value.split(',').all(|path| path.trim().starts_with('/')) => {
             bad("comma-separated absolute paths, or *")
         }
-        "image-cleanup" if !matches!(value, "on" | "off") && opts::duration(value).is_err() => {
+        (labels::POLICY_IMAGE_CLEANUP, _) if !matches!(value, "on" | "off") && opts::duration(value).is_err() => {
             bad("on, off, or a grace period such as 24h")
         }
-        "log-rotation" if !matches!(value, "on" | "off") => bad("on or off"),
-        "encryption" if !matches!(value, "all" | "per-network") => bad("all or per-network"),
-        "shm-size" => opts::bytes(value).map(drop),
         // The daemon validates the backup policies, because their values depend on each other.
         _ => Ok(()),
     };
@@ -254,29 +205,29 @@ impl PolicyFlags {
         }
         let after = self.autopilot_after.as_ref().map(|(text, _)| text);
         for (label, value) in [
-            (AUTOPILOT, self.autopilot.as_ref()),
-            (AUTOPILOT_AFTER, after),
-            (REBALANCE, self.rebalance.as_ref()),
-            (ROUTE_NODES, self.route_nodes.as_ref()),
-            (ROUTE_DNS, self.route_dns.as_ref()),
-            (ROUTE_DNS_TTL, self.route_dns_ttl.as_ref()),
-            (ROUTE_TRAEFIK, self.route_traefik_labels.as_ref()),
-            (ROUTE_TRAEFIK_CONFIG, self.route_traefik_config.as_ref()),
-            (ROUTE_MIDDLEWARES, self.route_middlewares.as_ref()),
-            (ROUTE_ENTRYPOINTS, self.route_entrypoints.as_ref()),
-            (ROUTE_ANY_HOST, self.route_any_host.as_ref()),
-            (ROUTE_LOG, self.route_log.as_ref()),
-            (ROUTE_PROXY_PROTOCOL, self.route_proxy_protocol.as_ref()),
-            (ROUTE_TRUSTED_PROXIES, self.route_trusted_proxies.as_ref()),
-            (ROUTE_RESERVED, self.route_reserved.as_ref()),
-            (ACME_SERVER, self.acme_server.as_ref()),
-            (ACME_EMAIL, self.acme_email.as_ref()),
-            (ACME_CA, acme_ca.as_ref()),
-            (ACME_DNS_PROVIDER, self.acme_dns_provider.as_ref()),
-            (ACME_DNS_SECRET, self.acme_dns_secret.as_ref()),
-            (ACME_DNS_RESOLVERS, self.acme_dns_resolvers.as_ref()),
-            (ACME_WILDCARDS, self.acme_wildcards.as_ref()),
-            (ACME_EAB_SECRET, self.acme_eab_secret.as_ref()),
+            (labels::AUTOPILOT, self.autopilot.as_ref()),
+            (labels::AUTOPILOT_AFTER, after),
+            (labels::REBALANCE, self.rebalance.as_ref()),
+            (labels::ROUTE_NODES, self.route_nodes.as_ref()),
+            (labels::ROUTE_DNS, self.route_dns.as_ref()),
+            (labels::ROUTE_DNS_TTL, self.route_dns_ttl.as_ref()),
+            (labels::ROUTE_TRAEFIK_LABELS, self.route_traefik_labels.as_ref()),
+            (labels::ROUTE_TRAEFIK_CONFIG, self.route_traefik_config.as_ref()),
+            (labels::ROUTE_MIDDLEWARES, self.route_middlewares.as_ref()),
+            (labels::ROUTE_ENTRYPOINTS, self.route_entrypoints.as_ref()),
+            (labels::ROUTE_ANY_HOST, self.route_any_host.as_ref()),
+            (labels::ROUTE_LOG, self.route_log.as_ref()),
+            (labels::ROUTE_PROXY_PROTOCOL, self.route_proxy_protocol.as_ref()),
+            (labels::ROUTE_TRUSTED_PROXIES, self.route_trusted_proxies.as_ref()),
+            (labels::ROUTE_RESERVED, self.route_reserved.as_ref()),
+            (labels::ACME_SERVER, self.acme_server.as_ref()),
+            (labels::ACME_EMAIL, self.acme_email.as_ref()),
+            (labels::ACME_CA, acme_ca.as_ref()),
+            (labels::ACME_DNS_PROVIDER, self.acme_dns_provider.as_ref()),
+            (labels::ACME_DNS_SECRET, self.acme_dns_secret.as_ref()),
+            (labels::ACME_DNS_RESOLVERS, self.acme_dns_resolvers.as_ref()),
+            (labels::ACME_WILDCARDS, self.acme_wildcards.as_ref()),
+            (labels::ACME_EAB_SECRET, self.acme_eab_secret.as_ref()),
         ] {
             labels.extend(value.map(|value| (label.to_owned(), value.clone())));
         }
@@ -369,6 +320,19 @@ mod tests {
         ] {
             let error = labels(&args, json!({})).unwrap_err();
             assert!(error.contains(want), "{args:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn declared_flags_set_their_labels() {
+        // `apply` reads the value of `--acme-ca` from a file.
+        for label in labels::of(labels::Object::Swarm).filter(|label| label.name != labels::ACME_CA) {
+            let labels::Flag::Named(name) = label.flag else { continue };
+            let values = if let ValueType::Choice(words) = label.value { words } else { &["5s"][..] };
+            for &value in values {
+                let key = label.name;
+                assert_eq!(labels(&[&format!("--{name}"), value], json!({})), Ok(json!({key: value})));
+            }
         }
     }
 

@@ -4,13 +4,12 @@ use super::state::{Cluster, ClusterDir, DevNode};
 use super::{DevClient, DevError, EngineKind, show};
 use crate::format::count;
 use engine::{ContainerSummary, DockerEngine, DockerOptions, Engine as _, EngineError, NetworkState, Networks as _};
+use labels::CONTAINER_NODE;
 use rustix::process::Signal;
 use std::time::Duration;
 
 /// The label that identifies a container's node.
 const NODE_LABEL: &str = "com.docker.swarm.node.id";
-/// The label that identifies the node that created a network.
-const NETWORK_OWNER_LABEL: &str = "com.swarmlite.node";
 /// The label with a task's name, which is also its container's name.
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 /// How long to wait for a killed process to exit.
@@ -121,7 +120,7 @@ async fn remove_networks(cluster: &Cluster) -> Result<(), DevError> {
     let engine_failed = |error: EngineError| failed(error.to_string());
     let engine = engine_at(&cluster.docker_host)?;
     let is_own = |found: &NetworkState| {
-        let owner = found.labels.get(NETWORK_OWNER_LABEL);
+        let owner = found.labels.get(CONTAINER_NODE);
         owner.is_some_and(|owner| cluster.nodes.iter().any(|node| node.node_id == *owner))
     };
     for network in engine.networks().await.map_err(engine_failed)?.iter().filter(|found| is_own(found)) {

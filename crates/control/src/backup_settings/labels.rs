@@ -7,25 +7,25 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// The service label with the cron schedule of the backups.
-pub const SCHEDULE_LABEL: &str = "swarmlite.backup.schedule";
+pub const SCHEDULE_LABEL: &str = labels::BACKUP_SCHEDULE;
 /// The service label with the time zone of the schedule.
-pub const TIMEZONE_LABEL: &str = "swarmlite.backup.timezone";
+pub const TIMEZONE_LABEL: &str = labels::BACKUP_TIMEZONE;
 /// The service label with the retention policy.
-pub const KEEP_LABEL: &str = "swarmlite.backup.keep";
+pub const KEEP_LABEL: &str = labels::BACKUP_KEEP;
 /// The service label with the backup method: `stop`, `command` or `live`.
-pub const METHOD_LABEL: &str = "swarmlite.backup.method";
+pub const METHOD_LABEL: &str = labels::BACKUP_METHOD;
 /// The service label with the command that runs before each backup.
-pub const COMMAND_LABEL: &str = "swarmlite.backup.command";
+pub const COMMAND_LABEL: &str = labels::BACKUP_COMMAND;
 /// The service label with the cron schedule of the restore drills.
-pub const VERIFY_LABEL: &str = "swarmlite.backup.verify";
+pub const VERIFY_LABEL: &str = labels::BACKUP_VERIFY;
 /// The service label with the command that replaces the health check in a restore drill.
-pub const VERIFY_COMMAND_LABEL: &str = "swarmlite.backup.verify-command";
+pub const VERIFY_COMMAND_LABEL: &str = labels::BACKUP_VERIFY_COMMAND;
 /// The service label with the time that the container of a restore drill has to pass its test.
-pub const VERIFY_TIMEOUT_LABEL: &str = "swarmlite.backup.verify-timeout";
+pub const VERIFY_TIMEOUT_LABEL: &str = labels::BACKUP_VERIFY_TIMEOUT;
 /// The labels of restore drills.
 pub const DRILL_LABELS: [&str; 3] = [VERIFY_LABEL, VERIFY_COMMAND_LABEL, VERIFY_TIMEOUT_LABEL];
 /// The service label that sets how long a node must be lost before its volumes are restored elsewhere.
-pub const RESTORE_AFTER_LABEL: &str = "swarmlite.volume.restore-after";
+pub const RESTORE_AFTER_LABEL: &str = labels::VOLUME_RESTORE_AFTER;
 /// The labels that [`ServiceBackup::from_labels`] reads.
 pub const SERVICE_LABELS: [&str; 9] = [
     SCHEDULE_LABEL,
@@ -40,15 +40,15 @@ pub const SERVICE_LABELS: [&str; 9] = [
 ];
 
 /// The swarm label with the location of the repository.
-pub const REPOSITORY_LABEL: &str = "swarmlite.policy.backup-repository";
+pub const REPOSITORY_LABEL: &str = labels::POLICY_BACKUP_REPOSITORY;
 /// The swarm label with the name of the secret that holds the repository's credentials.
-pub const SECRET_LABEL: &str = "swarmlite.policy.backup-secret";
+pub const SECRET_LABEL: &str = labels::POLICY_BACKUP_SECRET;
 /// The swarm label with the cron schedule, in UTC, for backing up the swarm's state.
-pub const STATE_SCHEDULE_LABEL: &str = "swarmlite.policy.backup-schedule";
+pub const STATE_SCHEDULE_LABEL: &str = labels::POLICY_BACKUP_SCHEDULE;
 /// The swarm label with the retention policy for the backups of the swarm's state.
-pub const STATE_KEEP_LABEL: &str = "swarmlite.policy.backup-keep";
+pub const STATE_KEEP_LABEL: &str = labels::POLICY_BACKUP_KEEP;
 /// The swarm label with the cron schedule, in UTC, for checking the repository.
-pub const CHECK_LABEL: &str = "swarmlite.policy.backup-check";
+pub const CHECK_LABEL: &str = labels::POLICY_BACKUP_CHECK;
 /// The labels that [`SwarmBackup::from_labels`] reads.
 pub const SWARM_LABELS: [&str; 5] =
     [REPOSITORY_LABEL, SECRET_LABEL, STATE_SCHEDULE_LABEL, STATE_KEEP_LABEL, CHECK_LABEL];
@@ -60,7 +60,7 @@ pub const DEFAULT_RETENTION: BackupRetention =
 pub const RESTORE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
 
 /// The prefix of the service labels that configure backups.
-const SERVICE_PREFIX: &str = "swarmlite.backup.";
+const SERVICE_PREFIX: &str = labels::BACKUP_PREFIX;
 /// The command that configures a repository, for messages.
 pub const REPOSITORY_REMEDY: &str =
     "run `swarmlite swarm update --policy backup-repository=LOCATION --policy backup-secret=SECRET`";
@@ -270,7 +270,7 @@ impl SwarmBackup {
                 Some(label) => Err(format!(
                     "the swarm label {label} requires a repository: add `--policy backup-repository=LOCATION`, or \
                      remove the label with `--policy {}=`",
-                    label.trim_start_matches("swarmlite.policy.")
+                    label.trim_start_matches(labels::POLICY_PREFIX)
                 )),
             };
         };

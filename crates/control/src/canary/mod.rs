@@ -15,7 +15,7 @@ pub use analysis::{AnalysisResult, analyze};
 pub use lifecycle::rollback_reason;
 pub use model::CanaryPhase;
 pub use policy::{
-    AUTO_PROMOTE_LABEL, AutoPromotion, COUNT_LABEL, CanaryError, CanaryPolicy, LABELS, TRAFFIC_LABEL, TimeoutAction,
+    AUTO_PROMOTE_LABEL, AutoPromotion, COUNT_LABEL, CanaryError, CanaryPolicy, TRAFFIC_LABEL, TimeoutAction,
 };
 pub use status::{CanaryStatus, traffic_percent};
 pub use traffic::{CanaryTraffic, TrafficComparison};

@@ -6,13 +6,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The label with the number of canaries.
-pub const COUNT_LABEL: &str = "swarmlite.update.canary";
+pub const COUNT_LABEL: &str = labels::UPDATE_CANARY;
 /// The label with the percentage of routed requests that go to the canaries.
-pub const TRAFFIC_LABEL: &str = "swarmlite.update.canary-traffic";
+pub const TRAFFIC_LABEL: &str = labels::UPDATE_CANARY_TRAFFIC;
 /// The label with the options of automatic promotion.
-pub const AUTO_PROMOTE_LABEL: &str = "swarmlite.update.canary-auto-promote";
-/// All canary labels.
-pub const LABELS: [&str; 3] = [COUNT_LABEL, TRAFFIC_LABEL, AUTO_PROMOTE_LABEL];
+pub const AUTO_PROMOTE_LABEL: &str = labels::UPDATE_CANARY_AUTO_PROMOTE;
 
 /// The maximum number of canaries. Their IDs are stored in the service and sent to every proxy.
 const COUNT_MAX: u64 = 1000;

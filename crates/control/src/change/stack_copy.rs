@@ -115,7 +115,7 @@ impl Member<'_> {
         if let Some(port) = ports.find(|port| port.published_port != 0) {
             return Err(format!("it publishes port {}; omit the published port, or use a route", port.published_port));
         }
-        if let Some(label) = spec.labels.keys().find(|label| label.starts_with("swarmlite.backup.")) {
+        if let Some(label) = spec.labels.keys().find(|label| label.starts_with(labels::BACKUP_PREFIX)) {
             return Err(format!("a copy is not backed up; remove the label {label:.100}"));
         }
         if spec.cron.is_some() && !self.copy.runs_cron {

@@ -149,7 +149,7 @@ fn problems(parsed: &ParsedLabels) -> impl Iterator<Item = (&str, String)> {
         ))
     }
     let errors = parsed.errors.iter().map(|error| {
-        let flag = if error.label == "swarmlite.route.middlewares" { " (--route-middlewares)" } else { "" };
+        let flag = if error.label == labels::ROUTE_MIDDLEWARES { " (--route-middlewares)" } else { "" };
         (error.route.as_str(), format!("{}{flag}: {}", error.label, error.expose_message()))
     });
     errors.chain(parsed.routes.iter().filter_map(unresolved))

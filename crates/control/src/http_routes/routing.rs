@@ -47,7 +47,7 @@ pub fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: V
 /// Returns true for a secret that `basicauth.usersfile` can name. Every route node receives its data.
 pub fn is_users_file(object: &store::Object) -> bool {
     let store::Object::Secret(secret) = object else { return false };
-    secret.spec.labels.get(routes::USERS_FILE_LABEL).is_some_and(|value| matches!(value.as_str(), "true" | "yes"))
+    secret.spec.labels.get(labels::HTPASSWD).is_some_and(|value| matches!(value.as_str(), "true" | "yes"))
 }
 
 /// If the route uses `basicauth.usersfile` and a manager or route node is too old to support it, returns a message that

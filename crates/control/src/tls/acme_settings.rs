@@ -9,15 +9,15 @@ use std::net::{IpAddr, SocketAddr};
 use store::{Kind, Snapshot};
 
 /// The label that selects the DNS provider.
-pub const PROVIDER_LABEL: &str = "swarmlite.acme.dns-provider";
+pub const PROVIDER_LABEL: &str = labels::ACME_DNS_PROVIDER;
 /// The label that names the secret with the DNS provider's credentials.
-pub const DNS_SECRET_LABEL: &str = "swarmlite.acme.dns-secret";
+pub const DNS_SECRET_LABEL: &str = labels::ACME_DNS_SECRET;
 /// The label that lists recursive resolvers.
-pub const RESOLVERS_LABEL: &str = "swarmlite.acme.dns-resolvers";
+pub const RESOLVERS_LABEL: &str = labels::ACME_DNS_RESOLVERS;
 /// The label that lists wildcard names to order certificates for.
-pub const WILDCARDS_LABEL: &str = "swarmlite.acme.wildcards";
+pub const WILDCARDS_LABEL: &str = labels::ACME_WILDCARDS;
 /// The label that names the secret for external account binding.
-pub const EAB_SECRET_LABEL: &str = "swarmlite.acme.eab-secret";
+pub const EAB_SECRET_LABEL: &str = labels::ACME_EAB_SECRET;
 /// All labels of these settings.
 pub const LABELS: [&str; 5] = [PROVIDER_LABEL, DNS_SECRET_LABEL, RESOLVERS_LABEL, WILDCARDS_LABEL, EAB_SECRET_LABEL];
 /// The default port of DNS servers.

@@ -2,7 +2,7 @@
 
 use docker_api::ServiceSpec;
 use model::StackCopy;
-use routes::{Host, NativeRoute, ROUTE_LABEL, RuleSyntax, bound_hosts};
+use routes::{Host, NativeRoute, RuleSyntax, bound_hosts};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -51,7 +51,7 @@ pub(super) fn rule_syntax(label: &str) -> Option<RuleSyntax> {
 pub(super) fn hosts_of(spec: &ServiceSpec) -> Vec<String> {
     let mut hosts: Vec<Host> = Vec::new();
     for (label, value) in &spec.labels {
-        if label == ROUTE_LABEL {
+        if label == labels::ROUTE {
             hosts.extend(value.split(',').filter_map(|route| Some(route.trim().parse::<NativeRoute>().ok()?.host)));
         } else if let Some(syntax) = rule_syntax(label) {
             hosts.extend(host_matchers(syntax, value).into_iter().flat_map(|(_, hosts)| hosts));

@@ -4,16 +4,13 @@ mod route_labels;
 #[cfg(test)]
 mod tests;
 
-use docker_api::{HOST_IP_LABEL, Mount, ServiceSpec};
-use model::{DependencySpec, OnNodeLoss, StackCopy, familiar_name};
-use stack::{DEPENDS_ON_LABEL, IMAGE_LABEL, SECRET_ENV_LABEL, STACK_LABEL, Stack, StackService};
+use docker_api::{Mount, ServiceSpec};
+use labels::{BACKUP_PREFIX, CRON_SCHEDULE, DEPENDS_ON, DEVICES, InCopy, Object, SECRET_ENV, VOLUME_ON_NODE_LOSS};
+use model::{StackCopy, familiar_name};
+use stack::{IMAGE_LABEL, STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-const SCHEDULE_LABEL: &str = "swarmlite.cron.schedule";
-const DEVICES_LABEL: &str = "swarmlite.devices";
-const BACKUP_LABELS: &str = "swarmlite.backup.";
-const RESTORE_AFTER_LABEL: &str = "swarmlite.volume.restore-after";
 const VXLAN_ID_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 /// The engine's own networks, on which services have no names.
 const PREDEFINED: [&str; 3] = ["host", "bridge", "none"];
@@ -74,6 +71,7 @@ pub(super) fn rewrite(stack: &mut Stack, settings: Settings<'_>) -> Result<Rewri
         rewriter.isolate_attachments(spec, &networks);
         rewriter.remove_ports(spec);
         rewriter.remove_backups(spec);
+        rewriter.remove_declared(Object::Service, &spec.name, &mut spec.labels);
     }
     if !rewriter.errors.is_empty() {
         return Err(rewriter.errors.into_iter().collect());
@@ -108,6 +106,12 @@ fn remove_labels(labels: &mut BTreeMap<String, String>, is_selected: impl Fn(&st
     labels.len() < before
 }
 
+/// Returns whether a label belongs to backups. That includes unknown labels with their prefix.
+fn is_backup(name: &str) -> bool {
+    name.starts_with(BACKUP_PREFIX)
+        || labels::find(name).is_some_and(|label| label.in_copy == InCopy::RemovedWithBackups)
+}
+
 /// Quotes a word for a shell, if it needs that.
 fn quoted(word: &str) -> String {
     if word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c)) {
@@ -121,6 +125,18 @@ fn quoted(word: &str) -> String {
 impl Rewriter<'_> {
     fn note(&mut self, text: &'static str, subject: &str) {
         self.notes.entry(text).or_default().insert(subject.to_owned());
+    }
+
+    /// Removes the labels that are declared as [`InCopy::Removed`] from the object with this name.
+    fn remove_declared(&mut self, object: Object, name: &str, given: &mut BTreeMap<String, String>) {
+        for label in labels::of(object) {
+            if let InCopy::Removed(consequence) = label.in_copy
+                && given.remove(label.name).is_some()
+                && let Some(text) = consequence
+            {
+                self.note(text, name);
+            }
+        }
     }
 
     fn is_shared(&self, name: &str) -> bool {
@@ -175,7 +191,7 @@ impl Rewriter<'_> {
 
     /// Leaves out the scheduled jobs. Without only its schedule, a job would run at once.
     fn omit_scheduled_jobs(&mut self, stack: &mut Stack) {
-        let is_scheduled = |service: &StackService| service.spec.labels.contains_key(SCHEDULE_LABEL);
+        let is_scheduled = |service: &StackService| service.spec.labels.contains_key(CRON_SCHEDULE);
         let (jobs, others): (Vec<_>, Vec<_>) = take(&mut stack.services).into_iter().partition(is_scheduled);
         stack.services = others;
         for job in jobs {
@@ -187,7 +203,7 @@ impl Rewriter<'_> {
                 }
                 service.depends_on.remove(name);
                 let keep = |entry: &str| (entry.split(':').next() != Some(name)).then(|| entry.to_owned());
-                edit_list(&mut service.spec.labels, DEPENDS_ON_LABEL, keep);
+                edit_list(&mut service.spec.labels, DEPENDS_ON, keep);
             }
         }
     }
@@ -242,13 +258,12 @@ impl Rewriter<'_> {
         let (mut secrets, mut configs) = (Names::new(), Names::new());
         for mut secret in take(&mut stack.secrets) {
             self.rename_object("secret", &mut secret.name, stack, &mut secrets);
-            if secret.labels.remove(DependencySpec::CERTIFICATE).is_some() {
-                self.note("the proxy does not serve the certificates in the copy's secrets", &secret.name);
-            }
+            self.remove_declared(Object::Secret, &secret.name, &mut secret.labels);
             stack.secrets.push(secret);
         }
         for mut config in take(&mut stack.configs) {
             self.rename_object("config", &mut config.name, stack, &mut configs);
+            self.remove_declared(Object::Config, &config.name, &mut config.labels);
             stack.configs.push(config);
         }
         for (mut name, command) in take(&mut stack.secret_commands) {
@@ -256,7 +271,7 @@ impl Rewriter<'_> {
             stack.secret_commands.insert(name, command);
         }
         for StackService { spec, .. } in &mut stack.services {
-            edit_list(&mut spec.labels, SECRET_ENV_LABEL, |entry| {
+            edit_list(&mut spec.labels, SECRET_ENV, |entry| {
                 let renamed =
                     entry.split_once('=').and_then(|(variable, name)| Some((variable, secrets.get(name.trim())?)));
                 Some(renamed.map_or_else(|| entry.to_owned(), |(variable, name)| format!("{variable}={name}")))
@@ -278,7 +293,7 @@ impl Rewriter<'_> {
 
     fn isolate_mounts(&mut self, spec: &mut ServiceSpec) {
         let service = spec.name.as_str();
-        let devices = spec.labels.get(DEVICES_LABEL).map_or("", String::as_str).split(',');
+        let devices = spec.labels.get(DEVICES).map_or("", String::as_str).split(',');
         for path in devices.filter_map(|device| device.trim().split(':').next()).filter(|path| !path.is_empty()) {
             self.require_shared(service, "device", path);
         }
@@ -351,17 +366,14 @@ impl Rewriter<'_> {
 
     /// Removes all published ports. A port that the swarm assigned could expose what the file binds to one address.
     fn remove_ports(&mut self, spec: &mut ServiceSpec) {
-        spec.labels.remove(HOST_IP_LABEL);
-        spec.labels.remove(model::PortConfig::ALLOW_FROM_LABEL);
         if spec.endpoint_spec.as_mut().is_some_and(|endpoint| !take(&mut endpoint.ports).is_empty()) {
             self.note("the copy publishes no ports, so use `swarmlite service port-forward`", &spec.name);
         }
     }
 
     fn remove_backups(&mut self, spec: &mut ServiceSpec) {
-        let is_backup = |label: &str| label.starts_with(BACKUP_LABELS) || label == RESTORE_AFTER_LABEL;
         let mut had_backups = remove_labels(&mut spec.labels, is_backup);
-        if let Some(policy) = spec.labels.get_mut(OnNodeLoss::LABEL).filter(|policy| policy.trim() == "restore") {
+        if let Some(policy) = spec.labels.get_mut(VOLUME_ON_NODE_LOSS).filter(|policy| policy.trim() == "restore") {
             "wait".clone_into(policy);
             had_backups = true;
         }

@@ -4,9 +4,8 @@ use super::hosts::hosts_of;
 use crate::context::Context;
 use crate::error::CommandError;
 use docker_api::{RouteSummary, ServiceSpec, Swarm};
+use labels::ACME_SERVER;
 use stack::StackService;
-
-const ACME_SERVER_LABEL: &str = "swarmlite.acme.server";
 
 /// Returns a URL for each host of the services. The copy's main host comes first.
 ///
@@ -25,7 +24,7 @@ pub async fn copy_urls(ctx: &dyn Context, services: &[StackService]) -> Result<V
     hosts.dedup_by(|later, earlier| later.0 == earlier.0);
     let routes: Vec<RouteSummary> = ctx.client().get("/swarmlite/routes", &[]).await?;
     let swarm: Swarm = ctx.client().get("/swarm", &[]).await?;
-    let has_acme = swarm.spec.labels.get(ACME_SERVER_LABEL).is_some_and(|server| !matches!(server.trim(), "" | "off"));
+    let has_acme = swarm.spec.labels.get(ACME_SERVER).is_some_and(|server| !matches!(server.trim(), "" | "off"));
     let url = |(host, has_tls): (String, bool)| {
         let is_https = serves_https(&routes, &host, has_acme).unwrap_or(has_tls);
         format!("{}://{host}", if is_https { "https" } else { "http" })

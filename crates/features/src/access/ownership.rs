@@ -99,7 +99,7 @@ impl<'a> Scope<'a> {
     /// Returns true if a setting of the swarm names the secret or config, such as the secret of the alert webhook.
     pub(super) fn is_swarm_setting(&self, name: &str) -> bool {
         let mut labels = self.state.cluster().into_iter().flat_map(|cluster| &cluster.spec.labels);
-        labels.any(|(key, value)| key.starts_with("swarmlite.") && value.trim() == name)
+        labels.any(|(key, value)| key.starts_with(labels::PREFIX) && value.trim() == name)
     }
 
     fn known_stacks(&self) -> &BTreeSet<&'a str> {

@@ -12,7 +12,7 @@ use control::http_routes::traefik_labels::Label;
 use control::http_routes::traefik_names::{Names, default_name};
 use labels::{Need, need};
 use model::{Grant, GrantedName, STACK_LABEL, ServiceSpec};
-use routes::{Host, Labels, ROUTE_LABEL, RuleSyntax};
+use routes::{Host, Labels, RuleSyntax};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Kind, Snapshot};
 
@@ -23,7 +23,7 @@ const MACHINE_NAMES: [&str; 5] = ["localhost", "ip6-localhost", "ip6-loopback", 
 /// `stack` is the service's stack, which must be granted.
 pub(super) fn check(state: &Snapshot, grant: &Grant, stack: &str, spec: &ServiceSpec) -> Result<(), Denial> {
     for route in &spec.routes {
-        check_host(grant, ROUTE_LABEL, &route.host)?;
+        check_host(grant, ::labels::ROUTE, &route.host)?;
     }
     let labels = Label::all(&spec.labels);
     if labels.is_empty() {

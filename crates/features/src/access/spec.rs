@@ -7,7 +7,7 @@ use super::denial::Denial;
 use super::hardening::{self, is_tmpfs_volume};
 use super::ownership::{Scope, granted_name, image_name, stack_in};
 use super::routes;
-use control::{backup_settings, canary};
+use labels::{Object, needs_admin};
 use model::{
     AppArmor, ContainerSpec, EndpointSpec, GrantedName, HostAccess, Mount, MountKind, NetworkRequest, NetworkTarget,
     PUSHED_IMAGE_PREFIX, PortConfig, Privileges, ResourceRequirements, Runtime, STACK_LABEL, SeLinux, Seccomp, Service,
@@ -16,31 +16,6 @@ use model::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The `swarmlite.` labels of a service that are harmless, or whose parsed value is checked.
-const ALLOWED_LABELS: [&str; 22] = [
-    "autoscale",
-    "cron.concurrency",
-    "cron.history",
-    "cron.missed-run-window",
-    "cron.schedule",
-    "cron.timezone",
-    "depends-on",
-    "gpus",
-    "mesh.prefer-local",
-    "privileged",
-    "publish.allow-from",
-    "publish.host-ip",
-    "restart.backoff",
-    "restart.backoff-max",
-    "route",
-    "route.body-max",
-    "route.timeout",
-    "secret-env",
-    "shm-size",
-    "shutdown-delay",
-    "update",
-    "volume.on-node-loss",
-];
 /// The prefixes of container and volume labels that the swarm, the engine or Traefik act on.
 const RESERVED_LABELS: [&str; 4] = ["com.swarmlite.", "com.docker.swarm.", "com.docker.volume.", "traefik."];
 /// The placeholders that a volume name may use besides `.Service.Name`. The user does not choose their values.
@@ -441,14 +416,9 @@ fn check_registry_image(reference: &str) -> Result<(), Denial> {
 }
 
 fn check_service_labels(labels: &BTreeMap<String, String>) -> Result<(), Denial> {
-    let is_allowed = |key: &str| {
-        key.strip_prefix("swarmlite.").is_none_or(|name| ALLOWED_LABELS.contains(&name))
-            || canary::LABELS.contains(&key)
-            || backup_settings::SERVICE_LABELS.contains(&key)
-    };
     labels
         .keys()
-        .find(|key| !is_allowed(key))
+        .find(|key| needs_admin(Object::Service, key))
         .map_or(Ok(()), |key| Err(Denial::needs_admin(format!("set the label {key:.100}")).or("remove it")))
 }
 

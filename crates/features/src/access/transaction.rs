@@ -4,12 +4,10 @@ use super::denial::Denial;
 use super::ownership::{Scope, stack_in};
 use super::spec::check_reserved_labels;
 use control::STACK_RECORD_PREFIX;
-use model::{Cluster, Dependency, DependencySpec, Image, Network, NetworkSpec, Service, UpdateBy};
+use model::{Cluster, Dependency, DependencySpec, Image, Network, NetworkSpec, Service};
 use std::collections::BTreeSet;
 use store::{Change, Object, ObjectId, Transaction};
 
-/// The `swarmlite.` labels of a secret or config that affect only the services that refer to it.
-const DEPENDENCY_LABELS: [&str; 2] = [UpdateBy::LABEL, "swarmlite.htpasswd"];
 /// The options of a network that affect only its own traffic.
 const NETWORK_OPTIONS: [&str; 2] = ["encrypted", "com.docker.network.driver.mtu"];
 
@@ -101,7 +99,8 @@ impl Scope<'_> {
         let DependencySpec { name, labels, templating: _ } = &dependency.spec;
         let (kind, name) = (dependency.id.kind().as_str(), name.as_str());
         self.check_stack(kind, name, labels)?;
-        let is_denied = |key: &&String| key.starts_with("swarmlite.") && !DEPENDENCY_LABELS.contains(&key.as_str());
+        // A config may have the same labels as a secret.
+        let is_denied = |key: &&String| labels::needs_admin(labels::Object::Secret, key);
         if let Some(key) = labels.keys().find(is_denied) {
             return Err(Denial::needs_admin(format!("change {kind} {name} with the label {key:.100}")));
         }

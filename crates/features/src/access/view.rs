@@ -74,7 +74,7 @@ impl Scope<'_> {
 
     fn serves_swarm(&self, dependency: &Dependency) -> bool {
         let spec = &dependency.spec;
-        spec.labels.keys().any(|key| key.starts_with("swarmlite.") && key != UpdateBy::LABEL)
+        spec.labels.keys().any(|key| key.starts_with(labels::PREFIX) && key != UpdateBy::LABEL)
             || self.is_swarm_setting(spec.name.as_str())
     }
 }

@@ -110,7 +110,7 @@ impl Scope<'_> {
                 }
             }
             for spec in linked(version, versions).into_iter().map(|holder| holder.spec) {
-                let labels = spec.labels.iter().filter(|(key, _)| key.starts_with("swarmlite.backup."));
+                let labels = spec.labels.iter().filter(|(key, _)| key.starts_with(labels::BACKUP_PREFIX));
                 all.extend(labels.map(|(key, value)| effect(&spec.name, Setting::Backup(key, value))));
                 all.extend(self.node_loss(spec, volume).map(|setting| effect(&spec.name, setting)));
             }

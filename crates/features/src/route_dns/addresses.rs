@@ -4,7 +4,7 @@ use model::Node;
 use std::net::{IpAddr, SocketAddr};
 
 /// The node label with the public addresses: IP addresses separated by commas, or `none`.
-pub const PUBLIC_ADDR_LABEL: &str = "swarmlite.public-addr";
+pub const PUBLIC_ADDR_LABEL: &str = labels::PUBLIC_ADDR;
 /// The maximum number of public addresses of one node.
 const ADDRESSES_MAX: usize = 4;
 

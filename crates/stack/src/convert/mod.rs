@@ -34,7 +34,7 @@ pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// The label that lists a service's dependencies. The swarm waits for them before it starts or updates the service.
-pub const DEPENDS_ON_LABEL: &str = "swarmlite.depends-on";
+pub const DEPENDS_ON_LABEL: &str = labels::DEPENDS_ON;
 
 /// The objects of a stack.
 #[derive(Debug, Clone, PartialEq, Default)]

@@ -9,7 +9,7 @@ use docker_api::{ContainerSpec, FileTarget, SecretReference};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The service label that lists `VARIABLE=SECRET_NAME` entries, sorted by variable and separated by commas.
-pub const SECRET_ENV_LABEL: &str = "swarmlite.secret-env";
+pub const SECRET_ENV_LABEL: &str = labels::SECRET_ENV;
 
 /// The start of the target of a reference that exists only for a variable. The rest is the secret's name.
 const TARGET_PREFIX: &str = ".swarmlite-env.";

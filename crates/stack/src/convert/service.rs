@@ -123,17 +123,18 @@ pub(super) fn service(
         field.note(format_args!("`platform: {platform}` is ignored: use OS/ARCHITECTURE, such as `linux/amd64`"));
     }
     let mut labels = scope.label(deploy.labels("labels"));
-    let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
+    let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with(labels::PREFIX);
     let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
     // Traefik and Swarmlite labels belong in `deploy.labels`, not on the container. Warn if the container has such
     // labels and `deploy.labels` has none. The check is stricter for backup and volume labels, because data is at risk:
     // warn if any of them is on the container but not in `deploy.labels`.
-    let protects_data = |label: &str| label.starts_with("swarmlite.backup.") || label.starts_with("swarmlite.volume.");
+    let protects_data =
+        |label: &str| label.starts_with(labels::BACKUP_PREFIX) || label.starts_with(labels::VOLUME_PREFIX);
     let misplaced_data = container.labels.keys().find(|label| protects_data(label) && !labels.contains_key(*label));
     if let Some(label) = misplaced_data.or(misplaced_route) {
         field.note(format_args!("the label `{label}` has no effect on the container: move it to `deploy.labels`"));
     }
-    labels.extend(gpus.or(all_gpus).map(|gpus| ("swarmlite.gpus".to_owned(), gpus)));
+    labels.extend(gpus.or(all_gpus).map(|gpus| (labels::GPUS.to_owned(), gpus)));
     labels.extend(access_labels);
     if let Some(environment) = environment {
         secret_env::convert(&environment, definitions, &mut container, &mut labels);
@@ -205,16 +206,16 @@ fn dependencies(
 fn host_access_labels(service: &mut Section<'_>) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     if service.flag("privileged") {
-        labels.insert("swarmlite.privileged".to_owned(), "true".to_owned());
+        labels.insert(labels::PRIVILEGED.to_owned(), "true".to_owned());
     }
     let devices = service.take("devices").map(|devices| devices.one_or_many()).unwrap_or_default();
     let devices: Vec<String> = devices.iter().filter_map(device).collect();
     if !devices.is_empty() {
-        labels.insert("swarmlite.devices".to_owned(), devices.join(","));
+        labels.insert(labels::DEVICES.to_owned(), devices.join(","));
     }
     let shared_memory = service.text("shm_size");
     if !shared_memory.is_empty() {
-        labels.insert("swarmlite.shm-size".to_owned(), shared_memory);
+        labels.insert(labels::SHM_SIZE.to_owned(), shared_memory);
     }
     labels
 }

@@ -5,6 +5,7 @@
 
 use super::redact::{REDACTED, Redactor, credentials};
 use Rule::{Env, Hidden, Labels, Object, Plain, Text};
+use labels::InBundle;
 use serde_json::{Map, Value};
 
 /// The redaction rule for a JSON value. For an array, the rule applies to each element.
@@ -18,31 +19,14 @@ pub(super) enum Rule {
     Hidden,
     /// `NAME=VALUE`, whose value is hidden.
     Env,
-    /// A map whose values are hidden, except those of [`LABELS`].
+    /// A map whose values are hidden, except those that [`is_kept_label`] selects.
     Labels,
     /// An object. Each entry has field names, separated by spaces, and their rule.
     Object(&'static [(&'static str, Rule)]),
 }
 
-/// The labels whose values are kept: each entry has a prefix, and the names that may follow it.
-const LABELS: &[(&str, &str)] = &[
-    ("com.docker.stack.", "namespace image"),
-    ("traefik.", "enable"),
-    ("swarmlite.", "route autoscale shutdown-delay depends-on update privileged devices shm-size gpus docker-socket"),
-    ("swarmlite.", "rebalance autopilot autopilot.after spare-manager ssh mesh.prefer-local secret-env public-addr"),
-    ("swarmlite.acme.", "server dns-provider dns-resolvers dns-secret eab-secret wildcards"),
-    ("swarmlite.alert.", "secret heartbeat-secret format delay name mute"),
-    ("swarmlite.backup.", "schedule timezone keep method verify verify-timeout"),
-    ("swarmlite.cron.", "schedule timezone missed-run-window concurrency history"),
-    ("swarmlite.policy.", "privileged gpus devices shm-size docker-socket volume-on-node-loss image-cleanup"),
-    ("swarmlite.policy.", "log-rotation backup-secret backup-schedule backup-keep backup-check encryption"),
-    ("swarmlite.publish.", "host-ip allow-from"),
-    ("swarmlite.restart.", "backoff backoff-max"),
-    ("swarmlite.route.", "timeout body-max nodes traefik-labels traefik-config middlewares entrypoints any-host"),
-    ("swarmlite.route.", "log proxy-protocol trusted-proxies dns dns-ttl"),
-    ("swarmlite.update.", "canary canary-traffic canary-auto-promote"),
-    ("swarmlite.volume.", "on-node-loss restore-after"),
-];
+/// The labels of other programs whose values are kept.
+const FOREIGN_LABELS: [&str; 3] = ["com.docker.stack.namespace", "com.docker.stack.image", "traefik.enable"];
 
 /// The keys of `daemon.toml` whose values are kept. The TLS settings are paths.
 const SETTINGS: &str = "data-dir raft-reserve socket socket-group api-addr api-tls-ca api-tls-cert api-tls-key \
@@ -269,8 +253,8 @@ fn lists(names: &str, name: &str) -> bool {
     names.split(' ').any(|listed| listed == name)
 }
 
-fn is_kept_label(label: &str) -> bool {
-    LABELS.iter().any(|&(prefix, names)| label.strip_prefix(prefix).is_some_and(|name| lists(names, name)))
+fn is_kept_label(name: &str) -> bool {
+    FOREIGN_LABELS.contains(&name) || labels::find(name).is_some_and(|label| label.in_bundle == InBundle::Shown)
 }
 
 /// Tells `redactor` which strings of a response are hidden, and which are kept.
@@ -363,6 +347,23 @@ mod tests {
             "Spec": {"CAConfig": ca, "Labels": {"swarmlite.route.log": "on", "swarmlite.route.new": REDACTED}},
         });
         assert_eq!(kept(SWARM, &swarm), expected);
+    }
+
+    #[test]
+    fn only_labels_that_are_declared_as_shown_keep_their_values() {
+        for name in ["swarmlite.backup.schedule", "swarmlite.ssh", "com.docker.stack.image", "traefik.enable"] {
+            assert!(is_kept_label(name), "{name}");
+        }
+        for name in [
+            "swarmlite.acme.email",
+            "swarmlite.backup.command",
+            "swarmlite.backup.verify-command",
+            "swarmlite.policy.backup-repository",
+            "swarmlite.ssh.key",
+            "Swarmlite.ssh",
+        ] {
+            assert!(!is_kept_label(name), "{name}");
+        }
     }
 
     #[test]

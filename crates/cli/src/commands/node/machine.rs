@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// The node label that stores the node's SSH destination for `node upgrade`.
-pub(crate) const SSH_LABEL: &str = "swarmlite.ssh";
+pub(crate) const SSH_LABEL: &str = labels::SSH;
 /// The maximum number of machines to inspect or set up concurrently.
 pub(crate) const MAX_PARALLEL: usize = 16;
 /// The maximum number of concurrent SSH logins. It is below ten because all logins might go through the same jump host.

@@ -6,12 +6,12 @@ use crate::format::count;
 use clap::Args;
 use convert::traefik::{self, IMPORTED};
 use docker_api::{Data, SecretOrConfig, SecretOrConfigSpec};
+use labels::{ACME_DNS_PROVIDER, ACME_SERVER, CERTIFICATE};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt as _;
 
-const CERTIFICATE_LABEL: &str = "swarmlite.certificate";
 /// The maximum size of the file, which is enough for several thousand certificates.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -50,19 +50,19 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
             ctx.line(format!("{hosts}: already imported"))?;
             continue;
         }
-        let labels = [(CERTIFICATE_LABEL.to_owned(), IMPORTED.to_owned())].into();
+        let labels = [(CERTIFICATE.to_owned(), IMPORTED.to_owned())].into();
         let spec = SecretOrConfigSpec { name, labels, data: Data(certificate.pem), driver: None, templating: None };
         ctx.client.post("/secrets/create", &[], &spec).await?;
         ctx.line(format!("{hosts}: imported as secret {}, expires at {expiry}", spec.name))?;
     }
     let swarm: Value = ctx.client.get("/swarm", &[]).await?;
     let is_off = |label: &str| matches!(swarm["Spec"]["Labels"][label].as_str(), None | Some("" | "off"));
-    if is_off("swarmlite.acme.server") {
+    if is_off(ACME_SERVER) {
         ctx.note(
             "To obtain and renew certificates, set an ACME server: swarmlite swarm update --acme-server letsencrypt",
         );
     }
-    if has_wildcard && is_off("swarmlite.acme.dns-provider") {
+    if has_wildcard && is_off(ACME_DNS_PROVIDER) {
         ctx.note(
             "To renew wildcard certificates, set --acme-dns-provider and --acme-dns-secret with \
              `swarmlite swarm update`",

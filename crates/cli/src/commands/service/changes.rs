@@ -24,18 +24,22 @@ fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     }
 }
 
+/// Applies a flag for key-value pairs, and its `--…-rm` counterpart.
+pub(super) fn pairs(flags: &Flags, removals: &mut Removals, name: &str, map: &mut BTreeMap<String, String>) {
+    removals.remove_each(flags, &format!("{name}-rm"), |named| map.remove(key(named)).is_some());
+    map.extend(flags.many::<(String, String)>(name));
+}
+
 /// Applies `--label`.
 pub(super) fn labels(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
-    removals.remove_each(flags, "label-rm", |named| spec.labels.remove(key(named)).is_some());
-    let pairs = flags.many::<(String, String)>("label");
     // The last value of a key wins, which for this label would leave the ports of the other values open.
-    let label = model::PortConfig::ALLOW_FROM_LABEL;
-    if pairs.iter().filter(|(name, _)| name == label).count() > 1 {
+    let label = labels::PUBLISH_ALLOW_FROM;
+    if flags.many::<(String, String)>("label").iter().filter(|(name, _)| name == label).count() > 1 {
         return Err(CliError::text(format!(
             "label {label} is given more than once: list all entries in one value, separated by commas"
         )));
     }
-    spec.labels.extend(pairs);
+    pairs(flags, removals, "label", &mut spec.labels);
     Ok(())
 }
 

@@ -5,14 +5,8 @@ use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
 use crate::error::CliError;
 use docker_api::ServiceSpec;
-use routes::{NativeRoute, ROUTE_LABEL};
-
-/// The label that holds a job's cron schedule.
-pub(super) const SCHEDULE: &str = "swarmlite.cron.schedule";
-/// The label that holds the schedule's time zone.
-pub(super) const TIMEZONE: &str = "swarmlite.cron.timezone";
-const DEVICES: &str = "swarmlite.devices";
-const PRIVILEGED: &str = "swarmlite.privileged";
+use labels::{CRON_SCHEDULE, DEVICES, PRIVILEGED, ROUTE};
+use model::NativeRoute;
 
 /// Flags that require a schedule.
 const SCHEDULE_FLAGS: [&str; 4] = ["timezone", "missed-run-window", "concurrency-policy", "run-history"];
@@ -52,7 +46,7 @@ pub(super) fn devices(flags: &Flags, removals: &mut Removals, spec: &mut Service
 
 /// Applies `--route`. All routes are stored in one label and identified by host and path.
 pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
-    let text = spec.labels.remove(ROUTE_LABEL).unwrap_or_default();
+    let text = spec.labels.remove(ROUTE).unwrap_or_default();
     // Keep invalid entries that other clients wrote, so that the daemon rejects them and reports why.
     let route_key = |route: &str| {
         route.parse::<NativeRoute>().map_or(route.to_owned(), |r| NativeRoute { port: None, ..r }.to_string())
@@ -66,7 +60,7 @@ pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
         routes.push(new);
     }
     if !routes.is_empty() {
-        spec.labels.insert(ROUTE_LABEL.to_owned(), routes.join(","));
+        spec.labels.insert(ROUTE.to_owned(), routes.join(","));
     }
     Ok(())
 }
@@ -74,7 +68,7 @@ pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
 /// Checks the cron flags. Only a job may have a schedule. A schedule is required in `cron-job` mode, and with any of
 /// the [`SCHEDULE_FLAGS`].
 pub(super) fn check(flags: &Flags, is_job: bool, spec: &ServiceSpec) -> Result<(), CliError> {
-    let scheduled = spec.labels.contains_key(SCHEDULE);
+    let scheduled = spec.labels.contains_key(CRON_SCHEDULE);
     if flags.text("mode") == "cron-job" && !scheduled {
         return Err(CliError::text("cron-job mode needs a schedule, such as --schedule \"0 3 * * *\""));
     }

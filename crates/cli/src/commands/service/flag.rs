@@ -1,12 +1,14 @@
 //! The definition of one flag of `service create` and `service update`: how it is parsed and applied to a spec.
 
+use super::changes;
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
 use crate::error::CliError;
-use crate::opts;
+use crate::opts::{self, or_empty};
 use clap::builder::{TypedValueParser, ValueParser};
 use clap::{Arg, ArgAction};
 use docker_api::ServiceSpec;
+use labels::{Label, ValueType};
 use std::collections::BTreeMap;
 
 /// Applies a flag to a spec. Called only if the flag or its `--…-rm` counterpart was given.
@@ -48,9 +50,7 @@ pub(super) fn switch(name: &'static str, field: fn(&mut ServiceSpec) -> &mut boo
 /// Creates a flag for key-value pairs.
 pub(super) fn map(name: &'static str, field: fn(&mut ServiceSpec) -> &mut BTreeMap<String, String>) -> Flag {
     Flag::new(name, "list", opts::label).list().on_apply(move |flags, removals, spec| {
-        let map = field(spec);
-        removals.remove_each(flags, &format!("{name}-rm"), |named| map.remove(opts::key(named)).is_some());
-        map.extend(flags.many::<(String, String)>(name));
+        changes::pairs(flags, removals, name, field(spec));
         Ok(())
     })
 }
@@ -78,20 +78,41 @@ pub(super) fn sorted(
 }
 
 /// Creates a flag that Docker does not have. Its value is stored as a service label, so that the unmodified Docker CLI
-/// and stack files can set it too. An empty value removes the label.
-pub(super) fn label(
-    name: &'static str,
+/// and stack files can set it too. An empty value removes the label. The label's declaration determines the flag's name
+/// and parser.
+pub(super) fn label(key: &'static str) -> Flag {
+    match declaration(key).value {
+        ValueType::Choice(words) => label_with(key, "string", or_empty(opts::one_of(words))),
+        ValueType::Duration => label_with(key, "duration", or_empty(opts::duration)),
+        ValueType::Size => label_with(key, "bytes", or_empty(opts::bytes)),
+        ValueType::Count => label_with(key, "uint", or_empty(opts::uint)),
+        ValueType::Percent => label_with(key, "percent", opts::text),
+        ValueType::Schedule => label_with(key, "cron", opts::text),
+        ValueType::TimeZone => label_with(key, "zone", opts::text),
+        ValueType::Options => label_with(key, "options", opts::text),
+        ValueType::List => label_with(key, "list", opts::text),
+        ValueType::Text => label_with(key, "string", opts::text),
+    }
+}
+
+/// Like [`label`], with a custom parser.
+pub(super) fn label_with(
+    key: &'static str,
     value: &'static str,
     parser: impl TypedValueParser<Value = String>,
-    label: &'static str,
 ) -> Flag {
+    let labels::Flag::Named(name) = declaration(key).flag else { panic!("the label {key} declares no flag") };
     Flag::new(name, value, parser).on_apply(move |flags, _, spec| {
         match flags.text(name).trim() {
-            "" => drop(spec.labels.remove(label)),
-            text => drop(spec.labels.insert(label.to_owned(), text.to_owned())),
+            "" => drop(spec.labels.remove(key)),
+            text => drop(spec.labels.insert(key.to_owned(), text.to_owned())),
         }
         Ok(())
     })
+}
+
+fn declaration(key: &str) -> &'static Label {
+    labels::find(key).expect("the flag table uses the constants of declared labels")
 }
 
 // === impl Flag ===
@@ -169,5 +190,28 @@ fn lowercase_initial(text: &str) -> String {
     match text.split_at_checked(1) {
         Some((initial, rest)) if !rest.starts_with(char::is_uppercase) => initial.to_lowercase() + rest,
         _ => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use labels::{Flag, Object};
+
+    #[test]
+    fn declared_flags_exist() {
+        let mut root = crate::app::command();
+        root.build();
+        for (object, noun) in [(Object::Service, "service"), (Object::Swarm, "swarm"), (Object::Node, "node")] {
+            let update = root.find_subcommand(noun).unwrap().find_subcommand("update").unwrap();
+            for label in labels::of(object) {
+                let flag = match label.flag {
+                    Flag::None => continue,
+                    Flag::Named(name) => name.to_owned(),
+                    Flag::Repeated(name) => format!("{name}-add"),
+                    Flag::Policy => "policy".to_owned(),
+                };
+                assert!(update.get_arguments().any(|arg| arg.get_long() == Some(flag.as_str())), "{label:?}");
+            }
+        }
     }
 }

@@ -5,7 +5,7 @@
 //! `service inspect --pretty` is implemented separately in `pretty.rs`, because Docker shows only about half of these
 //! settings, in its own order and format.
 
-use super::flag::{Flag, label, map, sorted, switch, value};
+use super::flag::{Flag, label, label_with, map, sorted, switch, value};
 use super::spec_fields::{
     container, dns, endpoint, health, limits, placement, reservations, resources, restarts, rollbacks, updates,
 };
@@ -137,9 +137,9 @@ fn common_flags() -> Vec<Flag> {
                 "HTTP route to the service, as HOST[/PATH][=CONTAINER_PORT], served by the nodes set with \
                  swarmlite swarm update --route-nodes",
             ),
-        label("route-timeout", "duration", or_empty(opts::duration), routes::TIMEOUT_LABEL)
+        label(labels::ROUTE_TIMEOUT)
             .help("Time to wait for the response to a --route request to start (ns|us|ms|s|m|h) (default: no limit)"),
-        label("route-body-max", "bytes", or_empty(opts::bytes), routes::BODY_LABEL)
+        label(labels::ROUTE_BODY_MAX)
             .help("Maximum body size of HTTP requests to --route (default: no limit)"),
         // Health.
         Flag::new("health-cmd", "string", text).help("Command to run to check health"),
@@ -209,37 +209,32 @@ fn common_flags() -> Vec<Flag> {
         value("rollback-parallelism", "uint", opts::uint, |s| &mut rollbacks(s).parallelism)
             .help("Maximum number of tasks rolled back simultaneously (0 to roll back all at once) (default 1)"),
         // Swarmlite extensions. These flags set labels, and come after the `--label` row so that they override it.
-        label("schedule", "cron", text, extensions::SCHEDULE)
+        label(labels::CRON_SCHEDULE)
             .help("Cron schedule of a job: five fields (\"0 3 * * *\"), or @hourly, @daily, @weekly, @monthly, @yearly"),
-        label("timezone", "zone", text, extensions::TIMEZONE)
+        label(labels::CRON_TIMEZONE)
             .help("Time zone of --schedule, such as Europe/Berlin (default UTC)"),
-        label("missed-run-window", "duration", or_empty(opts::duration), "swarmlite.cron.missed-run-window")
+        label(labels::CRON_MISSED_RUN_WINDOW)
             .help("How late a scheduled run may still start (ns|us|ms|s|m|h) (default 1m)"),
-        label(
-            "concurrency-policy",
-            "string",
-            or_empty(one_of(&["forbid", "allow", "replace"])),
-            "swarmlite.cron.concurrency",
-        )
-        .help("Action when the previous run is still in progress (\"forbid\", \"allow\", \"replace\") (default \"forbid\")"),
-        label("run-history", "uint", |text: &str| opts::uint(text).map(|n| n.to_string()), "swarmlite.cron.history")
+        label(labels::CRON_CONCURRENCY)
+            .help("Action when the previous run is still in progress (\"forbid\", \"allow\", \"replace\") (default \"forbid\")"),
+        label_with(labels::CRON_HISTORY, "uint", |text: &str| opts::uint(text).map(|n| n.to_string()))
             .help("Number of cron job runs to keep in the task history (default 3)"),
-        label("restart-backoff", "string", or_empty(one_of(&["on", "off"])), "swarmlite.restart.backoff")
+        label(labels::RESTART_BACKOFF)
             .help("Increase the restart delay for a task that keeps failing (\"on\", \"off\") (default \"on\")"),
-        label("restart-backoff-max", "duration", or_empty(opts::duration), "swarmlite.restart.backoff-max")
+        label(labels::RESTART_BACKOFF_MAX)
             .help("Maximum delay for --restart-backoff (ns|us|ms|s|m|h) (default 5m)"),
-        label("autoscale", "options", extensions::autoscale_options, docker_api::AUTOSCALE_LABEL).help(
+        label_with(labels::AUTOSCALE, "options", extensions::autoscale_options).help(
             "Scale with the load, such as min=2,max=10,cpu=70, or \"off\". Targets per task: cpu= and memory= (percent \
              of the reservation, or else the limit), requests= (in flight). Delays: down-after= (before scaling down), \
              idle= (before scaling to zero)",
         ),
-        label("shutdown-delay", "duration", or_empty(opts::duration), "swarmlite.shutdown-delay")
+        label(labels::SHUTDOWN_DELAY)
             .help("Time between removing a task from load balancing and stopping it (ns|us|ms|s|m|h) (default 500ms)"),
-        label("update-canary", "uint", or_empty(opts::uint), "swarmlite.update.canary")
+        label(labels::UPDATE_CANARY)
             .help("Number of updated tasks (canaries) to run alongside the old tasks until promotion (0 for none)"),
-        label("update-canary-traffic", "percent", opts::text, "swarmlite.update.canary-traffic")
+        label(labels::UPDATE_CANARY_TRAFFIC)
             .help("Percentage of routed requests that canaries receive (default: in proportion to task counts)"),
-        label("update-canary-auto-promote", "options", opts::text, "swarmlite.update.canary-auto-promote").help(
+        label(labels::UPDATE_CANARY_AUTO_PROMOTE).help(
             "Promote or roll back canaries automatically, based on health, 5xx rate and latency (\"on\", \"off\", or \
              options such as after=5m,requests=100, the minimums for promotion)",
         ),
@@ -251,9 +246,9 @@ fn common_flags() -> Vec<Flag> {
         Flag::switch("privileged")
             .on_apply(extensions::privileged)
             .help("Give extended privileges to the tasks (requires the swarm policy privileged=allow)"),
-        label("shm-size", "bytes", or_empty(opts::bytes), "swarmlite.shm-size")
+        label(labels::SHM_SIZE)
             .help("Size of /dev/shm (requires the swarm policy shm-size=BYTES)"),
-        label("gpus", "gpu-request", or_empty(opts::gpus), "swarmlite.gpus")
+        label_with(labels::GPUS, "gpu-request", or_empty(opts::gpus))
             .help("GPUs (requires the swarm policy gpus=allow): \"all\", a number, or \"device=ID,ID\""),
         Flag::new("device", "list", opts::device)
             .list()

@@ -4,7 +4,7 @@
 use super::{Names, Rewriter, edit_list, remove_labels};
 use crate::copy::hosts::{Hosts, hosts_of, rule_syntax, traefik_object};
 use docker_api::ServiceSpec;
-use routes::{Labels, NativeRoute, ROUTE_LABEL, RuleSyntax};
+use routes::{Labels, NativeRoute, RuleSyntax};
 use stack::{Stack, StackService};
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ pub(super) fn rewrite(rewriter: &mut Rewriter<'_>, stack: &mut Stack, networks: 
     });
     let labels: Vec<String> =
         specs.iter().flat_map(|spec| spec.labels.keys()).map(|l| l.to_ascii_lowercase()).collect();
-    let has_native_routes = labels.iter().any(|label| label == ROUTE_LABEL);
+    let has_native_routes = labels.iter().any(|label| label == labels::ROUTE);
     let mut hosts = None;
     if has_native_routes || labels.iter().any(|label| rule_syntax(label).is_some()) {
         let found: Vec<String> = specs.iter().copied().flat_map(hosts_of).collect();
@@ -77,7 +77,7 @@ pub(super) fn rewrite(rewriter: &mut Rewriter<'_>, stack: &mut Stack, networks: 
 fn remove_unwanted(rewriter: &mut Rewriter<'_>, spec: &mut ServiceSpec) {
     let is_setting = |label: &str| label.starts_with("traefik.") && label != ENABLE_LABEL;
     // This removes the label if it lists no route.
-    edit_list(&mut spec.labels, ROUTE_LABEL, |route| Some(route.to_owned()));
+    edit_list(&mut spec.labels, labels::ROUTE, |route| Some(route.to_owned()));
     if is_disabled(&spec.labels) {
         remove_labels(&mut spec.labels, is_setting);
     }
@@ -96,7 +96,7 @@ fn remove_unwanted(rewriter: &mut Rewriter<'_>, spec: &mut ServiceSpec) {
     let Some(container) = &mut spec.task_template.container_spec else { return };
     let keeps_enable = is_disabled(&container.labels);
     let is_route =
-        |label: &str| is_setting(label) || label.starts_with(ROUTE_LABEL) || (label == ENABLE_LABEL && !keeps_enable);
+        |label: &str| is_setting(label) || label.starts_with(labels::ROUTE) || (label == ENABLE_LABEL && !keeps_enable);
     if remove_labels(&mut container.labels, is_route) {
         rewriter.note("the copy has no route labels outside `deploy.labels`", &spec.name);
     }
@@ -143,7 +143,7 @@ fn add_traefik_port(spec: &mut ServiceSpec, port: u16) {
 impl Renames<'_> {
     fn rewrite_native_routes(&self, labels: &mut Labels, port: Option<u16>) {
         let Some(hosts) = &self.hosts else { return };
-        edit_list(labels, ROUTE_LABEL, |text| {
+        edit_list(labels, labels::ROUTE, |text| {
             // Validation reports an invalid route.
             let Ok(route) = text.parse::<NativeRoute>() else { return Some(text.to_owned()) };
             let host = hosts.get(&route.host).clone();

@@ -59,6 +59,13 @@ fn labels(stack: &Stack) -> Vec<String> {
 }
 
 #[test]
+fn labels_with_custom_treatment_are_those_that_have_code() {
+    let custom = labels::all().filter(|label| label.in_copy == labels::InCopy::Custom);
+    let names: Vec<&str> = custom.map(|label| label.name.trim_start_matches("swarmlite.")).collect();
+    assert_eq!(names, ["route", "depends-on", "secret-env", "volume.on-node-loss", "cron.schedule", "devices", "copy"]);
+}
+
+#[test]
 fn harmless_stack_has_no_notes() {
     let text = "services: {web: {image: a, network_mode: none, volumes: ['data:/d', /tmp]}}\nvolumes: {data: {}}";
     let (stack, done) = try_copy(text, Settings { domain: "", ..PR }).unwrap();

@@ -6,7 +6,6 @@ mod painter;
 #[cfg(test)]
 mod tests;
 
-use super::extensions::{SCHEDULE, TIMEZONE};
 use crate::commands::why;
 use crate::context::Context;
 use crate::error::CliError;
@@ -151,8 +150,8 @@ impl ProgressWatcher {
     /// Processes the state polled at `now` (time since the start).
     fn observe(&mut self, service: &Service, tasks: &[Task], nodes: &[Node], now: Duration) -> Outcome {
         self.now = now;
-        if let Some(schedule) = service.spec.labels.get(SCHEDULE).filter(|_| !self.runs_now) {
-            let zone = service.spec.labels.get(TIMEZONE).map_or("UTC", String::as_str);
+        if let Some(schedule) = service.spec.labels.get(labels::CRON_SCHEDULE).filter(|_| !self.runs_now) {
+            let zone = service.spec.labels.get(labels::CRON_TIMEZONE).map_or("UTC", String::as_str);
             let text = format!("{schedule:?} ({zone}); the job will run at the next scheduled time");
             self.lines.set("schedule", text, None);
             return Outcome::Converged;

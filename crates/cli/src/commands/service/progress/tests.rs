@@ -289,7 +289,7 @@ fn wait_ends_when_job_fails_permanently() {
 #[test]
 fn scheduled_job_is_awaited_only_when_forced() {
     let mut job = service(json!({"ReplicatedJob": {}}), json!({}));
-    job.spec.labels.insert(SCHEDULE.to_owned(), "0 3 * * *".to_owned());
+    job.spec.labels.insert("swarmlite.cron.schedule".to_owned(), "0 3 * * *".to_owned());
     let mut forced = ProgressWatcher { runs_now: true, ..ProgressWatcher::default() };
     assert_eq!(forced.observe(&job, &[], &nodes(), Duration::ZERO), Outcome::InProgress);
     let not_now = "schedule: \"0 3 * * *\" (UTC); the job will run at the next scheduled time\n";

@@ -1,0 +1,68 @@
+//! The labels of nodes, secrets, volumes and containers.
+
+use crate::label::InBundle::{Hidden, Shown};
+use crate::label::InCopy::{Custom, Kept, NotInStack, Removed};
+use crate::label::Object::{Container, Node, Secret, Volume};
+use crate::label::SetBy::{Admin, Swarmlite, Writer};
+use crate::label::ValueType::{Choice, List, Text};
+use crate::label::{Flag, declare};
+
+declare! {
+    OTHER_LABELS:
+
+    "Labels on other objects" {
+        SPARE_MANAGER = "swarmlite.spare-manager" {
+            objects: &[Node], value: Choice(&["true", "false"]), flag: Flag::None,
+            set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
+            description: "whether [autopilot](../guides/high-availability.md#autopilot) may promote this node",
+            default: "`false`",
+        }
+        PUBLIC_ADDR = "swarmlite.public-addr" {
+            objects: &[Node], value: List, flag: Flag::Named("public-addr"),
+            set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
+            description: "The comma-separated IP addresses that [DNS failover](../guides/dns-failover.md) publishes, \
+                or `none` (set by `node update --public-addr`)",
+            default: "The advertised address, or for a worker its data path address",
+        }
+        SSH = "swarmlite.ssh" {
+            objects: &[Node], value: Text, flag: Flag::None,
+            set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
+            description: "The SSH destination for [`node upgrade`](../guides/upgrades.md#upgrade-the-nodes), as \
+                `[USER@]HOST[:PORT]` (set by `node add`)",
+            default: "The node's host name",
+        }
+        CERTIFICATE = "swarmlite.certificate" {
+            objects: &[Secret], value: Text, flag: Flag::None,
+            set_by: Admin, in_copy: Removed(Some("the proxy does not serve the certificates in the copy's secrets")),
+            in_bundle: Hidden,
+            description: "With any value, the secret is a [TLS certificate for the reverse \
+                proxy](../guides/https.md#use-your-own-certificate)",
+            default: "None",
+        }
+        HTPASSWD = "swarmlite.htpasswd" {
+            objects: &[Secret], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Hidden,
+            description: "With `true`, [`basicauth.usersfile`](traefik-labels.md) can name the secret",
+            default: "None",
+        }
+        COPY = "swarmlite.copy" {
+            objects: &[Volume], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Custom, in_bundle: Hidden,
+            description: "The [stack copy](../guides/stack-copies.md) that created the volume (set by `stack deploy`)",
+            default: "None",
+        }
+        CONTAINER_NODE = "com.swarmlite.node" {
+            objects: &[Container], value: Text, flag: Flag::None,
+            set_by: Swarmlite, in_copy: NotInStack, in_bundle: Hidden,
+            description: "The node that owns the container (set by Swarmlite)",
+            default: "None",
+        }
+        CONTAINER_SECRET_ENV = "com.swarmlite.secret-env" {
+            objects: &[Container], value: List, flag: Flag::None,
+            set_by: Swarmlite, in_copy: NotInStack, in_bundle: Hidden,
+            description: "The variables whose values are secrets, and are shown only to administrators (set by \
+                Swarmlite)",
+            default: "None",
+        }
+    }
+}
