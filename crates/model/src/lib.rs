@@ -22,6 +22,7 @@ mod alert;
 mod attachment;
 mod audit;
 mod backup;
+mod backup_command;
 mod bug_switch;
 mod canary;
 mod cluster;
@@ -86,6 +87,7 @@ pub use alert::{Alert, AlertKey, AlertState, DeliveryFailure};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
 pub use audit::{AuditEntry, AuditSection, PackedAuditEntry};
 pub use backup::{BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus, RepositoryDamage};
+pub use backup_command::{BackupCommandCause, BackupCommandFailure};
 pub use bug_switch::BugSwitch;
 pub use canary::{CanaryDeployment, CanaryPhase};
 pub use cluster::{

@@ -4,7 +4,7 @@
 use crate::requests::RequestContext;
 use engine::{Engine, ExecStart, NewExec};
 use futures::StreamExt as _;
-use model::{TaskId, TaskState, VolumeFailure};
+use model::{BackupCommandCause, BackupCommandFailure, TaskId, TaskState, VolumeFailure};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -37,18 +37,17 @@ pub(super) async fn run(node: &RequestContext, task: &TaskId, command: String) -
     })?;
     let mut tail = OutputTail::default();
     let execution = execute(&*node.context.engine, &container.id, command, &mut tail);
-    let problem = match tokio::time::timeout(COMMAND_TIMEOUT, execution).await {
+    let describe = |cause: BackupCommandCause, private: &str| BackupCommandFailure { task, cause, private }.to_string();
+    let cause = match tokio::time::timeout(COMMAND_TIMEOUT, execution).await {
         Ok(Ok(0)) => return Ok(()),
-        Ok(Ok(code)) => format!("exited with code {code}"),
+        Ok(Ok(code)) => BackupCommandCause::ExitCode(code),
         Ok(Err(failure)) => {
-            let message = format!("failed to run the backup command in task {task}: {failure}");
+            let message = describe(BackupCommandCause::Engine, &failure.message);
             return Err(VolumeFailure { message, ..failure });
         }
-        Err(_) => format!("did not finish within {} minutes", COMMAND_TIMEOUT.as_secs() / 60),
+        Err(_) => BackupCommandCause::TimeoutMinutes(COMMAND_TIMEOUT.as_secs() / 60),
     };
-    let output = tail.last_lines();
-    let separator = if output.is_empty() { "" } else { ": " };
-    Err(VolumeFailure::permanent(format!("the backup command in task {task} {problem}{separator}{output}")))
+    Err(VolumeFailure::permanent(describe(cause, &tail.last_lines())))
 }
 
 /// Runs the command and returns its exit code.

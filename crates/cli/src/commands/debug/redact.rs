@@ -4,6 +4,7 @@
 //! credential. It also loses quotations, because the hidden values are unknown on a worker, while the daemon is down,
 //! and after a service has been removed.
 
+use model::BackupCommandFailure;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -38,8 +39,6 @@ const TOKEN_PREFIXES: [&str; 4] = ["SWMTKN-", "SWMKEY-", "SWMBAK-", "SWMWEB-"];
 const SENSITIVE_NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "auth", "credential", "signature"];
 /// The word after one of these is removed. The last two precede the options of a volume in Docker's mount errors.
 const LEAD_INS: [&str; 6] = ["Bearer", "Basic", "password:", "Authorization:", ", data:", "local volume: mount"];
-/// The start of an error that ends with the output of an application.
-const BACKUP_COMMAND_ERROR: &str = "the backup command in task ";
 
 /// Redacts text, using the values that the bundle hides and keeps.
 #[derive(Default)]
@@ -85,10 +84,8 @@ impl Redactor {
             let line = whole.trim_end();
             let line_mask = &mut mask[start..start + line.len()];
             self.mask_quotations(line, line_mask);
-            if let Some(at) = line.find(BACKUP_COMMAND_ERROR)
-                && let Some(colon) = line[at..].find(": ")
-            {
-                line_mask[at + colon + 2..].fill(true);
+            if let Some(at) = BackupCommandFailure::private_start(line) {
+                line_mask[at..].fill(true);
             }
             // An error in `daemon.toml` shows the line of the file as `NUMBER | TEXT`.
             if let Some((before, _)) = line.split_once(" | ")
@@ -360,6 +357,28 @@ mod tests {
         ] {
             assert_eq!(Redactor::default().text(text), expected.replace('*', REDACTED));
         }
+    }
+
+    #[test]
+    fn output_of_a_backup_command_is_removed() {
+        let task: model::TaskId = "a".repeat(25).parse().unwrap();
+        let cause = model::BackupCommandCause::ExitCode(1);
+        let message = BackupCommandFailure { task: &task, cause, private: "hunter" }.to_string();
+        assert_eq!(Redactor::default().text(&message), message.replace("hunter", REDACTED));
+    }
+
+    #[test]
+    fn unlock_and_backup_keys_are_removed() {
+        for format in [seal::KeyFormat::Unlock, seal::KeyFormat::Backup] {
+            assert_eq!(credentials(&format!("{}hunter", format.prefix())), REDACTED);
+        }
+    }
+
+    #[cfg(feature = "daemon")]
+    #[test]
+    fn error_of_the_toml_parser_loses_the_quoted_line() {
+        let error = toml::from_str::<toml::Table>("name = hunter").unwrap_err().to_string();
+        assert!(error.contains("hunter") && !Redactor::default().text(&error).contains("hunter"), "{error}");
     }
 
     #[test]
