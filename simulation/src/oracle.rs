@@ -122,7 +122,7 @@ fn commit_hash(commit: &Commit) -> u64 {
     for delta in &commit.deltas {
         add(delta.id().as_str().as_bytes());
         if let Some(object) = &delta.after {
-            add(&rmp_serde::to_vec(object).expect("objects are serializable"));
+            add(&model::persisted::encode(object).expect("objects are serializable"));
         }
     }
     hash

@@ -61,7 +61,7 @@ pub struct HostFactsRequest {}
 
 /// Encodes plain data, which cannot fail.
 pub(crate) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).unwrap_or_default()
+    model::persisted::encode(value).unwrap_or_default()
 }
 
 // --- containers ---
@@ -130,15 +130,15 @@ mod tests {
     #[test]
     fn requests_and_responses_keep_their_released_encoding() {
         let probe = ProbeRequest { id: "p".into(), data_path_port: 4789, ..ProbeRequest::default() };
-        assert_eq!(probe.encode(), What::Probe(rmp_serde::to_vec_named(&probe).unwrap()));
+        assert_eq!(probe.encode(), What::Probe(model::persisted::encode(&probe).unwrap()));
         let report = ProbeReport::default();
-        let probed = Body::Probed(rmp_serde::to_vec_named(&report).unwrap());
+        let probed = Body::Probed(model::persisted::encode(&report).unwrap());
         assert_eq!(ProbeRequest::encode_response(&report), probed);
         assert_eq!(ProbeRequest::decode_response(&probed), Some(report));
 
         let (query, page) = (AccessLogQuery::default(), AccessLogPage::default());
-        assert_eq!(query.encode(), What::AccessLog(rmp_serde::to_vec_named(&query).unwrap()));
-        let encoded = Body::AccessLogPage(rmp_serde::to_vec_named(&page).unwrap());
+        assert_eq!(query.encode(), What::AccessLog(model::persisted::encode(&query).unwrap()));
+        let encoded = Body::AccessLogPage(model::persisted::encode(&page).unwrap());
         assert_eq!(AccessLogQuery::encode_response(&page), encoded);
         assert_eq!(AccessLogQuery::decode_response(&probed), None);
     }

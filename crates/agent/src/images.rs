@@ -95,7 +95,7 @@ impl PulledImages {
 async fn save(context: &AgentContext) {
     let _writing = context.images.file_access.lock().await;
     // Encoding plain data cannot fail.
-    let bytes = rmp_serde::to_vec_named(&*context.images.records.lock()).unwrap_or_default();
+    let bytes = model::persisted::encode(&*context.images.records.lock()).unwrap_or_default();
     let path = file_path(&context.config.state_file);
     if let Err(error) = context.env.disk.write_atomic(&path, bytes.into(), 0o600).await {
         tracing::warn!("failed to record the pulled images in {}: {error}", path.display());

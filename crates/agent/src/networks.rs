@@ -357,8 +357,8 @@ async fn write(disk: &dyn Disk, path: &Path, state: &ReceivedNetworks) -> std::i
         encryption_index: state.encryption_index,
     };
     let is_large = saved.endpoints.len() > LARGE_STATE_ENDPOINTS;
-    let mut bytes: Vec<u8> = Vec::with_capacity(if is_large { LARGE_BUFFER_BYTES } else { 0 });
-    rmp_serde::encode::write_named(&mut bytes, &saved).map_err(std::io::Error::other)?;
+    let buffer: Vec<u8> = Vec::with_capacity(if is_large { LARGE_BUFFER_BYTES } else { 0 });
+    let bytes = persisted::encode_into(buffer, &saved).map_err(std::io::Error::other)?;
     disk.write_atomic(path, Bytes::from(bytes), 0o600).await
 }
 

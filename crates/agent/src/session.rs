@@ -408,7 +408,7 @@ impl Session {
         loop {
             // Encoding plain data cannot fail.
             let payload_ids =
-                self.worker.payload_ids().iter().map(|id| rmp_serde::to_vec_named(id).unwrap_or_default()).collect();
+                self.worker.payload_ids().iter().map(|id| model::persisted::encode(id).unwrap_or_default()).collect();
             let networks = self.context.config.data_path.map(|_| self.worker.known_networks());
             let assignments_request =
                 proto::AssignmentsRequest { session_id: session_id.to_owned(), have, granted: payload_ids, networks };
@@ -460,7 +460,7 @@ impl Session {
             let updates = batch.statuses.iter().map(|(task, status)| proto::TaskStatusUpdate {
                 task_id: task.to_string(),
                 // Encoding plain data cannot fail.
-                status: rmp_serde::to_vec_named(status).unwrap_or_default(),
+                status: model::persisted::encode(status).unwrap_or_default(),
             });
             let report =
                 proto::UpdateTaskStatusRequest { session_id: session_id.to_owned(), updates: updates.collect() };
@@ -528,7 +528,7 @@ fn request(body: Body) -> proto::SessionRequest {
 
 fn describe_request(description: &NodeDescription) -> proto::SessionRequest {
     // Encoding plain data cannot fail.
-    request(Body::Description(rmp_serde::to_vec_named(description).unwrap_or_default()))
+    request(Body::Description(model::persisted::encode(description).unwrap_or_default()))
 }
 
 fn routed_service(service: proto::RoutedService) -> Option<RoutedService> {

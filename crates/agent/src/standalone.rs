@@ -379,7 +379,7 @@ impl Reporter {
         let ManagerSession { mut client, session_id } = session;
         // Encoding plain data cannot fail.
         let encoded =
-            attachments.iter().map(|attachment| rmp_serde::to_vec_named(attachment).unwrap_or_default()).collect();
+            attachments.iter().map(|attachment| model::persisted::encode(attachment).unwrap_or_default()).collect();
         let request = proto::ReportPlacesRequest { session_id, places: encoded };
         match timeout(RPC_TIMEOUT, client.report_places(request)).await {
             Ok(Ok(_)) => self.last_report = Some((Instant::now(), attachments)),

@@ -81,7 +81,7 @@ pub(crate) async fn write(
     plugins: OwnedPlugins,
 ) -> std::io::Result<()> {
     let saved = SavedState { version: VERSION, position, tasks, plugins };
-    let bytes = rmp_serde::to_vec_named(&saved).map_err(std::io::Error::other)?;
+    let bytes = model::persisted::encode(&saved).map_err(std::io::Error::other)?;
     // Only the owner may read the file, because environment variables of containers often hold passwords.
     disk.write_atomic(path, Bytes::from(bytes), 0o600).await
 }
@@ -100,7 +100,7 @@ mod tests {
         let (name, remote) = ("net:latest".into(), "registry/net:1".into());
         let claim = PluginClaim { name, service: task.service_id, task: task.id, remote, found: None };
         assert_eq!(saved.plugins.claim(claim, |_| false), ClaimOutcome::Granted);
-        let bytes = rmp_serde::to_vec_named(&saved).unwrap();
+        let bytes = model::persisted::encode(&saved).unwrap();
         assert_eq!(model::persisted::decode::<SavedState>(&bytes).unwrap(), saved);
     }
 }

@@ -139,7 +139,7 @@ impl Reporter<'_> {
     /// Upgrading that manager ends the session, and reporting resumes in the next one.
     async fn send(&self, report: &UsageReport) {
         // Plain data always encodes.
-        let request = proto::ReportRequest { report: rmp_serde::to_vec_named(report).unwrap_or_default().into() };
+        let request = proto::ReportRequest { report: model::persisted::encode(report).unwrap_or_default().into() };
         let mut client = rpc::usage_client(self.node.channel.clone());
         match timeout(REPORT_TIMEOUT, client.report(request)).await {
             Ok(Ok(response)) => {

@@ -317,7 +317,7 @@ async fn gap_in_updates_requests_the_complete_set() {
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
     let at = |term, index| Some(Position { term, index }.into());
-    let put = |n| vec![rmp_serde::to_vec_named(&task(n, "web")).unwrap().into()];
+    let put = |n| vec![model::persisted::encode(&task(n, "web")).unwrap().into()];
     let kind = Kind::Incremental.into();
     let good = AssignmentsMessage {
         position: at(1, 2),

@@ -60,7 +60,7 @@ async fn run_standalone(node: &Fixture) -> String {
 /// Starts a request. If `version` is set, the request is part of a volume operation with that version.
 async fn start(node: &Fixture, version: Option<u64>, request: VolumeRequest) -> ExecCall {
     let fence = version.map(|version| OperationFence { operation: testing::id(1), version });
-    node.manager().call(What::Volume(rmp_serde::to_vec_named(&VolumeCall { fence, request }).unwrap())).await
+    node.manager().call(What::Volume(persisted::encode(&VolumeCall { fence, request }).unwrap())).await
 }
 
 async fn next(call: &mut ExecCall) -> VolumeMessage {

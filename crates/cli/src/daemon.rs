@@ -455,7 +455,7 @@ fn exit_code(command: &str, ended: Result<(), Box<dyn std::error::Error>>) -> Ex
 async fn start_data_path(
     args: DataPathArgs,
     debug: bool,
-    ready: impl FnOnce(),
+    ready: impl FnOnce() + Send,
 ) -> Result<DataPathExit, Box<dyn std::error::Error>> {
     let resolved = set_up(args.daemon, debug).await?;
     let Some((driver_socket, dir)) = resolved.data_path else {
@@ -472,7 +472,8 @@ async fn start_data_path(
     }
     supervision::start(FaultFile::open(&dir, FaultFile::DATA_PATH), Restart::Exit)?;
     let is_supervised = std::env::var_os("INVOCATION_ID").is_some();
-    Ok(node::run_data_path(DataPathOptions { dir, driver_socket, is_supervised }, ready, shutdown_signal()?).await?)
+    let options = DataPathOptions { dir, driver_socket, is_supervised };
+    Ok(node::run_data_path(options, Box::new(ready), Box::pin(shutdown_signal()?)).await?)
 }
 
 async fn open_proxy(
@@ -503,7 +504,9 @@ async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::
         tracing::info!(socket = %socket.display(), version = env!("CARGO_PKG_VERSION"), "the daemon is ready");
         systemd::notify(sd_notify::NotifyState::Ready);
     };
-    let ended = seams::catch_panic(node::daemon::run_with_socket(activated, resolved.node, ready, stop)).await;
+    let ended =
+        seams::catch_panic(node::daemon::run_with_socket(activated, resolved.node, Box::new(ready), Box::pin(stop)))
+            .await;
     let ended = ended.ok_or_else(|| "internal error: the daemon has panicked; please report this bug".into());
     let ended: Result<(), Box<dyn std::error::Error>> = ended.and_then(|ended| Ok(ended?));
     // Raft turns a panic into an error that stops the daemon. A daemon that cannot start exits with its error instead.

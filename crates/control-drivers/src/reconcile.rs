@@ -40,25 +40,15 @@ pub struct DriverSettings {
     pub bugs: InjectedBugs,
 }
 
-/// Runs the control loops until `stop` resolves, or until the node is no longer the leader or a manager. Start it when
-/// the node becomes the leader. It is safe to stop at any point.
+/// Runs the control loops until the node is no longer the leader or a manager. Start it when the node becomes the
+/// leader. It is safe to cancel at any point.
 ///
 /// `client` must accept proposals only in the Raft term in which the driver was started ([`ProposeError::Deposed`] ends
 /// the driver). A later driver then sees all effects of an earlier driver, and no proposal of the earlier driver can be
 /// applied afterward. Conflict detection alone is not enough: two drivers could replace different tasks without a
 /// conflict, and together replace too many.
-pub async fn run(
-    client: Arc<dyn StoreClient>,
-    clock: Arc<dyn Clock>,
-    settings: DriverSettings,
-    stop: impl Future<Output = ()>,
-) {
-    let mut driver = Driver::new(client, clock, settings);
-    tokio::select! {
-        biased;
-        () = stop => {}
-        () = driver.run() => {}
-    }
+pub async fn run(client: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, settings: DriverSettings) {
+    Driver::new(client, clock, settings).run().await;
 }
 
 struct Driver {

@@ -109,11 +109,7 @@ impl Cluster {
     }
 
     fn start_driver(&self) {
-        let (client, clock, tasks) = (self.client.clone(), self.clock.clone(), self.tasks.clone());
-        self.tasks.spawn_graceful("driver", async move {
-            let stopped = async move { tasks.stopped().await };
-            reconcile::run(client, clock, DriverSettings::default(), stopped).await;
-        });
+        self.tasks.spawn("driver", reconcile::run(self.client.clone(), self.clock.clone(), DriverSettings::default()));
     }
 
     async fn create(&self, name: &str, replicas: u64) -> ServiceId {
@@ -276,7 +272,7 @@ async fn driver_stops_when_node_is_demoted() {
     cluster.fail_next(&ProposeError::NotManager, 1);
     let client = cluster.client.clone();
     cluster.create("web", 1).await;
-    let end = reconcile::run(client, cluster.clock.clone(), DriverSettings::default(), std::future::pending());
+    let end = reconcile::run(client, cluster.clock.clone(), DriverSettings::default());
     cluster.tasks.stop();
     cluster.fail_next(&ProposeError::NotManager, 1);
     assert!(timeout(Duration::from_secs(5), end).await.is_ok());
@@ -288,12 +284,7 @@ async fn driver_stops_when_its_term_ends() {
     let cluster = Cluster::start(1).await;
     cluster.tasks.stop();
     for unknown_first in [false, true] {
-        let end = reconcile::run(
-            cluster.client.clone(),
-            cluster.clock.clone(),
-            DriverSettings::default(),
-            std::future::pending(),
-        );
+        let end = reconcile::run(cluster.client.clone(), cluster.clock.clone(), DriverSettings::default());
         let before = cluster.client.local().index();
         cluster.fail_next(&ProposeError::Deposed { term: 3 }, 1);
         if unknown_first {

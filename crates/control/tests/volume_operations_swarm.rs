@@ -120,7 +120,7 @@ impl Swarm {
         self.leader.stop();
         self.leader = self.tasks.child();
         let (store, hosts) = (self.store.clone(), self.hosts.clone());
-        let loops = reconcile::run(store.clone(), hosts.clone(), DriverSettings::default(), std::future::pending());
+        let loops = reconcile::run(store.clone(), hosts.clone(), DriverSettings::default());
         self.leader.spawn("control", loops);
         let (clock, rand, executor, bugs) = (hosts.clone(), hosts.clone(), hosts.clone(), InjectedBugs::default());
         let copies = control_drivers::stack_copies::run(store.clone(), clock, rand, executor, |_| None, bugs);

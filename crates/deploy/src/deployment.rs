@@ -22,6 +22,7 @@ use docker_api::{
     DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
     ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus,
 };
+use futures::future::LocalBoxFuture;
 use model::familiar_name;
 use stack::{STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,7 +147,18 @@ type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 ///
 /// # Errors
 /// Fails if the swarm would reject the stack, or if a step fails. The message describes the state of the stack.
-pub async fn deploy(
+pub fn deploy<'a>(
+    ctx: &'a dyn Context,
+    stack_name: &'a str,
+    stack: Stack,
+    options: Options,
+    copy_flags: &'a CopyFlags,
+    images: Option<&'a dyn LocalImages>,
+) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
+    Box::pin(deploy_project(ctx, stack_name, stack, options, copy_flags, images))
+}
+
+async fn deploy_project(
     ctx: &dyn Context,
     stack_name: &str,
     mut stack: Stack,

@@ -38,7 +38,7 @@ impl Encoder {
 }
 
 pub(crate) fn encode(value: &impl serde::Serialize) -> Bytes {
-    rmp_serde::to_vec_named(value).expect("tasks, payloads and IDs are plain data, which always encodes").into()
+    model::persisted::encode(value).expect("tasks, payloads and IDs are plain data, which always encodes").into()
 }
 
 #[cfg(test)]

@@ -259,7 +259,7 @@ impl Sessions {
 }
 
 fn encode(description: &NodeDescription) -> Vec<u8> {
-    rmp_serde::to_vec_named(description).expect("a description is plain data, which always encodes")
+    model::persisted::encode(description).expect("a description is plain data, which always encodes")
 }
 
 /// Returns the digest of a description. It is never 0, because 0 in a report means that there is no digest.

@@ -81,7 +81,7 @@ impl ReportedStatus {
         TaskStatusReport {
             node_id: self.node.to_string(),
             task_id: self.task.to_string(),
-            status: rmp_serde::to_vec_named(&self.status).expect("a status is plain data, which always encodes"),
+            status: model::persisted::encode(&self.status).expect("a status is plain data, which always encodes"),
         }
     }
 }

@@ -15,7 +15,7 @@ use tonic::Code;
 async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     let data_path = Some([10, 0, 0, n].into());
     let description = NodeDescription { data_path, ..NodeDescription::default() };
-    let description = rmp_serde::to_vec_named(&description).expect("encodes");
+    let description = model::persisted::encode(&description).expect("encodes");
     let (requests, receiver) = mpsc::channel(16);
     let first = SessionRequest { body: Some(Body::Description(description)), ..Default::default() };
     requests.send(first).await.expect("the channel has capacity");
@@ -62,7 +62,7 @@ fn report(session: &Session, address: &str, names: &[&str]) -> ReportPlacesReque
         aliases: names[1..].iter().map(|name| (*name).to_owned()).collect(),
         container: Some(StandaloneContainer { id: "c0ffee".into(), name: names[0].into() }),
     };
-    let attachments = vec![rmp_serde::to_vec_named(&attachment).expect("encodes")];
+    let attachments = vec![model::persisted::encode(&attachment).expect("encodes")];
     ReportPlacesRequest { session_id: session.id.clone(), places: attachments }
 }
 

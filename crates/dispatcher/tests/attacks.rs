@@ -39,7 +39,7 @@ async fn attack_07_stolen_session_grants_nothing() {
         session_id: session.id.clone(),
         updates: vec![TaskStatusUpdate {
             task_id: id::<model::TaskId>(task).to_string(),
-            status: rmp_serde::to_vec_named(&failed).expect("encodes"),
+            status: model::persisted::encode(&failed).expect("encodes"),
         }],
     };
     // Node 1 sends every request. Task 20 and the `stolen` session belong to node 2.

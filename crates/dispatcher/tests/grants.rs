@@ -19,7 +19,7 @@ async fn follow(
     have: Option<Position>,
     granted: &[PayloadId],
 ) -> Streaming<AssignmentsMessage> {
-    let granted = granted.iter().map(|id| rmp_serde::to_vec_named(id).unwrap()).collect();
+    let granted = granted.iter().map(|id| model::persisted::encode(id).unwrap()).collect();
     let request = AssignmentsRequest { session_id: session.id.clone(), have, granted, networks: None };
     client.assignments(request).await.expect("the session is valid").into_inner()
 }
@@ -37,12 +37,12 @@ async fn next(stream: &mut Streaming<AssignmentsMessage>) -> Vec<AssignmentsMess
 }
 
 fn granted(parts: &[AssignmentsMessage]) -> Vec<PayloadId> {
-    let payloads = parts.iter().flat_map(|m| &m.grant).map(|b| rmp_serde::from_slice::<Payload>(b).unwrap());
+    let payloads = parts.iter().flat_map(|m| &m.grant).map(|b| model::persisted::decode::<Payload>(b).unwrap());
     payloads.map(|p| p.id).collect()
 }
 
 fn revoked(parts: &[AssignmentsMessage]) -> Vec<PayloadId> {
-    parts.iter().flat_map(|m| &m.revoke).map(|b| rmp_serde::from_slice(b).unwrap()).collect()
+    parts.iter().flat_map(|m| &m.revoke).map(|b| model::persisted::decode(b).unwrap()).collect()
 }
 
 fn secret(n: u64, version: u64) -> PayloadId {

@@ -40,7 +40,7 @@ impl StoreClient for DeposedStore {
 
 fn running(task: u64) -> ReportRequest {
     let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
-    let status = rmp_serde::to_vec_named(&status).expect("plain data encodes");
+    let status = model::persisted::encode(&status).expect("plain data encodes");
     let report = TaskStatusReport {
         node_id: id::<model::NodeId>(1).to_string(),
         task_id: id::<model::TaskId>(task).to_string(),

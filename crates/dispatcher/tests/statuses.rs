@@ -12,7 +12,7 @@ async fn report(client: &mut Client, session: &Session, updates: &[(u64, TaskSta
         .iter()
         .map(|(task, status)| TaskStatusUpdate {
             task_id: id::<TaskId>(*task).to_string(),
-            status: rmp_serde::to_vec_named(status).expect("encodes"),
+            status: model::persisted::encode(status).expect("encodes"),
         })
         .collect();
     client.update_task_status(UpdateTaskStatusRequest { session_id: session.id.clone(), updates }).await.map(drop)
@@ -204,7 +204,8 @@ async fn last_lines_are_sanitized_limited_and_stored_once() {
     let session = Session::open(&mut client).await.unwrap();
     manager.put((10..40).map(|n| task(n, 1, TaskState::Running))).await;
     // Decoding bypasses the constructor, as a compromised node would.
-    let last_lines: model::LastLines = rmp_serde::from_slice(&rmp_serde::to_vec("\x1b[2Jcrash\x07").unwrap()).unwrap();
+    let last_lines: model::LastLines =
+        model::persisted::decode(&model::persisted::encode("\x1b[2Jcrash\x07").unwrap()).unwrap();
     let container = Some(ContainerStatus { id: "abc".into(), last_lines, ..Default::default() });
     let failed = TaskStatus { container, ..status(TaskState::Failed) };
     let updates: Vec<(u64, TaskStatus)> = (10..40).map(|n| (n, failed.clone())).collect();

@@ -23,7 +23,7 @@ async fn next(stream: &mut Streaming<AssignmentsMessage>) -> AssignmentsMessage 
 }
 
 fn put(message: &AssignmentsMessage) -> Vec<u64> {
-    let tasks = message.put.iter().map(|b| rmp_serde::from_slice::<Task>(b).expect("a task"));
+    let tasks = message.put.iter().map(|b| model::persisted::decode::<Task>(b).expect("a task"));
     tasks.map(|t| t.id.as_str().parse().expect("digits")).collect()
 }
 
@@ -92,7 +92,7 @@ async fn reported_status_is_not_sent_back() {
     shutdown.desired = TaskState::Shutdown;
     manager.put([shutdown]).await;
     let message = next(&mut stream).await;
-    let sent: Task = rmp_serde::from_slice(&message.put[0]).unwrap();
+    let sent: Task = model::persisted::decode(&message.put[0]).unwrap();
     assert_eq!((message.put.len(), sent.desired), (1, TaskState::Shutdown));
 }
 

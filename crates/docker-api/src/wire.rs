@@ -3,7 +3,7 @@
 
 use crate::go::omit;
 use serde::Deserialize;
-use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
+use serde::de::{IgnoredAny, MapAccess, Visitor};
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -26,6 +26,7 @@ macro_rules! bodies {
         )*}
 
         impl<'de> serde::Deserialize<'de> for $name {
+            #[inline(never)] // so that a crate reuses the copy that a dependency has compiled
             fn deserialize<D: serde::Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
                 d.deserialize_map(crate::wire::Body::<Self>(std::marker::PhantomData))$(.map(Self::$finish))?
             }
@@ -35,9 +36,8 @@ macro_rules! bodies {
             const NAME: &'static str = stringify!($name);
             #[allow(unused_variables)] // unused in a body without fields
             fn read<'de, A: serde::de::MapAccess<'de>>(&mut self, key: &str, map: &mut A) -> Result<bool, A::Error> {
-                $(if key.eq_ignore_ascii_case($json) {
-                    self.$field = crate::wire::value($json, map)?;
-                    return Ok(true);
+                $(if crate::wire::is_key(key, $json) {
+                    return crate::wire::read_field($json, map, &mut self.$field);
                 })*
                 Ok(false)
             }
@@ -63,25 +63,53 @@ impl<'de, T: Fields> Visitor<'de> for Body<T> {
         write!(f, "an object ({})", T::NAME)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
         let mut body = T::default();
-        while let Some(key) = map.next_key::<String>()? {
-            if !body.read(&key, &mut map)? {
-                map.next_value::<IgnoredAny>()?;
-            }
-        }
+        read_fields(map, &mut |key, map| body.read(key, map))?;
         Ok(body)
     }
 }
 
-/// Reads the value of a field. Errors are prefixed with the field name, so nested errors contain the full path.
-pub(crate) fn value<'de, T, A>(name: &str, map: &mut A) -> Result<T, A::Error>
+/// A [`Fields::read`] whose body type is erased.
+type ReadField<'a, A, E> = &'a mut dyn FnMut(&str, &mut A) -> Result<bool, E>;
+
+#[inline(never)]
+fn read_fields<'de, A: MapAccess<'de>>(mut map: A, read: ReadField<'_, A, A::Error>) -> Result<(), A::Error> {
+    while let Some(key) = map.next_key::<String>()? {
+        if !read(&key, &mut map)? {
+            map.next_value::<IgnoredAny>()?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `key` names the field. Only the comparison of lengths is inlined into the code of each field.
+#[inline]
+pub(crate) fn is_key(key: &str, name: &str) -> bool {
+    #[inline(never)]
+    fn has_same_letters(key: &str, name: &str) -> bool {
+        key.eq_ignore_ascii_case(name)
+    }
+    key.len() == name.len() && has_same_letters(key, name)
+}
+
+/// Reads the value of a field, and returns true. Errors are prefixed with the field name, so nested errors contain the
+/// full path.
+#[inline(never)]
+pub(crate) fn read_field<'de, T, A>(name: &str, map: &mut A, field: &mut T) -> Result<bool, A::Error>
 where
     T: Deserialize<'de> + Default,
     A: MapAccess<'de>,
 {
-    let value: Result<Option<T>, A::Error> = map.next_value();
-    value.map(Option::unwrap_or_default).map_err(|e| A::Error::custom(format_args!("{name}: {e}")))
+    let value: Option<T> = map.next_value().map_err(|error| in_field(name, error))?;
+    *field = value.unwrap_or_default();
+    Ok(true)
+}
+
+#[cold]
+#[inline(never)]
+fn in_field<E: serde::de::Error>(name: &str, error: E) -> E {
+    E::custom(format_args!("{name}: {error}"))
 }
 
 bodies! {

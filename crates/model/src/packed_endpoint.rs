@@ -318,10 +318,10 @@ mod tests {
                 default_route_port,
                 network_order,
             };
-            let bytes = rmp_serde::to_vec_named(&record).unwrap();
+            let bytes = crate::persisted::encode(&record).unwrap();
             let packed: PackedEndpoint = crate::persisted::decode(&bytes).unwrap();
             prop_assert_eq!(packed.unpack(), record);
-            prop_assert_eq!(rmp_serde::to_vec_named(&packed).unwrap(), bytes);
+            prop_assert_eq!(crate::persisted::encode(&packed).unwrap(), bytes);
         }
     }
 

@@ -1,25 +1,10 @@
 //! The persisted format: MessagePack with field names (see docs/internals/architecture.md). Nodes also exchange it
 //! inside protobuf messages, so the input is untrusted.
 
-use serde::Deserialize;
+pub use msgpack::{DEPTH_MAX, Error, decode, encode, encode_into};
 
 /// The newest store format that this release can read. The first release used format 1.
 pub const FORMAT: u32 = 5;
-
-/// The maximum nesting depth of arrays and maps. The deepest object in the model has about 15 levels. The decoder is
-/// recursive, and `rmp_serde` allows 1024 levels by default. With that default, a 2 KB message from a worker could
-/// overflow a manager's stack.
-pub const DEPTH_MAX: usize = 64;
-
-/// Decodes a value from the persisted format.
-///
-/// # Errors
-/// Fails if the bytes are malformed or nested deeper than [`DEPTH_MAX`].
-pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, rmp_serde::decode::Error> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    reader.set_max_depth(DEPTH_MAX);
-    T::deserialize(&mut reader)
-}
 
 #[cfg(test)]
 mod tests {
@@ -46,7 +31,7 @@ mod tests {
             let error = decode::<TaskStatus>(&nested(depth)).expect_err("the nesting is too deep");
             assert!(error.to_string().contains("depth limit"), "{depth}: {error}");
         }
-        let valid = rmp_serde::to_vec_named(&TaskStatus::default()).expect("plain data encodes");
+        let valid = encode(&TaskStatus::default()).expect("plain data encodes");
         assert_eq!(decode::<TaskStatus>(&valid).expect("a valid status decodes"), TaskStatus::default());
     }
 
@@ -113,10 +98,10 @@ mod tests {
     /// Asserts that each string decodes and re-encodes unchanged.
     fn assert_round_trips<T: serde::de::DeserializeOwned + serde::Serialize>(texts: &[&str]) {
         for text in texts {
-            let bytes = rmp_serde::to_vec_named(text).expect("a string encodes");
+            let bytes = encode(text).expect("a string encodes");
             let value: T =
                 decode(&bytes).unwrap_or_else(|e| panic!("{text:?} was accepted by an earlier release: {e}"));
-            assert_eq!(rmp_serde::to_vec_named(&value).expect("it encodes"), bytes, "{text:?} re-encodes unchanged");
+            assert_eq!(encode(&value).expect("it encodes"), bytes, "{text:?} re-encodes unchanged");
         }
     }
 }

@@ -57,7 +57,7 @@ mod tests {
         }
         let bound = PortConfig { host_ips: vec![[127, 0, 0, 1].into(), "::1".parse().unwrap()], ..testing::port(8080) };
         for (port, numbers) in [(bound, (0, 0)), (testing::port(8080), (8080, 80))] {
-            let bytes = rmp_serde::to_vec_named(&port).unwrap();
+            let bytes = crate::persisted::encode(&port).unwrap();
             assert_eq!(decode::<PortConfig>(&bytes).unwrap(), port);
             let old: ReleasedPort = decode(&bytes).unwrap();
             assert_eq!((old.published_port, old.target_port), numbers);
@@ -78,7 +78,7 @@ mod tests {
         let restricted = PortConfig { allow_from, ..testing::port(8080) };
         let also_bound = PortConfig { host_ips: vec![[10, 0, 0, 5].into()], ..restricted.clone() };
         for port in [restricted, also_bound] {
-            let bytes = rmp_serde::to_vec_named(&port).unwrap();
+            let bytes = crate::persisted::encode(&port).unwrap();
             assert_eq!(decode::<PortConfig>(&bytes).unwrap(), port);
             let old: ReleasedPort = decode(&bytes).unwrap();
             assert_eq!((old.published_port, old.target_port, old.bound.is_some()), (0, 0, false));

@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn cause_of_a_later_release_is_unknown() {
-        let decode = |name: &str| rmp_serde::from_slice::<StartFault>(&rmp_serde::to_vec(name).unwrap()).unwrap();
+        let decode =
+            |name: &str| crate::persisted::decode::<StartFault>(&crate::persisted::encode(name).unwrap()).unwrap();
         assert_eq!((decode("Firewall"), decode("Later")), (StartFault::Firewall, StartFault::Unknown));
     }
 }

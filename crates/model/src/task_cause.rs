@@ -79,7 +79,7 @@ mod tests {
     use crate::{StopReason, persisted};
 
     fn round_trip<T: Serialize, U: serde::de::DeserializeOwned>(value: &T) -> U {
-        persisted::decode(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
+        persisted::decode(&crate::persisted::encode(value).unwrap()).unwrap()
     }
 
     fn decoded_cause(status: &TaskStatus) -> Option<TaskCause> {

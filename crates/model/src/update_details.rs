@@ -64,12 +64,12 @@ mod tests {
             spec_version: 2,
             details: UpdateDetails::default(),
         };
-        let mut bytes = rmp_serde::to_vec_named(&status).unwrap();
-        assert_eq!(rmp_serde::from_slice::<UpdateStatus>(&bytes).unwrap(), status);
+        let mut bytes = crate::persisted::encode(&status).unwrap();
+        assert_eq!(crate::persisted::decode::<UpdateStatus>(&bytes).unwrap(), status);
         // Renaming the key makes the field absent.
         let key = bytes.windows(7).position(|window| window == b"details").unwrap();
         bytes[key] = b'x';
-        let earlier: UpdateStatus = rmp_serde::from_slice(&bytes).unwrap();
+        let earlier: UpdateStatus = crate::persisted::decode(&bytes).unwrap();
         assert_eq!(earlier.details.canary_phase, Some(CanaryPhase::Waiting));
     }
 

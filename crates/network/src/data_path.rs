@@ -132,7 +132,7 @@ impl DataPath {
     ) -> io::Result<Arc<DataPath>> {
         let state = match env.disk.read(&path).await? {
             None => DriverState::default(),
-            Some(bytes) => rmp_serde::from_slice(&bytes).map_err(|error| {
+            Some(bytes) => model::persisted::decode(&bytes).map_err(|error| {
                 let text = format!("{} is not a valid network driver state file: {error}", path.display());
                 io::Error::new(io::ErrorKind::InvalidData, text)
             })?,
@@ -432,7 +432,7 @@ impl DataPath {
     /// the next change.
     async fn persist(self: &Arc<Self>, state: DriverState, is_removal: bool) -> Result<(), DriverError> {
         let failed = |error: io::Error| DriverError::Disk(self.path.display().to_string(), error.to_string());
-        let bytes = rmp_serde::to_vec_named(&state).map_err(|error| failed(io::Error::other(error)))?;
+        let bytes = model::persisted::encode(&state).map_err(|error| failed(io::Error::other(error)))?;
         match self.disk.write_atomic(&self.path, bytes.into(), 0o600).await.map_err(failed) {
             Err(error) if is_removal => {
                 tracing::warn!(%error, "failed to save the network driver's state after a removal; the next change will save it")

@@ -22,7 +22,7 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> i
     }
     let mut bytes = vec![0; length];
     from.read_exact(&mut bytes).await?;
-    rmp_serde::from_slice(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    model::persisted::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Writes a message.
@@ -30,7 +30,7 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> i
 /// # Errors
 /// Fails if the stream is closed or the message is too large.
 pub async fn write<T: Serialize>(to: &mut (impl AsyncWrite + Unpin), message: &T) -> io::Result<()> {
-    let bytes = rmp_serde::to_vec_named(message).map_err(io::Error::other)?;
+    let bytes = model::persisted::encode(message).map_err(io::Error::other)?;
     let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_MESSAGE_BYTES);
     to.write_u32(length.ok_or_else(|| io::Error::other("an inter-process message exceeds the 1 GiB limit"))?).await?;
     to.write_all(&bytes).await

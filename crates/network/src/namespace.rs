@@ -47,11 +47,16 @@ pub(crate) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (done, outcome) = oneshot::channel();
+    start_thread(Box::new(move || drop(done.send(work()))))?;
+    outcome.await.unwrap_or_else(|_| Err(io::Error::other("internal error: a network setup thread panicked")))
+}
+
+fn start_thread(work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
     let runtime = tokio::runtime::Handle::current();
-    std::thread::Builder::new().name("swarmlite-net".into()).spawn(move || {
+    let thread = std::thread::Builder::new().name("swarmlite-net".into()).spawn(move || {
         // Enter the runtime, so that `work` can create tokio sockets.
         let _runtime = runtime.enter();
-        let _ = done.send(work());
-    })?;
-    outcome.await.unwrap_or_else(|_| Err(io::Error::other("internal error: a network setup thread panicked")))
+        work();
+    });
+    thread.map(drop)
 }

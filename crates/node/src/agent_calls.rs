@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(began.elapsed(), Duration::from_secs(600) + SILENCE_TIMEOUT);
 
         let done = VolumeMessage::Result(Ok(VolumeResponse::Done));
-        bodies.push(Body::VolumeResult(rmp_serde::to_vec_named(&done).unwrap()));
+        bodies.push(Body::VolumeResult(model::persisted::encode(&done).unwrap()));
         assert_eq!(result_of(bodies).await, Ok(VolumeResponse::Done));
     }
 

@@ -17,6 +17,7 @@ use api::SwarmError;
 use bytes::Bytes;
 use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
+use futures::future::BoxFuture;
 use model::{AddressFamily, NodeId, Timestamp};
 use raft::LogPosition;
 use seal::Key;
@@ -118,7 +119,16 @@ impl Node {
 ///
 /// # Errors
 /// [`RestoreError`]. The directory stays empty, unless the cleanup fails too.
-pub async fn restore(
+pub fn restore<'a>(
+    file: &'a Bytes,
+    key: &'a BackupKey,
+    config: &'a NodeConfig,
+    context: &'a NodeContext,
+) -> BoxFuture<'a, Result<Restored, RestoreError>> {
+    Box::pin(restore_into_empty_dir(file, key, config, context))
+}
+
+async fn restore_into_empty_dir(
     file: &Bytes,
     key: &BackupKey,
     config: &NodeConfig,
@@ -163,24 +173,30 @@ pub async fn restore(
 ///
 /// # Errors
 /// [`RestoreError`]. The directory stays empty, unless the cleanup fails too.
-pub async fn restore_on_host(file: &Bytes, key: &BackupKey, config: &NodeConfig) -> Result<Restored, RestoreError> {
-    let env = seams::real::env();
-    // The engine is unused, but a context requires one.
-    let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
-    let context = NodeContext {
-        env,
-        engine: Arc::new(engine),
-        engine_api: None,
-        networks: Arc::default(),
-        interfaces: Arc::new(HostInterfaces::subscribe()),
-        raft_logs: Arc::new(SledLogOpener),
-        threads: ManagerThreads::default(),
-        restic: None,
-    };
-    // Checks the file and key first, so that a mistake creates nothing on disk.
-    Backup::decrypt(file, key)?;
-    let _lock = lock(&config.data_dir)?;
-    restore(file, key, config, &context).await
+pub fn restore_on_host<'a>(
+    file: &'a Bytes,
+    key: &'a BackupKey,
+    config: &'a NodeConfig,
+) -> BoxFuture<'a, Result<Restored, RestoreError>> {
+    Box::pin(async move {
+        let env = seams::real::env();
+        // The engine is unused, but a context requires one.
+        let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
+        let context = NodeContext {
+            env,
+            engine: Arc::new(engine),
+            engine_api: None,
+            networks: Arc::default(),
+            interfaces: Arc::new(HostInterfaces::subscribe()),
+            raft_logs: Arc::new(SledLogOpener),
+            threads: ManagerThreads::default(),
+            restic: None,
+        };
+        // Checks the file and key first, so that a mistake creates nothing on disk.
+        Backup::decrypt(file, key)?;
+        let _lock = lock(&config.data_dir)?;
+        restore(file, key, config, &context).await
+    })
 }
 
 async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {

@@ -33,6 +33,7 @@ use api::{EngineDial, UnixEngine};
 use async_trait::async_trait;
 use engine::embedded::EmbeddedOptions;
 use engine::{DockerEngine, DockerOptions, EmbeddedEngine, Engine};
+use futures::future::BoxFuture;
 use model::GenericResource;
 use seams::{BoxStream, Tasks};
 use std::future::Future;
@@ -98,15 +99,24 @@ const API_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Runs a daemon until `stop` resolves. Calls `ready` once the API is serving.
 pub async fn run(
     config: DaemonConfig,
-    ready: impl FnOnce(),
-    stop: impl Future<Output = ()>,
+    ready: impl FnOnce() + Send,
+    stop: impl Future<Output = ()> + Send,
 ) -> Result<(), DaemonError> {
-    run_with_socket(None, config, ready, stop).await
+    run_with_socket(None, config, Box::new(ready), Box::pin(stop)).await
 }
 
 /// Like [`run`], but serves the API on a socket from a service manager, if one is given. That socket outlives the
 /// daemon, and the configured path is ignored.
-pub async fn run_with_socket(
+pub fn run_with_socket<'a>(
+    inherited: Option<UnixListener>,
+    config: DaemonConfig,
+    ready: Box<dyn FnOnce() + Send + 'a>,
+    stop: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, Result<(), DaemonError>> {
+    Box::pin(serve(inherited, config, ready, stop))
+}
+
+async fn serve(
     inherited: Option<UnixListener>,
     config: DaemonConfig,
     ready: impl FnOnce(),
@@ -227,9 +237,11 @@ pub async fn run_with_socket(
 
 /// Stops the containers of all tasks on this host, and waits until each has exited or used its stop grace period. The
 /// daemon must not be running.
-pub async fn stop_tasks(config: &DaemonConfig) -> Result<(), DaemonError> {
-    let (engine, _) = open_engine(config, &seams::real::env()).await?;
-    agent::stop_tasks(&*engine).await.map_err(|source| DaemonError::Engine { source })
+pub fn stop_tasks(config: &DaemonConfig) -> BoxFuture<'_, Result<(), DaemonError>> {
+    Box::pin(async move {
+        let (engine, _) = open_engine(config, &seams::real::env()).await?;
+        agent::stop_tasks(&*engine).await.map_err(|source| DaemonError::Engine { source })
+    })
 }
 
 /// Returns whether the engine can mount the API socket in containers. A remote engine sees another host's files.

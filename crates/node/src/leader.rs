@@ -95,7 +95,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             task_runner::LeaderContext { load, store: &*store, env, gossip, managers: &group },
         )
     };
-    let loops = || control_drivers::reconcile::run(store.clone(), env.clock.clone(), settings, std::future::pending());
+    let loops = || control_drivers::reconcile::run(store.clone(), env.clock.clone(), settings);
     let operations =
         || volume_operations::run(store.clone(), env.clock.clone(), env.rand.clone(), leader.volumes.clone(), bugs);
     let copies = || {

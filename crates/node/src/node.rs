@@ -17,6 +17,7 @@ use crate::storage::disk_keys::{DiskKeys, FoundKeys};
 use crate::storage::state::{Layout, Membership, StateError};
 use api::{InitOptions, JoinOptions, LocalState, LocalView, SwarmError};
 use ca::{Identity, IdentityError};
+use futures::future::BoxFuture;
 use model::{AddressFamily, NodeId, Role};
 use seal::{Key, KeyStoreError, LockedStore};
 use seams::{RandExt as _, Tasks};
@@ -133,7 +134,11 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the data on disk is unusable, or a port is in use.
-    pub async fn open(config: NodeConfig, context: NodeContext) -> Result<Node, OpenError> {
+    pub fn open(config: NodeConfig, context: NodeContext) -> BoxFuture<'static, Result<Node, OpenError>> {
+        Box::pin(Self::load(config, context))
+    }
+
+    async fn load(config: NodeConfig, context: NodeContext) -> Result<Node, OpenError> {
         let layout = Layout::new(&config.data_dir);
         let node = Node {
             inner: Arc::new(Inner {
@@ -242,16 +247,18 @@ impl Node {
     }
 
     /// Transfers leadership and closes everything. Containers keep running, and the membership stays on disk.
-    pub async fn shutdown(&self) {
-        let _restarting = self.inner.restarting.lock().await;
-        if let Some(member) = self.member() {
-            member.stop().await;
-        }
-        if !self.inner.tasks.shutdown(STOP_TIMEOUT).await {
-            tracing::warn!(
-                "some of the node's background work did not stop in time; continuing without waiting for it"
-            );
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let _restarting = self.inner.restarting.lock().await;
+            if let Some(member) = self.member() {
+                member.stop().await;
+            }
+            if !self.inner.tasks.shutdown(STOP_TIMEOUT).await {
+                tracing::warn!(
+                    "some of the node's background work did not stop in time; continuing without waiting for it"
+                );
+            }
+        })
     }
 
     pub(crate) fn config(&self) -> &NodeConfig {

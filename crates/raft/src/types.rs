@@ -159,16 +159,12 @@ impl serde::de::Visitor<'_> for ByteBuf {
 
 /// Encodes data for other managers or for the disk as MessagePack with field names, so that fields can be added.
 pub(crate) fn encode<T: Serialize>(value: &T) -> std::io::Result<Vec<u8>> {
-    rmp_serde::to_vec_named(value).map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidData, e))
+    msgpack::encode(value).map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidData, e))
 }
 
 /// Decodes the output of [`encode`]. `what` names the data in the error.
 pub(crate) fn decode<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> std::io::Result<T> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    // Decoding is recursive, so the depth is limited to protect the stack. Our deepest message has about fifteen
-    // levels.
-    reader.set_max_depth(64);
-    T::deserialize(&mut reader).map_err(|e| {
+    msgpack::decode(bytes).map_err(|e| {
         let text = format!("cannot decode {what} ({} bytes): {e}", bytes.len());
         std::io::Error::new(std::io::ErrorKind::InvalidData, text)
     })

@@ -254,7 +254,7 @@ async fn replay_reports_missing_or_damaged_data() {
     // The start of the log is purged, and no snapshot covers it.
     let purge = async |index| {
         let at = std::collections::BTreeMap::from([("leader_id", 1), ("index", index)]);
-        log.purge(index, rmp_serde::to_vec_named(&at).unwrap().into()).await.unwrap();
+        log.purge(index, msgpack::encode(&at).unwrap().into()).await.unwrap();
     };
     purge(3).await;
     let offline = OfflineStorage::new(Arc::new(log.clone()), Arc::new(FileDisk), dir.path().to_owned());

@@ -2,6 +2,7 @@
 
 use crate::supervision::watched;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
@@ -33,6 +34,8 @@ impl DedicatedRuntime {
     /// Runs `work`, and all tasks that it spawns, on this runtime. Dropping the returned future cancels the work at its
     /// next await point, so the work may continue briefly after the drop.
     pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        // With the type erased, tokio's code is compiled for each output, and not for each future.
+        let work: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(work);
         let Some((pool, runtime)) = self.0.as_ref().and_then(|pool| Some((pool, pool.runtime()?))) else {
             return work.await;
         };

@@ -40,7 +40,7 @@ pub struct FileDisk;
 
 #[allow(clippy::disallowed_methods)] // this implements the I/O trait
 async fn blocking<T: Send + 'static>(f: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(f).await.map_err(io::Error::other)?
+    crate::spawn_blocking(f).await.map_err(io::Error::other)?
 }
 
 fn default_if_missing<T>(r: io::Result<T>, default: T) -> io::Result<T> {

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod backoff;
+mod blocking;
 mod clock;
 mod dedicated_runtime;
 mod disk;
@@ -24,6 +25,7 @@ mod threads;
 mod watch;
 
 pub use backoff::Backoff;
+pub use blocking::spawn_blocking;
 pub use clock::Clock;
 pub use dedicated_runtime::DedicatedRuntime;
 pub use disk::Disk;

@@ -12,6 +12,7 @@ use std::cell::OnceCell;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::Poll;
 use std::time::Duration;
@@ -106,7 +107,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Wraps a task that the process needs. `Tasks` does this itself.
 pub fn essential<F: Future>(name: &'static str, task: F) -> impl Future<Output = F::Output> {
-    watched(name, true, task)
+    watched(name, true, Box::pin(task))
 }
 
 /// Wraps the work of a thread that the process needs.
@@ -118,8 +119,11 @@ pub fn essential_thread(name: &'static str, work: impl FnOnce()) -> impl FnOnce(
 }
 
 /// Shows the polls of a task to the watchdog.
-pub(crate) fn watched<F: Future>(name: &'static str, is_essential: bool, task: F) -> impl Future<Output = F::Output> {
-    let mut task = Box::pin(task);
+pub(crate) fn watched<F: Future + ?Sized>(
+    name: &'static str,
+    is_essential: bool,
+    mut task: Pin<Box<F>>,
+) -> impl Future<Output = F::Output> {
     poll_fn(move |context| {
         let _essential = is_essential.then(|| Essential(name));
         let _polling = HANDLER.get().map(|_| Polling::start(name));

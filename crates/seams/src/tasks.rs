@@ -2,10 +2,14 @@
 
 use crate::supervision::watched;
 use std::future::Future;
+use std::pin::Pin;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+/// A task whose type is erased, so that tokio's code for tasks is compiled once and not for each of them.
+type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A group of async tasks that are stopped and awaited together. Every task is spawned in a group, so none outlives its
 /// owner unnoticed. A panic in a task restarts the process, unless the task is [isolated](Tasks::isolated).
@@ -39,6 +43,10 @@ impl Tasks {
     /// Spawns a task that is dropped at its next await point when the group stops. Use [`Tasks::spawn_graceful`] for a
     /// task that must clean up.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.spawn_cancelable(name, Box::pin(task))
+    }
+
+    fn spawn_cancelable(&self, name: &'static str, task: BoxedTask) -> JoinHandle<()> {
         let stop = self.stop.clone();
         self.spawn_graceful(name, async move {
             tokio::select! {
@@ -50,12 +58,16 @@ impl Tasks {
     }
 
     /// Spawns a task that runs to completion. The task must watch [`Tasks::stopped`] itself.
-    #[allow(clippy::disallowed_methods)] // the only place that spawns tasks
     pub fn spawn_graceful(
         &self,
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
+        self.spawn_boxed(name, Box::pin(task))
+    }
+
+    #[allow(clippy::disallowed_methods)] // the only place that spawns tasks
+    fn spawn_boxed(&self, name: &'static str, task: BoxedTask) -> JoinHandle<()> {
         tracing::trace!(task = name, "task started");
         tokio::spawn(self.tracker.track_future(watched(name, !self.is_isolated, task)))
     }

@@ -4,25 +4,10 @@
 use crate::Object;
 use model::TaskSpec;
 use serde::Serialize;
-use std::io::{self, Write};
 use std::sync::Arc;
 
 /// The estimated size of a task without its spec: IDs, timestamps, a status message and a few ports.
 const TASK_BYTES: u64 = 600;
-
-/// A writer that only counts bytes.
-struct ByteCounter(u64);
-
-impl Write for ByteCounter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len() as u64;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 /// Returns the estimated size in bytes of a task with this spec.
 pub fn bytes_of_task(spec: &TaskSpec) -> u64 {
@@ -49,7 +34,5 @@ pub(crate) fn total_after_change(bytes: u64, old: Option<&Object>, new: Option<&
 }
 
 fn encoded_len(value: &impl Serialize) -> u64 {
-    let mut count = ByteCounter(0);
-    rmp_serde::encode::write_named(&mut count, value).expect("objects are plain data, which always encodes");
-    count.0
+    model::persisted::encode(value).expect("objects are plain data, which always encodes").len() as u64
 }

@@ -128,7 +128,7 @@ impl Store {
                 .collect(),
             audit: snapshot.audit.iter().cloned().collect(),
         };
-        rmp_serde::to_vec_named(&persisted).expect("a snapshot is plain data, which always encodes")
+        model::persisted::encode(&persisted).expect("a snapshot is plain data, which always encodes")
     }
 
     /// Replaces the state with the output of [`Store::encode`]. On an error, nothing is changed.

@@ -168,7 +168,7 @@ pub struct DecodeError {
     pub bytes: usize,
     /// The underlying error.
     #[source]
-    pub source: rmp_serde::decode::Error,
+    pub source: model::persisted::Error,
 }
 
 // === impl Transaction ===
@@ -216,7 +216,7 @@ impl Transaction {
 
     /// Encodes the transaction for transmission and storage.
     pub fn encode(&self) -> Result<Bytes, TransactionTooLarge> {
-        let bytes = rmp_serde::to_vec_named(self).expect("a transaction is plain data, which always encodes");
+        let bytes = model::persisted::encode(self).expect("a transaction is plain data, which always encodes");
         if bytes.len() > limits::TRANSACTION_BYTES_MAX || self.changes.len() > limits::TRANSACTION_CHANGES_MAX {
             return Err(TransactionTooLarge { changes: self.changes.len(), bytes: bytes.len() });
         }

@@ -111,8 +111,8 @@ fn secret_and_config_encoding_is_unchanged() {
     let unused = Check::Unreferenced { id: (&secret.id).into() };
     let [of_secret, of_config] = [secret.payload_id(), config.payload_id()].map(sample::payload);
     let objects: [Object; 4] = [secret.into(), config.into(), of_secret.into(), of_config.into()];
-    let written = objects.map(|o| (o.id().to_string(), rmp_serde::to_vec_named(&o)));
-    let checks = [named, unused].map(|c| (format!("{c:?}"), rmp_serde::to_vec_named(&c)));
+    let written = objects.map(|o| (o.id().to_string(), model::persisted::encode(&o)));
+    let checks = [named, unused].map(|c| (format!("{c:?}"), model::persisted::encode(&c)));
     for (what, bytes) in written.into_iter().chain(checks) {
         let bytes = bytes.expect("plain data encodes");
         assert!(before.windows(bytes.len()).any(|w| w == bytes), "the encoding of {what} has changed");

@@ -70,8 +70,9 @@ pub(super) const TARGET: Target = Target {
 
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |kind: u8, message: Vec<u8>| [&[kind][..], &message].concat();
-    let status =
-        |state| rmp_serde::to_vec_named(&TaskStatus { state, ..Default::default() }).expect("a status is serializable");
+    let status = |state| {
+        model::persisted::encode(&TaskStatus { state, ..Default::default() }).expect("a status is serializable")
+    };
     let update =
         pb::TaskStatusUpdate { task_id: id::<model::TaskId>(10).to_string(), status: status(TaskState::Running) };
     let session = cluster::SessionReport {

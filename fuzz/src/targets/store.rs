@@ -40,8 +40,8 @@ pub(super) const TARGET: Target = Target {
 /// Returns the valid inputs. The first byte of an input selects the type to decode.
 fn corpus() -> Vec<Vec<u8>> {
     let tagged = |mode: u8, bytes: &[u8]| [&[mode][..], bytes].concat();
-    let status = rmp_serde::to_vec_named(&TaskStatus::default()).expect("a status is serializable");
-    let description = rmp_serde::to_vec_named(&NodeDescription::default()).expect("a description is serializable");
+    let status = persisted::encode(&TaskStatus::default()).expect("a status is serializable");
+    let description = persisted::encode(&NodeDescription::default()).expect("a description is serializable");
     vec![
         tagged(0, TRANSACTION),
         tagged(1, SNAPSHOT),

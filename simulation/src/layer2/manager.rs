@@ -275,7 +275,7 @@ impl ManagerProcess {
         let settings = control_drivers::reconcile::DriverSettings { sleep: |pause| Box::pin(sleep(pause)), bugs };
         let loops = async {
             tokio::join!(
-                control_drivers::reconcile::run(store.clone(), self.clock.clone(), settings, std::future::pending()),
+                control_drivers::reconcile::run(store.clone(), self.clock.clone(), settings),
                 self.detect_failures(world, store.clone()),
             );
         };

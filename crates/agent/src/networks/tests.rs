@@ -52,7 +52,7 @@ fn service(network: &Network) -> ServiceRecord {
 }
 
 fn bytes(value: &impl Serialize) -> Bytes {
-    rmp_serde::to_vec_named(value).unwrap().into()
+    model::persisted::encode(value).unwrap().into()
 }
 
 fn keys(network: &Network, id: u32) -> KeysRecord {

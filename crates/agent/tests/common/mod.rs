@@ -194,8 +194,8 @@ pub(crate) fn complete_message(state: &ManagerState) -> proto::AssignmentsMessag
     proto::AssignmentsMessage {
         position: Some(state.position.into()),
         kind: proto::assignments_message::Kind::Complete.into(),
-        put: state.tasks.values().map(|t| rmp_serde::to_vec_named(t).unwrap().into()).collect(),
-        grant: state.payloads.values().map(|p| rmp_serde::to_vec_named(p).unwrap().into()).collect(),
+        put: state.tasks.values().map(|t| model::persisted::encode(t).unwrap().into()).collect(),
+        grant: state.payloads.values().map(|p| model::persisted::encode(p).unwrap().into()).collect(),
         ..proto::AssignmentsMessage::default()
     }
 }
@@ -220,7 +220,7 @@ impl Dispatcher for MockManager {
         let requests = request.into_inner().filter_map(move |request| {
             let mut state = state.lock();
             match request.map(|r| r.body) {
-                Ok(Some(Body::Description(d))) => state.descriptions.push(rmp_serde::from_slice(&d).unwrap()),
+                Ok(Some(Body::Description(d))) => state.descriptions.push(model::persisted::decode(&d).unwrap()),
                 Ok(Some(Body::Heartbeat(_))) => state.heartbeats += 1,
                 Ok(Some(Body::Goodbye(_))) => state.goodbyes += 1,
                 Ok(None) | Err(_) => {}
@@ -263,9 +263,9 @@ impl Dispatcher for MockManager {
         let first = if have == Some(state.position) {
             use proto::assignments_message::Kind::Incremental;
             let kind = Incremental.into();
-            let has = |p: &&Payload| request.granted.contains(&rmp_serde::to_vec_named(&p.id).unwrap());
+            let has = |p: &&Payload| request.granted.contains(&model::persisted::encode(&p.id).unwrap());
             let lacks = state.payloads.values().filter(|p| !has(p));
-            let grant = lacks.map(|p| rmp_serde::to_vec_named(p).unwrap().into()).collect();
+            let grant = lacks.map(|p| model::persisted::encode(p).unwrap().into()).collect();
             proto::AssignmentsMessage { kind, follows: now.position, put: Vec::new(), grant, ..now }
         } else {
             now
@@ -289,7 +289,7 @@ impl Dispatcher for MockManager {
             return Err(Status::permission_denied("the task is not assigned to this node"));
         }
         for update in updates {
-            state.statuses.push((update.task_id.parse().unwrap(), rmp_serde::from_slice(&update.status).unwrap()));
+            state.statuses.push((update.task_id.parse().unwrap(), model::persisted::decode(&update.status).unwrap()));
         }
         Ok(Response::new(proto::UpdateTaskStatusResponse {}))
     }

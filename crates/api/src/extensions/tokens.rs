@@ -108,7 +108,7 @@ pub(crate) fn ttl(sent: GoDuration, kind: &str) -> Result<Option<Duration>, Fail
 /// Creates a token or login, and returns its ID and secret.
 pub(crate) async fn issue(
     api: &Api,
-    mut create: impl FnMut(&Cluster, &str, Timestamp, &dyn Rand) -> Result<(Transaction, String), Rejection>,
+    mut create: impl FnMut(&Cluster, &str, Timestamp, &dyn Rand) -> Result<(Transaction, String), Rejection> + Send,
 ) -> Result<(String, Secret), Failure> {
     let rand = &*api.deps().env.rand;
     let id = rand.id25();
@@ -126,7 +126,7 @@ pub(crate) async fn issue(
 /// "out of sequence" error would blame an outdated object version, but the client sent no version.
 pub(crate) async fn change_cluster(
     api: &Api,
-    mut build: impl FnMut(&Cluster, Timestamp) -> Result<Transaction, ChangeError>,
+    mut build: impl FnMut(&Cluster, Timestamp) -> Result<Transaction, ChangeError> + Send,
 ) -> Result<(), Failure> {
     let result = api.change(|state, now| build(state.cluster().ok_or(Rejection::NoCluster)?, now)).await;
     result.map_err(|error| match error == Failure::out_of_sequence() {

@@ -62,22 +62,24 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
 /// Applies the settings of `init --force-new-cluster` to the recreated cluster.
 async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failure> {
     let sent = &sent;
-    api.change_async(None, |state, now| async move {
-        let before = state.cluster().ok_or_else(no_cluster)?;
-        let spec = convert::apply_swarm_spec(sent.clone(), before.spec.clone())?;
-        let settings = swarm_ca::settings(spec, sent.ca_config.clone());
-        let desired = change::cluster::force_new_cluster(before, settings, now, &*api.deps().env.rand)?;
-        let mut new = swarm_ca::apply_ca_action(api, desired).await?;
-        let mut tx = Transaction::new(now);
-        control::route_settings::update_cluster(&state, &mut new, &mut tx).map_err(Failure::invalid)?;
-        control::encryption::check_policy(&state, &new).map_err(Failure::invalid)?;
-        convert::check_swarm_settings(&state, &new, &mut tx)?;
-        convert::check_acme_settings(&state, &new, &mut tx)?;
-        convert::check_route_dns_settings(&state, &new)?;
-        if new != **before {
-            tx.update(new);
-        }
-        Ok(tx)
+    api.change_async(None, &mut |state, now| {
+        Box::pin(async move {
+            let before = state.cluster().ok_or_else(no_cluster)?;
+            let spec = convert::apply_swarm_spec(sent.clone(), before.spec.clone())?;
+            let settings = swarm_ca::settings(spec, sent.ca_config.clone());
+            let desired = change::cluster::force_new_cluster(before, settings, now, &*api.deps().env.rand)?;
+            let mut new = swarm_ca::apply_ca_action(api, desired).await?;
+            let mut tx = Transaction::new(now);
+            control::route_settings::update_cluster(&state, &mut new, &mut tx).map_err(Failure::invalid)?;
+            control::encryption::check_policy(&state, &new).map_err(Failure::invalid)?;
+            convert::check_swarm_settings(&state, &new, &mut tx)?;
+            convert::check_acme_settings(&state, &new, &mut tx)?;
+            convert::check_route_dns_settings(&state, &new)?;
+            if new != **before {
+                tx.update(new);
+            }
+            Ok(tx)
+        })
     })
     .await
 }
@@ -188,26 +190,28 @@ pub(crate) async fn update(api: &Api, mut request: Request) -> Result<Reply, Fai
     let sent: SwarmUpdate = request.json().await?;
     let version = request.query.version("swarm")?;
     let (request, sent) = (&request, &sent);
-    api.change_async(None, |state, now| async move {
-        let before = state.cluster().ok_or_else(no_cluster)?;
-        let rotates = |name: &str| Ok::<_, Failure>(request.query.parsed_bool(name)?.unwrap_or(false));
-        let (worker_token, manager_token) = (rotates("rotateWorkerToken")?, rotates("rotateManagerToken")?);
-        let unlock_key = rotates("rotateManagerUnlockKey")?;
-        let sent = sent.clone().merge_with(convert::cluster_info(before, &api.tls()).spec);
-        let ca_config = sent.ca_config.clone();
-        let settings = swarm_ca::settings(convert::apply_swarm_spec(sent, before.spec.clone())?, ca_config);
-        let desired = ClusterUpdate { version, settings, worker_token, manager_token, unlock_key };
-        let desired = change::cluster::update(before, desired, now, &*api.deps().env.rand)?;
-        let mut cluster = swarm_ca::apply_ca_action(api, desired).await?;
-        let mut tx = Transaction::new(now);
-        control::route_settings::update_cluster(&state, &mut cluster, &mut tx).map_err(Failure::invalid)?;
-        convert::check_alert_settings(&state, &cluster)?;
-        control::encryption::check_policy(&state, &cluster).map_err(Failure::invalid)?;
-        convert::check_swarm_settings(&state, &cluster, &mut tx)?;
-        convert::check_acme_settings(&state, &cluster, &mut tx)?;
-        convert::check_route_dns_settings(&state, &cluster)?;
-        tx.update(cluster);
-        Ok(tx)
+    api.change_async(None, &mut |state, now| {
+        Box::pin(async move {
+            let before = state.cluster().ok_or_else(no_cluster)?;
+            let rotates = |name: &str| Ok::<_, Failure>(request.query.parsed_bool(name)?.unwrap_or(false));
+            let (worker_token, manager_token) = (rotates("rotateWorkerToken")?, rotates("rotateManagerToken")?);
+            let unlock_key = rotates("rotateManagerUnlockKey")?;
+            let sent = sent.clone().merge_with(convert::cluster_info(before, &api.tls()).spec);
+            let ca_config = sent.ca_config.clone();
+            let settings = swarm_ca::settings(convert::apply_swarm_spec(sent, before.spec.clone())?, ca_config);
+            let desired = ClusterUpdate { version, settings, worker_token, manager_token, unlock_key };
+            let desired = change::cluster::update(before, desired, now, &*api.deps().env.rand)?;
+            let mut cluster = swarm_ca::apply_ca_action(api, desired).await?;
+            let mut tx = Transaction::new(now);
+            control::route_settings::update_cluster(&state, &mut cluster, &mut tx).map_err(Failure::invalid)?;
+            convert::check_alert_settings(&state, &cluster)?;
+            control::encryption::check_policy(&state, &cluster).map_err(Failure::invalid)?;
+            convert::check_swarm_settings(&state, &cluster, &mut tx)?;
+            convert::check_acme_settings(&state, &cluster, &mut tx)?;
+            convert::check_route_dns_settings(&state, &cluster)?;
+            tx.update(cluster);
+            Ok(tx)
+        })
     })
     .await?;
     Ok(empty())

@@ -56,16 +56,20 @@ pub trait Authenticator: Send + Sync + 'static {
 impl Api {
     /// Serves one connection with administrator access until it ends. If the API's tasks are stopped, the request in
     /// progress is completed first.
-    pub async fn serve_connection(&self, stream: BoxStream) {
-        if let Ok(permit) = self.0.connections.clone().acquire_owned().await {
-            self.run_local(stream, None).await;
-            drop(permit);
-        }
+    pub fn serve_connection(&self, stream: BoxStream) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Ok(permit) = self.0.connections.clone().acquire_owned().await {
+                self.run_local(stream, None).await;
+                drop(permit);
+            }
+        })
     }
 
     /// Serves one connection whose caller has already been authenticated.
-    pub async fn serve_as(&self, stream: BoxStream, caller: Caller) {
-        self.run_connection(stream, caller, || false).await;
+    pub fn serve_as(&self, stream: BoxStream, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.run_connection(stream, caller, || false).await;
+        })
     }
 
     async fn run_local(&self, stream: BoxStream, user: Option<String>) {
@@ -77,7 +81,11 @@ impl Api {
 
     /// Serves all connections of a listener with administrator access, until `tasks` is stopped. The listener must
     /// restrict access itself, as a Unix socket does with its file mode.
-    pub async fn serve(&self, listener: Box<dyn Listener>, tasks: Tasks) {
+    pub fn serve(&self, listener: Box<dyn Listener>, tasks: Tasks) -> BoxFuture<'_, ()> {
+        Box::pin(self.accept_all(listener, tasks))
+    }
+
+    async fn accept_all(&self, listener: Box<dyn Listener>, tasks: Tasks) {
         // Excess connections wait in the kernel's accept queue.
         loop {
             let accept = async || {

@@ -7,6 +7,7 @@ use crate::transport::caller::{AccessLevel, Credential};
 use convert::rejection::{ChangeError, propose_failure};
 use docker_api::Failure;
 use features::access::{Purpose, grants};
+use futures::future::BoxFuture;
 use model::{AccessRole, Timestamp};
 use seams::Backoff;
 use std::future::ready;
@@ -22,6 +23,9 @@ const MAX_CLUSTER_RETRIES: u32 = 40;
 /// The pause before each of those attempts. All pauses together take less than 17 seconds.
 const CLUSTER_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(500) };
 
+/// A function that builds a transaction. It is a trait object, so that the loop is not compiled again for each route.
+type Build<'a, 'f> = dyn FnMut(Snapshot, Timestamp) -> BoxFuture<'f, Result<Transaction, ChangeError>> + Send + 'a;
+
 /// The reason why a change is not proposed.
 enum Refusal {
     Invalid(ChangeError),
@@ -34,7 +38,7 @@ impl Api {
     /// Proposes the transaction that `build` returns, unless it is empty.
     pub(crate) async fn change(
         &self,
-        build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError>,
+        build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
     ) -> Result<(), Failure> {
         self.change_from(None, build).await
     }
@@ -45,23 +49,23 @@ impl Api {
     pub(crate) async fn change_from(
         &self,
         local_state: Option<Snapshot>,
-        mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError>,
+        mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
     ) -> Result<(), Failure> {
-        self.change_async(local_state, |state, now| ready(build(&state, now))).await
+        self.change_async(local_state, &mut |state, now| Box::pin(ready(build(&state, now)))).await
     }
 
     /// Like [`Api::change_from`], but `build` is asynchronous, so it can perform I/O.
-    pub(crate) async fn change_async<F: Future<Output = Result<Transaction, ChangeError>>>(
+    pub(crate) async fn change_async(
         &self,
         mut local_state: Option<Snapshot>,
-        mut build: impl FnMut(Snapshot, Timestamp) -> F,
+        build: &mut Build<'_, '_>,
     ) -> Result<(), Failure> {
         if let Some(dry_run) = &self.0.dry_run {
             let (state, now) = (dry_run.state(), self.now());
             let built = build(state.clone(), now).await;
             return match self.authorize(built, &state, AccessRole::Plan) {
                 Ok(tx) => dry_run.record(tx),
-                Err(error) => Err(self.explain(error, state, &mut build).await),
+                Err(error) => Err(self.explain(error, state, build).await),
             };
         }
         let mut cluster_retries = 0;
@@ -75,7 +79,7 @@ impl Api {
             let tx = match self.authorize(built, &state, AccessRole::Deploy) {
                 Ok(tx) => tx,
                 Err(Refusal::Invalid(ChangeError::State(_)) | Refusal::Denied(_)) if may_be_stale => continue,
-                Err(error) => return Err(self.explain(error, state, &mut build).await),
+                Err(error) => return Err(self.explain(error, state, build).await),
             };
             let outcome = if tx.is_empty() {
                 Ok(())
@@ -130,12 +134,7 @@ impl Api {
 
     /// Returns the error for a refused change. An error from the whole state could name another stack's objects, so a
     /// limited user gets the error that the request has among the objects that the user sees.
-    async fn explain<F: Future<Output = Result<Transaction, ChangeError>>>(
-        &self,
-        refusal: Refusal,
-        state: Snapshot,
-        build: &mut impl FnMut(Snapshot, Timestamp) -> F,
-    ) -> Failure {
+    async fn explain(&self, refusal: Refusal, state: Snapshot, build: &mut Build<'_, '_>) -> Failure {
         if self.grant().is_some() {
             let view = match self.view(state, Purpose::Listing).await {
                 Ok(view) => view,

@@ -35,7 +35,7 @@ pub(crate) async fn run_bounded<T: Send + 'static>(
     let permit = permits.acquire_owned().await.map_err(stopping)?;
     #[allow(clippy::disallowed_methods)]
     // The work is a pure function, so it does not affect the determinism of simulations.
-    let done = tokio::task::spawn_blocking(move || {
+    let done = seams::spawn_blocking(move || {
         let done = work();
         drop(permit);
         done

@@ -117,7 +117,7 @@ fn quoted(word: &str) -> String {
     if word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c)) {
         return word.to_owned();
     }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    text::shell_quote(word)
 }
 
 // === impl Rewriter ===

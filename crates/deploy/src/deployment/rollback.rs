@@ -11,6 +11,7 @@ use crate::lookup::find_secret_or_config;
 use crate::record::{RecordedVersion, VersionKind};
 use docker_api::client::{ClientError, escape};
 use docker_api::{Network, StackRollbackRequest};
+use futures::future::LocalBoxFuture;
 use std::collections::BTreeSet;
 
 /// Redeploys a recorded version, by default the previous one.
@@ -18,7 +19,19 @@ use std::collections::BTreeSet;
 /// # Errors
 /// Fails if the version is not recorded, if it needs an object that was removed, if other clients changed the stack, or
 /// if a step fails.
-pub async fn rollback(ctx: &dyn Context, stack: &str, request: &StackRollbackRequest) -> Result<Outcome, CommandError> {
+pub fn rollback<'a>(
+    ctx: &'a dyn Context,
+    stack: &'a str,
+    request: &'a StackRollbackRequest,
+) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
+    Box::pin(roll_back_stack(ctx, stack, request))
+}
+
+async fn roll_back_stack(
+    ctx: &dyn Context,
+    stack: &str,
+    request: &StackRollbackRequest,
+) -> Result<Outcome, CommandError> {
     let record = DeploymentRecord::read(ctx, stack).await?.unwrap_or_default();
     let at = position(stack, &record.versions, request.version)?;
     let target = &record.versions[at];

@@ -172,7 +172,7 @@ pub struct Session {
 pub fn description(hostname: &str) -> SessionRequest {
     let description = NodeDescription { hostname: hostname.into(), ..Default::default() };
     SessionRequest {
-        body: Some(Body::Description(rmp_serde::to_vec_named(&description).expect("encodes"))),
+        body: Some(Body::Description(model::persisted::encode(&description).expect("encodes"))),
         ..Default::default()
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn for_process(pid: i64) -> Option<Sockets> {
     if pid <= 0 {
         return None;
     }
-    tokio::task::spawn_blocking(move || read_sockets(&Path::new("/proc").join(pid.to_string()))).await.ok()?
+    seams::spawn_blocking(move || read_sockets(&Path::new("/proc").join(pid.to_string()))).await.ok()?
 }
 
 /// Returns a container's listening TCP ports, or `None` if the container has exited or is in the daemon's network
@@ -39,7 +39,7 @@ pub(super) async fn listeners(container: &ContainerState) -> Option<Listeners> {
         open("tcp6").into_iter().for_each(|list| add_listeners(&mut listeners, list));
         has_own_network(&process)?.then_some(listeners)
     };
-    tokio::task::spawn_blocking(read).await.ok()?
+    seams::spawn_blocking(read).await.ok()?
 }
 
 /// Adds the listening ports of a socket table such as `/proc/net/tcp`. Reads only the start of the table: the kernel

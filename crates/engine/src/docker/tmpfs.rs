@@ -88,7 +88,7 @@ impl TmpfsFiles {
         work: impl FnOnce(&TmpfsFiles) -> Result<T, EngineError> + Send + 'static,
     ) -> Result<T, EngineError> {
         let this = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&this)).await;
+        let done = seams::spawn_blocking(move || work(&this)).await;
         done.map_err(|e| {
             EngineError::Failed(if e.is_cancelled() {
                 "cannot access secret and config files: the node's daemon is stopping".to_owned()

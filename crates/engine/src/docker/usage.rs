@@ -26,7 +26,7 @@ impl DockerEngine {
     #[allow(clippy::disallowed_methods)] // this crate is the I/O boundary to the engine
     async fn read_kernel<T: Send + 'static>(&self, read: impl FnOnce(KernelFiles) -> T + Send + 'static) -> Option<T> {
         let Endpoint::Unix(_) = self.endpoint else { return None };
-        tokio::task::spawn_blocking(move || read(KernelFiles::new(String::new()))).await.ok()
+        seams::spawn_blocking(move || read(KernelFiles::new(String::new()))).await.ok()
     }
 
     async fn read_from_api(&self, id: &str, calls: &Semaphore) -> Option<UsageReading> {

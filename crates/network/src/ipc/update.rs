@@ -175,8 +175,8 @@ mod tests {
                 let mut applied = from.clone();
                 for part in DesiredUpdate::parts(from, to, max_endpoints) {
                     assert!(part.endpoints.put.len() + part.endpoints.gone.len() <= max_endpoints);
-                    let bytes = rmp_serde::to_vec_named(&part).unwrap();
-                    rmp_serde::from_slice::<DesiredUpdate>(&bytes).unwrap().apply(&mut applied);
+                    let bytes = model::persisted::encode(&part).unwrap();
+                    model::persisted::decode::<DesiredUpdate>(&bytes).unwrap().apply(&mut applied);
                     assert_eq!(part.has_more, applied != *to);
                 }
                 assert_eq!(applied, *to);

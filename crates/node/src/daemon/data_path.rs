@@ -7,6 +7,7 @@ use crate::daemon::data_dir::lock_file;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
 use agent::NodeNetworks;
+use futures::future::BoxFuture;
 use model::EncryptionStage;
 use network::driver::AddressAllocator;
 use network::driver_server;
@@ -219,7 +220,15 @@ pub enum DataPathExit {
 ///
 /// # Errors
 /// Fails if the socket for daemons cannot be opened.
-pub async fn run_data_path(
+pub fn run_data_path<'a>(
+    options: DataPathOptions,
+    ready: Box<dyn FnOnce() + Send + 'a>,
+    stop: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, Result<DataPathExit, DaemonError>> {
+    Box::pin(run_process(options, ready, stop))
+}
+
+async fn run_process(
     options: DataPathOptions,
     ready: impl FnOnce(),
     stop: impl Future<Output = ()>,
@@ -293,8 +302,8 @@ pub async fn run_data_path(
 ///
 /// # Errors
 /// Fails if the process cannot be reached.
-pub async fn retire_data_path(dir: &Path) -> io::Result<bool> {
-    ipc::retire(&Layout::new(dir).networks_socket()).await
+pub fn retire_data_path(dir: &Path) -> BoxFuture<'_, io::Result<bool>> {
+    Box::pin(async move { ipc::retire(&Layout::new(dir).networks_socket()).await })
 }
 
 /// Acquires the data path lock, waiting for the previous data path process to exit if necessary. Returns `None` if that
@@ -368,19 +377,21 @@ async fn open_data_path(
 ///
 /// # Errors
 /// Fails if the driver's saved state cannot be read.
-pub async fn start_data_path(
+pub fn start_data_path<'a>(
     fabric: Arc<dyn Fabric>,
-    data_dir: &Path,
-    env: &Env,
-    networks: &mut NodeNetworks,
-    tasks: &Tasks,
-) -> io::Result<Arc<DataPath>> {
-    let (state, desired) = (Layout::new(data_dir).networks(), networks.for_data_path(tasks));
-    let data_path = open_data_path(fabric, state, env, desired, networks.standalone.clone(), tasks).await?;
-    networks.standalone.follow(networks.desired.subscribe(), data_path.state());
-    networks.fabric_error = Some(data_path.last_error());
-    networks.applied_encryption = Some(data_path.applied_encryption());
-    Ok(data_path)
+    data_dir: &'a Path,
+    env: &'a Env,
+    networks: &'a mut NodeNetworks,
+    tasks: &'a Tasks,
+) -> BoxFuture<'a, io::Result<Arc<DataPath>>> {
+    Box::pin(async move {
+        let (state, desired) = (Layout::new(data_dir).networks(), networks.for_data_path(tasks));
+        let data_path = open_data_path(fabric, state, env, desired, networks.standalone.clone(), tasks).await?;
+        networks.standalone.follow(networks.desired.subscribe(), data_path.state());
+        networks.fabric_error = Some(data_path.last_error());
+        networks.applied_encryption = Some(data_path.applied_encryption());
+        Ok(data_path)
+    })
 }
 
 #[cfg(test)]

@@ -139,7 +139,7 @@ impl pb::usage_server::Usage for UsageService {
         let after: Option<Subject> =
             persisted::decode(&request.get_ref().after).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let load = self.load.clone();
-        let export = async move { rmp_serde::to_vec_named(&load.read(|load| load.export_history(after.as_ref()))) };
+        let export = async move { persisted::encode(&load.read(|load| load.export_history(after.as_ref()))) };
         let record = self.runtime.run(export).await.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(pb::HistoryResponse { record: record.into() }))
     }
@@ -232,7 +232,7 @@ impl Recorder {
     async fn copy_history(&self, channel: Channel) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let (mut client, mut after) = (rpc::usage_client(channel), None::<Subject>);
         loop {
-            let request = pb::HistoryRequest { after: rmp_serde::to_vec_named(&after)?.into() };
+            let request = pb::HistoryRequest { after: persisted::encode(&after)?.into() };
             let response = timeout(HISTORY_TIMEOUT, client.get_history(request)).await??.into_inner();
             let Some(record) = persisted::decode::<Option<HistoryRecord>>(&response.record)? else { return Ok(()) };
             after = Some(record.subject.clone());

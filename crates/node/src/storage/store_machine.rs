@@ -72,7 +72,7 @@ fn encode_outcome(outcome: &Result<(), Conflict>) -> Bytes {
 
 /// Encodes a conflict for another manager.
 pub(crate) fn encode_conflict(conflict: &Conflict) -> Bytes {
-    rmp_serde::to_vec_named(conflict).expect("a conflict is plain data, which always encodes").into()
+    model::persisted::encode(conflict).expect("a conflict is plain data, which always encodes").into()
 }
 
 /// Decodes a [`StoreMachine`]'s response to a rejected transaction. Returns `None` if the bytes are invalid.

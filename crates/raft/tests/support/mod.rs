@@ -105,12 +105,12 @@ impl StateMachine for ListMachine {
         let state = self.0.lock().clone();
         Box::new(move || {
             let commands: Vec<(u64, Vec<u8>)> = state.commands.iter().map(|(i, c)| (*i, c.to_vec())).collect();
-            rmp_serde::to_vec(&(state.index, commands)).unwrap()
+            msgpack::encode(&(state.index, commands)).unwrap()
         })
     }
 
     fn restore(&self, bytes: &[u8]) -> Result<(), String> {
-        let (index, commands): (u64, Vec<(u64, Vec<u8>)>) = rmp_serde::from_slice(bytes).map_err(|e| e.to_string())?;
+        let (index, commands): (u64, Vec<(u64, Vec<u8>)>) = msgpack::decode(bytes).map_err(|e| e.to_string())?;
         let commands = commands.into_iter().map(|(i, c)| (i, c.into())).collect();
         let restored = self.0.lock().restored + 1;
         *self.0.lock() = ListState { index, commands, restored };

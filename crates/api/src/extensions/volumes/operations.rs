@@ -120,7 +120,7 @@ pub(crate) async fn start_state_backup(api: &Api) -> Result<Reply, Failure> {
 /// Stores the operation that `build` returns, and responds with it.
 async fn start(
     api: &Api,
-    build: impl Fn(&Snapshot, VolumeOperationId, Timestamp) -> Result<Started, Failure>,
+    build: impl Fn(&Snapshot, VolumeOperationId, Timestamp) -> Result<Started, Failure> + Sync,
 ) -> Result<Reply, Failure> {
     let id: VolumeOperationId = api.deps().env.rand.id25().parse().expect("id25 returns a valid ID");
     let mut shown = None;

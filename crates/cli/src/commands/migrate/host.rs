@@ -89,7 +89,7 @@ impl Host<'_> {
         let response = self.step("query Docker Engine", &["get", path], b"").await?;
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
         Ok(match head.split(' ').nth(1) {
-            Some("200") => serde_json::from_str(body).map(Some).map_err(|error| error.to_string()),
+            Some("200") => serde_json::from_slice(body.as_bytes()).map(Some).map_err(|error| error.to_string()),
             Some("404") => Ok(None),
             _ => Err(serde_json::from_str::<Value>(body).map_or("no response".into(), |error| text(&error["message"]))),
         })

@@ -74,7 +74,7 @@ impl Facts {
                 "port" => facts.ports.extend([value.to_owned()]),
                 "engine" if !first.is_empty() => facts.engine = Some((first.into(), second.into())),
                 "user-without-access" => facts.user_without_access = Some(value.into()),
-                "swarm" => facts.swarm = serde_json::from_str(value).ok(),
+                "swarm" => facts.swarm = serde_json::from_slice(value.as_bytes()).ok(),
                 "daemon-pid" => facts.daemon_pid = value.parse().ok(),
                 "running" => facts.running.push(value.into()),
                 "time" => facts.clock_skew = Duration::from_secs(value.parse().unwrap_or(0)).abs_diff(now),

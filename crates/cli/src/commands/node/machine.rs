@@ -5,7 +5,7 @@ use super::facts::Facts;
 use super::software::Software;
 use crate::client::{decode, escape};
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, collect_all};
 use crate::ssh::{Destination, Session};
 use docker_api::{GoDuration, TokenCreateRequest, TokenCreateResponse};
 use futures::StreamExt as _;
@@ -197,9 +197,7 @@ pub(crate) async fn run_all<T>(
     limit: usize,
     jobs: impl Iterator<Item = impl Future<Output = Result<T, CliError>>>,
 ) -> Result<Vec<T>, CliError> {
-    let results: Vec<_> = futures::stream::iter(jobs).buffered(limit).collect().await;
-    let errors: Vec<String> = results.iter().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect();
-    if errors.is_empty() { results.into_iter().collect() } else { Err(CliError::text(errors.join("\n"))) }
+    collect_all(futures::stream::iter(jobs).buffered(limit).collect().await)
 }
 
 /// Adds a final line to an error.

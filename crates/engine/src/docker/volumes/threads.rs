@@ -53,7 +53,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Result<T, VolumeFailure> {
     let progress = CancelOnDrop(Progress::new());
     let (thread_progress, thread_work) = (progress.0.clone(), work.clone());
-    let mut thread = tokio::task::spawn_blocking(move || {
+    let mut thread = seams::spawn_blocking(move || {
         let result = job(&thread_progress);
         drop(thread_work);
         result

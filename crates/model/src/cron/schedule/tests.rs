@@ -129,11 +129,11 @@ fn invalid_schedule_reports_reason() {
 #[test]
 fn schedule_is_persisted_as_text() {
     let schedule: Schedule = " 0 3 * * MON ".parse().unwrap();
-    let bytes = rmp_serde::to_vec_named(&schedule).unwrap();
+    let bytes = crate::persisted::encode(&schedule).unwrap();
     assert_eq!(crate::persisted::decode::<String>(&bytes).unwrap(), "0 3 * * MON");
     assert_eq!(crate::persisted::decode::<Schedule>(&bytes).unwrap(), schedule);
     // A zone that this release does not know can still be decoded.
-    let bytes = rmp_serde::to_vec_named("Mars/Olympus").unwrap();
+    let bytes = crate::persisted::encode("Mars/Olympus").unwrap();
     let zone: TimeZoneName = crate::persisted::decode(&bytes).unwrap();
     assert_eq!(zone.as_str(), "Mars/Olympus");
     assert_eq!(schedule.next_after(Timestamp(0), &zone), schedule.next_after(Timestamp(0), &TimeZoneName::default()));

@@ -15,6 +15,7 @@ use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
 use agent::{NodeNetworks, ProxyError, RoutedService, Routing, TrafficInbox};
 use control::routing::WEB_PORTS;
+use futures::future::BoxFuture;
 use model::{Data, DependencyId, NetworkId, PackedEndpoint, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
 use network::{DesiredNetworks, frames};
 use proxy::process::{AccessLogReader, ProxyCommand, ResponseCounts, Welcome, handshake, ports, watch_traffic};
@@ -55,10 +56,12 @@ pub struct ProxyConfig {
 }
 
 /// Stops the proxy that uses `dir`. Call it once the daemons that used the proxy are permanently gone.
-pub async fn retire_proxy(dir: &Path) {
-    if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
-        tracing::warn!(%error, "failed to ask the HTTP proxy to stop; it may still be running");
-    }
+pub fn retire_proxy(dir: &Path) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        if let Err(error) = leave(&Layout::new(dir).proxy_socket()).await {
+            tracing::warn!(%error, "failed to ask the HTTP proxy to stop; it may still be running");
+        }
+    })
 }
 
 /// Tells the proxy, if one is running, that this node no longer needs it. The proxy exits unless another node on this

@@ -6,6 +6,7 @@ use crate::daemon::api_listener::{bind_socket, remove_socket};
 use crate::daemon::data_dir::lock_file;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
+use futures::future::BoxFuture;
 use network::ipc;
 use proxy::Config;
 use proxy::process::{ProxyProcess, Welcome, handshake, ports, take_over};
@@ -50,7 +51,11 @@ pub struct BoundProxy {
 ///
 /// # Errors
 /// Fails if the ports or the control socket cannot be bound.
-pub async fn open_proxy(options: &ProxyOptions) -> Result<Option<BoundProxy>, DaemonError> {
+pub fn open_proxy(options: &ProxyOptions) -> BoxFuture<'_, Result<Option<BoundProxy>, DaemonError>> {
+    Box::pin(bind_or_take_over(options))
+}
+
+async fn bind_or_take_over(options: &ProxyOptions) -> Result<Option<BoundProxy>, DaemonError> {
     let layout = Layout::new(&options.dir);
     let socket = layout.proxy_socket();
     let _lock = acquire_lock(&layout).await?;

@@ -337,7 +337,7 @@ async fn read_swarm(
             let Some(job) = jobs.get(*index) else { return Ok((Vec::new(), None)) };
             let script = "ids=$(swarmlite node ls --quiet); swarmlite node inspect $ids";
             let output = job.machine.run("list the nodes", script, &[], b"").await?;
-            let nodes = serde_json::from_str::<Vec<Node>>(&output);
+            let nodes = serde_json::from_slice::<Vec<Node>>(output.as_bytes());
             let nodes = nodes.map_err(|error| job.machine.error(format!("cannot read the list of nodes: {error}")))?;
             Ok((nodes, swarm.cluster.clone()))
         }
