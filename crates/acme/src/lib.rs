@@ -24,6 +24,7 @@ pub use retry_after::parse as parse_retry_after;
 
 use certificates::{Certificate, DueWork, due, prune, retry_failed};
 use cleanup::RecordCleanup;
+use compact::Collect;
 use control::acme_settings::AcmeSettings;
 use control::certificate_use::ordered_from;
 use futures::StreamExt as _;
@@ -127,5 +128,5 @@ fn certificates(state: &Snapshot, mut cached: CertificateCache) -> CertificateCa
         // The secret's labels may have changed since it was cached.
         Some((id, Certificate { ordered_from: ordered_from(&secret.spec).cloned(), ..known }))
     });
-    read.collect()
+    read.collect_map()
 }

@@ -4,6 +4,7 @@
 
 use crate::names::TaskEndpoint;
 use crate::{AgentConfig, AgentContext, NODE_LABEL, OutwardAddresses, StandaloneContainers};
+use compact::Collect;
 use engine::{EngineError, NetworkEndpoint, NetworkState, NewNetwork};
 use ipnet::IpNet;
 use model::{
@@ -254,7 +255,7 @@ fn data_path_state(
     outward: &mut watch::Receiver<OutwardAddresses>,
     hosts_dir: &mut watch::Receiver<Option<PathBuf>>,
 ) -> Option<Arc<DesiredNetworks>> {
-    let outward = outward.borrow_and_update().keys().cloned().collect();
+    let outward = outward.borrow_and_update().keys().cloned().collect_set();
     let hosts_dir = hosts_dir.borrow_and_update().clone();
     let received = received.borrow_and_update().clone();
     let mut desired = received?.avoiding(&unresponsive.borrow_and_update());

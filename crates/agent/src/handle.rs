@@ -6,6 +6,7 @@ use crate::assignment_set::{ApplyOutcome, AssignmentSet, AssignmentUpdate, Posit
 use crate::networks::ReceivedNetworks;
 use crate::outbox::Outbox;
 use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, OwnedPlugins, PluginClaim};
+use compact::Collect;
 use engine::{ContainerEvent, ContainerSummary};
 use model::{NetworkId, PayloadId, Task, TaskId, TaskStatus};
 use parking_lot::Mutex;
@@ -145,12 +146,12 @@ impl WorkerHandle {
     pub(crate) fn networks(&self) -> BTreeSet<NetworkId> {
         let view = self.view.lock();
         let live = view.iter().filter(|t| !t.status.state.is_terminal());
-        live.flat_map(|t| &t.attachments).map(|at| at.network.clone()).collect()
+        live.flat_map(|t| &t.attachments).map(|at| at.network.clone()).collect_set()
     }
 
     /// Returns the `model::image_key` of every task's image, including tasks that have ended.
     pub(crate) fn image_keys(&self) -> BTreeSet<String> {
-        self.view.lock().iter().filter_map(|t| t.spec.container()).map(|c| model::image_key(&c.image)).collect()
+        self.view.lock().iter().filter_map(|t| t.spec.container()).map(|c| model::image_key(&c.image)).collect_set()
     }
 
     /// Returns the sorted IDs of the selected running tasks, and their containers in the same order.

@@ -11,6 +11,7 @@ mod records;
 
 use crate::handle::WorkerHandle;
 use crate::{AgentContext, disk, names};
+use compact::Collect;
 use engine::EngineError;
 use images::{Downloader, ImageError};
 use loads::Loads;
@@ -157,7 +158,7 @@ async fn pull_from_registry(context: &AgentContext, reference: &str, auth: Optio
         // image. Do not record that image, or cleanup could later remove a reference that the user created.
         Ok(Some(image)) if !images.records.lock().contains(&image.id) => None,
         // Pulling a digest always yields the same image, so there is no need to list the engine's other images.
-        Ok(Some(image)) if reference.contains('@') => Some([(image.id, image.references)].into()),
+        Ok(Some(image)) if reference.contains('@') => Some(compact::map([(image.id, image.references)])),
         Ok(_) => engine.images().await.ok(),
     };
     engine.pull(reference, auth).await?;
@@ -213,11 +214,11 @@ pub(crate) async fn clean_up(
                 continue;
             }
         };
-        let needed = BTreeSet::from_iter(response.needed);
+        let needed = response.needed.into_iter().collect_set();
         grace = Some(Duration::from_millis(response.grace_period_ms)).filter(|grace| !grace.is_zero());
         let unused = if grace.is_some() { &checked_keys - &needed } else { BTreeSet::new() };
         records.lock().mark_unused(&unused, Instant::now());
-        records.lock().mark_deleted(&BTreeSet::from_iter(response.unknown));
+        records.lock().mark_deleted(&response.unknown.into_iter().collect_set());
         if let Some(grace) = grace {
             remove_due(context, worker, grace, checked_at + RESPONSE_TTL).await;
         }

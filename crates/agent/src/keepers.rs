@@ -8,6 +8,7 @@
 //! Protection is best effort, and a failure blocks nothing. If a volume is lost anyway, the next task waits for it
 //! (`Task::required_volumes`).
 
+use compact::Collect;
 use engine::Engine;
 use model::{NodeId, Parked, Task, TaskState, VolumeName};
 use parking_lot::Mutex;
@@ -172,7 +173,7 @@ impl Keepers {
             }
             let volumes: BTreeSet<VolumeName> = {
                 let state = self.state.lock();
-                state.kept.keys().chain(&state.needs.wanted).cloned().collect()
+                state.kept.keys().chain(&state.needs.wanted).cloned().collect_set()
             };
             for volume in &volumes {
                 let (is_needed, is_due) = {

@@ -1,6 +1,7 @@
 //! The names and labels of task containers. They match Docker Swarm's (moby
 //! daemon/cluster/executor/container/container.go), with additional labels.
 
+use compact::Collect;
 use engine::{NetworkEndpoint, NewContainer};
 use model::{ContainerSpec, GenericResource, Network, NodeId, Task, TaskId, secret_env};
 use network::driver::CUSTOM_DNS_OPTION;
@@ -51,7 +52,7 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
     ]
     .into_iter()
     .map(|(k, v)| (k.to_owned(), v))
-    .collect();
+    .collect_map();
     if task.spec.has_secret_variables() {
         labels.insert(secret_env::CONTAINER_LABEL.to_owned(), task.spec.secret_variable_names());
     }

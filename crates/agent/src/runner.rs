@@ -19,6 +19,7 @@ use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::names;
 use crate::step::{self, Action, ErrorOutcome, FailureCounts, NextStep, ObservedContainer, StepInput, TaskGoal};
 use crate::validate;
+use compact::Collect;
 use engine::{Blame, ContainerPhase, ContainerState, ContainerSummary, EngineError};
 use files::FileState;
 use futures::FutureExt as _;
@@ -27,7 +28,7 @@ use model::{ContainerStatus, StartFault, Task, TaskCause, TaskId, TaskState, Tas
 use readiness::Readiness;
 use seams::{RandExt as _, must_finish};
 use start::StartAttempts;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -478,7 +479,7 @@ pub(crate) fn is_out_of_sync(id: &TaskId, status: &TaskStatus, listed: &BTreeMap
             // An empty port list is not a mismatch, because the engine does not list ports that the network driver
             // publishes.
             let other_ports = |c: &ContainerSummary| {
-                !c.ports.is_empty() && BTreeSet::from_iter(&c.ports) != BTreeSet::from_iter(&status.ports)
+                !c.ports.is_empty() && c.ports.iter().collect_set() != status.ports.iter().collect_set()
             };
             let is_other = |c: &ContainerSummary| container_of(status) != Some(c.id.as_str());
             !running || container.is_some_and(|c| is_other(c) || c.maybe_unhealthy || other_ports(c))

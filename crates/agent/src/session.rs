@@ -7,6 +7,7 @@ use crate::outbox::MAX_BATCH;
 use crate::requests::RequestContext;
 use crate::standalone::ManagerSession;
 use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, images, logs, usage};
+use compact::Collect;
 use model::{Availability, NodeDescription, NodeTls, RaftTicks, Role, SharedKey};
 use parking_lot::Mutex;
 use rpc::proto::dispatcher as proto;
@@ -290,8 +291,8 @@ impl Session {
         let subnets = |values: &[String]| values.iter().filter_map(|subnet| subnet.parse().ok()).collect();
         let routing = message.routing.map_or(Routing::Off, |routing| Routing::On {
             // Each entry is the ID of a secret. Skip an invalid ID, because it cannot match any secret.
-            certificates: routing.certificates.iter().filter_map(|id| id.parse().ok()).collect(),
-            acme_challenges: routing.answers.into_iter().collect(),
+            certificates: routing.certificates.iter().filter_map(|id| id.parse().ok()).collect_set(),
+            acme_challenges: routing.answers.into_iter().collect_map(),
             services: routing.services.into_iter().filter_map(routed_service).collect(),
             access_log: routing.is_logged,
             load_balancers: subnets(&routing.balancers),
@@ -532,8 +533,8 @@ fn describe_request(description: &NodeDescription) -> proto::SessionRequest {
 }
 
 fn routed_service(service: proto::RoutedService) -> Option<RoutedService> {
-    let labels = service.labels.into_iter().collect();
-    let canary_tasks = service.canary_tasks.iter().filter_map(|id| id.parse().ok()).collect();
+    let labels = service.labels.into_iter().collect_map();
+    let canary_tasks = service.canary_tasks.iter().filter_map(|id| id.parse().ok()).collect_set();
     let canary_percent = u8::try_from(service.canary_percent).unwrap_or(100);
     let id = service.service_id.parse().ok()?;
     Some(RoutedService { id, name: service.name, labels, canary_tasks, canary_percent })

@@ -5,6 +5,7 @@
 //! its own loop, and a slow container engine delays only the resource reports.
 
 use crate::requests::RequestContext;
+use compact::Collect;
 use engine::{UsageReading, UsageTarget};
 use model::{HostSample, ResourceSample, TaskId, UsageReport};
 use parking_lot::Mutex;
@@ -105,7 +106,7 @@ impl Reporter<'_> {
         let readings = ids.into_iter().zip(readings);
         readings
             .filter_map(|(id, reading)| Some((id.clone(), meters.entry(id).or_default().update(reading)?)))
-            .collect()
+            .collect_map()
     }
 
     async fn sample_host(&self, meter: &mut RateMeter) -> Option<HostSample> {
@@ -148,7 +149,7 @@ impl Reporter<'_> {
                 *self.schedule.lock() = Schedule {
                     normal: interval(schedule.normal_interval_ms),
                     fast: interval(schedule.fast_interval_ms),
-                    fast_services: schedule.fast_service_ids.into_iter().collect(),
+                    fast_services: schedule.fast_service_ids.into_iter().collect_set(),
                 };
             }
             Ok(Err(status)) if is_unsupported(&status) => {

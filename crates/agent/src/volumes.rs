@@ -10,6 +10,7 @@ mod transfer;
 
 use crate::names;
 use crate::requests::{RequestContext, RequestLimiter};
+use compact::Collect;
 use engine::staging::{self, StagingOutcome};
 use engine::{Engine, NewBackup, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -245,7 +246,7 @@ async fn inspect(
     } else {
         results.try_collect().await?
     };
-    let volumes: BTreeMap<_, _> = results.into_iter().flatten().collect();
+    let volumes: BTreeMap<_, _> = results.into_iter().flatten().collect_map();
     Ok(VolumeResponse::Usage { volumes, free_bytes: free.bytes, free_inodes: free.inodes })
 }
 

@@ -14,6 +14,7 @@ use crate::runner::{self, Runner, TaskDirective, TaskPayloads};
 use crate::state_file::{self, SavedState};
 use crate::step::TaskGoal;
 use crate::{AgentContext, attach, names};
+use compact::Collect;
 use engine::{ContainerSummary, FileSetId};
 use model::{Task, TaskId, TaskState, TaskStatus};
 use parking_lot::Mutex;
@@ -175,8 +176,10 @@ impl Worker {
             WorkerMessage::EngineReconnected => self.runners.values().for_each(|r| r.wakeup.notify_one()),
             WorkerMessage::ContainersListed(containers) => {
                 let node = &self.context.config.node_id;
-                let by_task: BTreeMap<TaskId, &ContainerSummary> =
-                    containers.iter().filter_map(|c| Some((names::task_of(&c.name, &c.labels, node)?, c))).collect();
+                let by_task: BTreeMap<TaskId, &ContainerSummary> = containers
+                    .iter()
+                    .filter_map(|c| Some((names::task_of(&c.name, &c.labels, node)?, c)))
+                    .collect_map();
                 for (id, runner_handle) in &self.runners {
                     if runner::is_out_of_sync(id, &runner_handle.status, &by_task) {
                         runner_handle.wakeup.notify_one();

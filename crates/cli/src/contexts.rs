@@ -8,6 +8,7 @@ use crate::client::DEFAULT_HOST;
 use crate::context::cannot_read;
 use crate::error::CliError;
 use crate::ssh::Destination;
+use compact::Sort;
 use seams::Disk;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -116,7 +117,7 @@ impl Store {
                 names.extend(context["Name"].as_str().map(str::to_owned));
             }
         }
-        names.sort();
+        names.sort_compact();
         names
     }
 

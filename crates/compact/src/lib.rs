@@ -64,6 +64,16 @@ impl<T> Sort<T> for [T] {
     }
 }
 
+/// Like `BTreeMap::from` an array, which also sorts.
+pub fn map<K: Ord, V, const N: usize>(pairs: [(K, V); N]) -> BTreeMap<K, V> {
+    pairs.into_iter().collect_map()
+}
+
+/// Like `BTreeSet::from` an array, which also sorts.
+pub fn set<T: Ord, const N: usize>(items: [T; N]) -> BTreeSet<T> {
+    items.into_iter().collect_set()
+}
+
 /// Returns, for each position in turn, the position to swap it with. The result is empty if the items are sorted.
 fn sorting_swaps(length: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<usize> {
     if (1..length).all(|position| compare(position - 1, position).is_le()) {

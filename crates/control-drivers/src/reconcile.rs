@@ -3,6 +3,7 @@
 //! everything.
 
 use crate::{BACKOFF, MAX_SLEEP, Stopped};
+use compact::Collect;
 use control::{Batch, Budget, InjectedBugs, ReconcileKey, affected, expand, reconcile_with_bugs};
 use model::{ServiceId, Timestamp};
 use seams::Clock;
@@ -90,7 +91,7 @@ impl Driver {
             clock,
             settings,
             changes,
-            touched: [ReconcileKey::All].into(),
+            touched: compact::set([ReconcileKey::All]),
             due: VecDeque::new(),
             timers: BTreeMap::new(),
             timers_checked_at: Timestamp::default(),
@@ -172,7 +173,7 @@ impl Driver {
     }
 
     fn add_due(&mut self, services: impl IntoIterator<Item = ServiceId>) {
-        let waiting: BTreeSet<ServiceId> = self.due.iter().cloned().collect();
+        let waiting: BTreeSet<ServiceId> = self.due.iter().cloned().collect_set();
         self.due.extend(services.into_iter().filter(|s| !waiting.contains(s)));
     }
 

@@ -1,5 +1,6 @@
 //! Determines which images the nodes and the managers must keep.
 
+use compact::Collect;
 use model::{NodeId, Task, image_key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ fn needed<'a>(
 ) -> BTreeSet<String> {
     let of_services = snapshot.services().flat_map(|service| service.specs()).map(|spec| &spec.task);
     let specs = of_services.chain(tasks.map(|task| &task.spec));
-    let mut keys: BTreeSet<String> = specs.filter_map(|spec| spec.container()).map(|c| image_key(&c.image)).collect();
+    let mut keys: BTreeSet<String> =
+        specs.filter_map(|spec| spec.container()).map(|c| image_key(&c.image)).collect_set();
     for config in snapshot.configs().filter(|config| config.spec.name.as_str().starts_with(STACK_RECORD_PREFIX)) {
         if let Some(payload) = snapshot.payload(&config.payload_id()) {
             keys.extend(recorded_images(versions(&String::from_utf8_lossy(payload.data.expose()))).map(image_key));

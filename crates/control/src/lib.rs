@@ -75,6 +75,7 @@ pub use tls::certificate_use;
 pub use tls::wildcard;
 pub use volumes::anonymous_volumes;
 
+use compact::Collect;
 use model::{ServiceId, Timestamp};
 use store::Snapshot;
 
@@ -108,7 +109,7 @@ pub fn reconcile_with_bugs(
 ) -> Batch {
     let services: Vec<ServiceId> = services.into_iter().collect();
     if let Some(transaction) = allocator::ingress::grow(snapshot, &services, now) {
-        return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect() };
+        return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect_map() };
     }
     let mut planner = planning::plan::Planner::new(snapshot, now, budget, bugs);
     for id in services {

@@ -1,5 +1,6 @@
 //! The state of the Raft group that a node's JSON shows.
 
+use compact::Collect;
 use control::RaftGroup;
 use model::NodeId;
 use std::collections::BTreeMap;
@@ -45,8 +46,8 @@ impl RaftView {
         let voters = || self.managers.iter().filter(|(_, m)| m.voter);
         let reachable = voters().filter(|(_, m)| m.reachability != Reachability::Unreachable);
         RaftGroup {
-            voters: voters().map(|(id, _)| id.clone()).collect(),
-            reachable: reachable.map(|(id, _)| id.clone()).collect(),
+            voters: voters().map(|(id, _)| id.clone()).collect_set(),
+            reachable: reachable.map(|(id, _)| id.clone()).collect_set(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::time;
 use crate::volume::volume_backup;
+use compact::Collect;
 use docker_api::StackCopyRequest;
 use features::stack_copies::CopyRequest;
 use model::{CopiedData, CopiedVolume, CopyPhase, StackCopy, VolumeName};
@@ -11,9 +12,9 @@ pub fn stack_copy_request(sent: StackCopyRequest) -> CopyRequest {
     CopyRequest {
         source: sent.data_from,
         ttl: sent.ttl.map(|ttl| ttl.to_std().unwrap_or_default()),
-        shared: sent.shared.into_iter().collect(),
+        shared: sent.shared.into_iter().collect_set(),
         runs_cron: sent.cron,
-        images: sent.images.into_iter().collect(),
+        images: sent.images.into_iter().collect_set(),
         is_fresh: sent.fresh,
     }
 }

@@ -5,6 +5,7 @@
 use crate::body_size::check_body_size;
 use crate::rejection::{ChangeError, propose_failure};
 use crate::{lookup, secrets};
+use compact::Collect;
 use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{image, network, secret, service};
 use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidationError};
@@ -298,7 +299,7 @@ impl<'a> DryRun<'a> {
         let configs = container.configs.into_iter().map(|reference| (DependencyKind::Config, reference.config_name));
         for (kind, name) in secrets.chain(configs) {
             if self.store.snapshot().named(kind.into(), &name).is_none() {
-                let (labels, data) = (stack.iter().cloned().collect(), Data(b"-".to_vec()));
+                let (labels, data) = (stack.iter().cloned().collect_map(), Data(b"-".to_vec()));
                 self.put_dependency(kind, SecretOrConfigSpec { name, labels, data, ..SecretOrConfigSpec::default() })?;
             }
         }

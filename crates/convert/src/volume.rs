@@ -2,6 +2,7 @@
 //! volume. An operation is a job on volumes, such as a move, backup or restore.
 
 use super::time;
+use compact::{Collect, Sort};
 use control::backup_settings::ServiceBackup;
 use docker_api::{
     BackupSummary, DrillSummary, FailedAttempt, PassedDrill, RemovedCopy, SwarmVolume, VolumeBackup, VolumeNode,
@@ -48,7 +49,7 @@ pub fn swarm_volume(
         replaced: true,
         since: time(copy.replaced_at),
     }));
-    let names: BTreeSet<_> = volume.copies.iter().flat_map(|copy| &copy.services).collect();
+    let names: BTreeSet<_> = volume.copies.iter().flat_map(|copy| &copy.services).collect_set();
     let services: Vec<_> = names.into_iter().filter_map(|name| state.service_named(name)).collect();
     let (finished, unfinished): (Vec<_>, Vec<_>) = newest_first(state.operations_of(&volume.id))
         .into_iter()
@@ -69,7 +70,7 @@ pub fn swarm_volume(
 /// Sorts operations by their creation time, newest first.
 pub fn newest_first<'a>(operations: impl Iterator<Item = &'a Arc<VolumeOperation>>) -> Vec<&'a Arc<VolumeOperation>> {
     let mut operations: Vec<_> = operations.collect();
-    operations.sort_by_key(|operation| Reverse((operation.meta.created_at, operation.meta.version)));
+    operations.sort_compact_by_key(|operation| Reverse((operation.meta.created_at, operation.meta.version)));
     operations
 }
 

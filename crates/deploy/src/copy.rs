@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::error::CommandError;
 use crate::grant::hidden_object_advice;
 use crate::lookup::find_secret_or_config;
+use compact::Sort;
 use docker_api::client::{ClientError, escape, filters_query};
 use docker_api::{GoDuration, Service, StackCopy, StackCopyRequest, StackCopyStart, Swarm};
 use stack::{FileSource, LoadOptions, LoadedProject, STACK_LABEL, Source, Stack};
@@ -193,7 +194,7 @@ impl CopyDeployment {
         }
         let before = existing.clone().unwrap_or_default();
         let mut shared = [before.shared, flags.shared.clone()].concat();
-        shared.sort();
+        shared.sort_compact();
         shared.dedup();
         let request = StackCopyRequest {
             data_from: flags.data_from.clone().unwrap_or(before.data_from),

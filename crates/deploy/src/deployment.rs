@@ -17,6 +17,7 @@ use crate::update::ServiceUpdate;
 use crate::volume_order::volumes;
 use crate::{plan, ports, references, secrets};
 use async_trait::async_trait;
+use compact::Collect;
 use docker_api::client::{decode, filters_query};
 use docker_api::{
     DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
@@ -192,7 +193,8 @@ async fn deploy_project(
     }
     let new = Deployment::new(ctx, stack_name, options).await?;
     let named = names(stack.services.iter().map(|service| &service.spec));
-    let mut to_remove: BTreeSet<String> = new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect();
+    let mut to_remove: BTreeSet<String> =
+        new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect_set();
     if !options.prune && !to_remove.is_empty() {
         let left: Vec<String> = std::mem::take(&mut to_remove).into_iter().collect();
         ctx.warn(&format!(
@@ -204,7 +206,7 @@ async fn deploy_project(
 }
 
 fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
-    specs.into_iter().map(|spec| spec.name.clone()).collect()
+    specs.into_iter().map(|spec| spec.name.clone()).collect_set()
 }
 
 /// Returns whether a service uses the given `secret` or `config`.
@@ -243,7 +245,7 @@ fn new_objects<'s>(
 ) -> NewObjects<'s> {
     let files =
         files.iter().filter(|(.., existing)| existing.is_none()).map(|(kind, file, _)| (*kind, file.name.as_str()));
-    networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect()
+    networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect_set()
 }
 
 // === impl ResolvedService ===
@@ -302,7 +304,7 @@ impl<'a> Deployment<'a> {
             copy: None,
             to_remove: BTreeSet::new(),
             restores: None,
-            existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect(),
+            existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect_map(),
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
             registry_timeouts: RegistryTimeouts::default(),
@@ -515,7 +517,7 @@ impl<'a> Deployment<'a> {
             |mount: &Mount| existing.get(&mount.source).is_some_and(|was| was.iter().any(|was| *was != driver(mount)));
         let desired = stack.services.iter().flat_map(|service| volumes(&service.spec));
         let changed = desired.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
-        for name in changed.collect::<BTreeSet<_>>() {
+        for name in changed.collect_set() {
             self.ctx.warn(&format!(
                 "Note: volume {name} differs from the Compose file and is not updated on nodes where it exists: \
                  rename it, or back up its data and remove it from those nodes. Once the change is deployed, this \

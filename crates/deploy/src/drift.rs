@@ -5,6 +5,7 @@ use super::compare::is_equivalent;
 use super::record::{DeployedSpecs, DeploymentRecord, RecordedVersion};
 use crate::context::Context;
 use crate::error::CommandError;
+use compact::Collect;
 use docker_api::{GoTime, Network, Service, ServiceSpec};
 use model::familiar_name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ impl LiveStack {
         let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
         if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
             let networks: Vec<Network> = ctx.client().get("/networks", &[]).await?;
-            live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect();
+            live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect_map();
         }
         for (name, service) in services {
             live.specs.insert(name.clone(), (live.without_ids(&service.spec), service.created_at));
@@ -85,7 +86,7 @@ impl LiveStack {
             let ignores_replicas = !matches!(specs, [Some(now), Some(before)] if now.mode != before.mode);
             !specs.into_iter().any(|spec| self.matches(name, spec, ignores_replicas))
         };
-        now.keys().chain(before.keys()).copied().filter(is_changed).collect()
+        now.keys().chain(before.keys()).copied().filter(is_changed).collect_set()
     }
 
     /// Returns the state that a new deployment replaces: the recorded one, corrected by the services as they are now.

@@ -8,6 +8,7 @@
 use super::lookup::find_secret_or_config;
 use crate::context::Context;
 use crate::error::CommandError;
+use compact::Collect;
 use docker_api::{Data, GoTime, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 use stack::{STACK_LABEL, Stack, StackService};
@@ -168,7 +169,8 @@ pub fn newly_recorded(name: &str, data: &[u8], old: Option<&[u8]>) -> Option<con
     for RecordedVersion { specs, .. } in &versions {
         let added: Vec<&ServiceSpec> =
             specs.services.iter().filter(|&spec| services.insert(&spec.name, spec)).collect();
-        let used: BTreeSet<&String> = added.iter().flat_map(|s| &s.task_template.networks).map(|n| &n.target).collect();
+        let used: BTreeSet<&String> =
+            added.iter().flat_map(|s| &s.task_template.networks).map(|n| &n.target).collect_set();
         for network in &specs.networks {
             if networks.insert(&network.name, network) {
                 new.networks.push(network.clone());
@@ -222,7 +224,7 @@ fn encode(versions: &[RecordedVersion]) -> Option<(Vec<u8>, usize)> {
 impl DeployedSpecs {
     /// Returns the services by name.
     pub fn by_name(&self) -> BTreeMap<&str, &ServiceSpec> {
-        self.services.iter().map(|spec| (spec.name.as_str(), spec)).collect()
+        self.services.iter().map(|spec| (spec.name.as_str(), spec)).collect_map()
     }
 }
 
@@ -335,7 +337,8 @@ impl DeploymentRecord {
         data: Vec<u8>,
         mut query: Vec<(&'static str, String)>,
     ) -> Result<(), CommandError> {
-        let (name, labels) = (DeploymentRecord::name(stack), [(STACK_LABEL.to_owned(), stack.to_owned())].into());
+        let (name, labels) =
+            (DeploymentRecord::name(stack), compact::map([(STACK_LABEL.to_owned(), stack.to_owned())]));
         let config = SecretOrConfigSpec { name, labels, data: Data(data), ..SecretOrConfigSpec::default() };
         match self.config {
             None => ctx.client().post("/configs/create", &query, &config).await?,

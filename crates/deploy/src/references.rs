@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::error::CommandError;
+use compact::Collect;
 use docker_api::client::{escape, filters_query};
 use docker_api::{FileTarget, SecretOrConfig, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +62,7 @@ async fn find_ids(ctx: &dyn Context, kind: &str, mut references: Vec<Reference<'
     let names: Vec<(String, String)> =
         references.iter().map(|(name, ..)| ("name".to_owned(), (*name).to_owned())).collect();
     let found: Vec<SecretOrConfig> = ctx.client().get(&format!("/{kind}s"), &filters_query(&names)).await?;
-    let ids: BTreeMap<String, String> = found.into_iter().map(|s| (s.spec.name, s.id)).collect();
+    let ids: BTreeMap<String, String> = found.into_iter().map(|s| (s.spec.name, s.id)).collect_map();
     for (name, _, id) in references {
         let Some(known) = ids.get(name) else {
             let advice = crate::grant::hidden_object_advice(ctx, kind, name).await.map(|advice| format!("; {advice}"));

@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::error::CommandError;
+use compact::Collect;
 use convert::validate::{fits_in_request, offline};
 use docker_api::client::{ClientError, decode, without_rpc_prefix};
 use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
@@ -94,7 +95,7 @@ pub(super) async fn validate_on_daemon(
 
 /// Returns `changes` with each service as the files define it, without the ids and digests that came from the daemon.
 fn as_written(stack: &Stack, changes: &ValidateRequest) -> ValidateRequest {
-    let changed: BTreeSet<&String> = changes.services.iter().map(|spec| &spec.name).collect();
+    let changed: BTreeSet<&String> = changes.services.iter().map(|spec| &spec.name).collect_set();
     let services = stack.services.iter().map(|service| &service.spec).filter(|spec| changed.contains(&spec.name));
     ValidateRequest { services: services.cloned().collect(), ..changes.clone() }
 }
@@ -122,7 +123,7 @@ pub(super) fn built_images(stack: &Stack) -> Vec<String> {
     let built = stack.services.iter().filter(|service| service.build.is_some());
     let containers = built.filter_map(|service| service.spec.task_template.container_spec.as_ref());
     let names = containers.filter_map(|container| container.image.split('@').next()).map(str::to_owned);
-    names.collect::<BTreeSet<_>>().into_iter().collect()
+    names.collect_set().into_iter().collect()
 }
 
 /// Returns a secret or config whose data is valid both in a file and in a variable. It keeps the label that a

@@ -13,6 +13,7 @@ use crate::needs::{
     attachment_record, endpoint_record, is_on_all_nodes, keys_record, node_record, reachable_data_path, service_record,
 };
 use bytes::Bytes;
+use compact::Collect;
 use model::{EncryptionStage, Network, NetworkId, Node, NodeId, TemplateContext};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -124,17 +125,18 @@ impl NetworkMembership {
         }
         affects_all |= !changed.is_disjoint(&self.on_all_nodes);
         if affects_all {
-            return snapshot.nodes().map(|node| node.id.clone()).collect();
+            return snapshot.nodes().map(|node| node.id.clone()).collect_set();
         }
         let changed_networks = changed.iter().filter_map(|id| self.by_id.get(id));
-        changed_networks.flat_map(|members| members.nodes.keys()).cloned().collect()
+        changed_networks.flat_map(|members| members.nodes.keys()).cloned().collect_set()
     }
 
     /// Rebuilds all networks from a snapshot, at startup and after commits were missed.
     pub(crate) fn resync(&mut self, snapshot: &Snapshot) {
         self.refresh_special_networks(snapshot);
         self.encryption = control::encryption::stage(snapshot);
-        let ids: BTreeSet<NetworkId> = self.by_id.keys().chain(snapshot.networks().map(|n| &n.id)).cloned().collect();
+        let ids: BTreeSet<NetworkId> =
+            self.by_id.keys().chain(snapshot.networks().map(|n| &n.id)).cloned().collect_set();
         ids.iter().for_each(|id| self.rebuild(id, snapshot.index(), snapshot));
     }
 
@@ -150,7 +152,7 @@ impl NetworkMembership {
 
     fn refresh_special_networks(&mut self, snapshot: &Snapshot) {
         self.ingress = snapshot.networks().find(|n| n.spec.ingress).map(|n| n.id.clone());
-        self.on_all_nodes = snapshot.networks().filter(|n| is_on_all_nodes(n)).map(|n| n.id.clone()).collect();
+        self.on_all_nodes = snapshot.networks().filter(|n| is_on_all_nodes(n)).map(|n| n.id.clone()).collect_set();
     }
 
     /// Returns the changes that an agent with the `known` version lacks, or `None` if there are none. If the agent is
@@ -178,7 +180,7 @@ impl NetworkMembership {
         match changed {
             None => put.extend(members.records.iter().map(|(id, record)| (id.clone(), record.bytes.clone()))),
             Some(ids) => {
-                for id in ids.collect::<BTreeSet<_>>() {
+                for id in ids.collect_set() {
                     match members.records.get(id) {
                         Some(record) => put.push((id.clone(), record.bytes.clone())),
                         None => removed.push(id.clone()),
@@ -252,7 +254,7 @@ impl NetworkMembership {
 /// Returns all objects that may have a record on the network.
 fn possible_members(snapshot: &Snapshot, network: &Network) -> BTreeSet<ObjectId> {
     let id = ObjectId::from(&network.id);
-    let mut found: BTreeSet<ObjectId> = snapshot.users_of(&id).cloned().collect();
+    let mut found: BTreeSet<ObjectId> = snapshot.users_of(&id).cloned().collect_set();
     // A service that is leaving the network still has tasks on it for a while.
     let tasks = found.iter().filter_map(|id| if let ObjectId::Task(id) = id { snapshot.task(id) } else { None });
     let services: Vec<ObjectId> = tasks.map(|task| ObjectId::from(&task.service_id)).collect();

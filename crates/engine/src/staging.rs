@@ -7,6 +7,7 @@
 
 pub use crate::volumes::FreeSpace;
 use crate::volumes::{VolumeDirectory, VolumeSize, VolumeWork, Volumes};
+use compact::Collect;
 use model::{StagingVolume, VolumeFailure, VolumeName};
 use std::collections::BTreeMap;
 
@@ -62,7 +63,7 @@ pub async fn stage(
     let staged = if staging_exists { engine.volume_measure(staging, work).await? } else { VolumeSize::default() };
     check_space(volume, required, staged, engine.volume_free_space().await?)?;
     let labels = labels.iter().map(|(key, value)| (format!("{VOLUME_LABEL_PREFIX}{key}"), value.clone()));
-    let labels = labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect();
+    let labels = labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect_map();
     engine.volume_create(staging, &labels).await?;
     engine.volume_prepare_exchange(staging, work).await?;
     let directory = engine.volume_directory(staging).await?.ok_or_else(|| staged_data_is_gone(staging))?;
@@ -145,7 +146,7 @@ pub async fn create_target(
     verify(engine, staging).await?;
     let stored = engine.volume(&staging.name).await?.ok_or_else(|| staged_data_is_gone(&staging.name))?.labels;
     let labels = stored.into_iter().filter_map(|(k, v)| Some((k.strip_prefix(VOLUME_LABEL_PREFIX)?.into(), v)));
-    engine.volume_create(volume, &labels.collect()).await
+    engine.volume_create(volume, &labels.collect_map()).await
 }
 
 /// Removes a staging volume, unless [`activate`] has moved the previous data of `volume` into it. `directory_id` is the

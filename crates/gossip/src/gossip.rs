@@ -10,6 +10,7 @@ use crate::peer_addresses::PeerAddresses;
 use crate::probe::Probes;
 use crate::transport::EncryptedTransport;
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
+use compact::Collect;
 use model::NodeId;
 use seams::{Env, RetryLog, Tasks, send_if_changed};
 use std::collections::{BTreeMap, BTreeSet};
@@ -409,7 +410,7 @@ impl Runner {
                     listeners.insert(node.clone(), id.gossip_advertise_addr);
                 }
             }
-            metadata.insert(node.clone(), entries.map(|(k, v)| (k.to_owned(), v.to_owned())).collect());
+            metadata.insert(node.clone(), entries.map(|(k, v)| (k.to_owned(), v.to_owned())).collect_map());
             nodes.insert(node);
         }
         send_if_changed(&self.shared.live, nodes);
@@ -427,7 +428,7 @@ impl Runner {
         }
         let suspects = match now < self.grace_until {
             true => BTreeSet::new(),
-            false => self.config.members.borrow().difference(&self.shared.live.borrow()).cloned().collect(),
+            false => self.config.members.borrow().difference(&self.shared.live.borrow()).cloned().collect_set(),
         };
         send_if_changed(&self.shared.suspects, suspects);
     }
@@ -435,7 +436,7 @@ impl Runner {
     /// Contacts one seed that is not live, in round-robin order. If this node cannot reach most of the peers among
     /// which chitchat chooses, it contacts the live seeds too.
     fn contact_next_seed(&mut self, handle: &ChitchatHandle, live: &LiveNodes) {
-        let live_addrs: BTreeSet<SocketAddr> = live.keys().map(|id| id.gossip_advertise_addr).collect();
+        let live_addrs: BTreeSet<SocketAddr> = live.keys().map(|id| id.gossip_advertise_addr).collect_set();
         let seeds = self.shared.seeds.borrow().clone();
         self.rounds_without_seed = self.rounds_without_seed.saturating_add(1);
         let includes_live = self.rounds_without_seed > live.len() / NODES_PER_SKIPPED_ROUND

@@ -17,6 +17,7 @@ use crate::manifest::{ImageConfig, Layer, Manifest};
 use crate::peer::{Downloader, Hold, ImagePeer};
 use async_trait::async_trait;
 use bytes::Bytes;
+use compact::Collect;
 use futures::FutureExt as _;
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
@@ -115,7 +116,7 @@ impl Repository {
         for manifest in recorded(&self.store.local()).into_values() {
             entries.extend(self.entry(&manifest).await.ok().flatten());
         }
-        let (mut wanted, mut known) = (BTreeSet::from_iter(diff_ids), Vec::new());
+        let (mut wanted, mut known) = (diff_ids.iter().collect_set(), Vec::new());
         let mut index = self.chunks.index().await?.lock();
         for layer in entries.iter().flat_map(|entry| &entry.layers) {
             if wanted.contains(&layer.diff_id) && index.missing(&layer.blob.chunks).is_empty() {
@@ -207,7 +208,7 @@ impl Repository {
     pub async fn confirm(&self, hold: &Hold) {
         let _ = self.ended.unbounded_send((hold.clone(), true));
         if let (Ok(index), Ok(Some(entry))) = (self.chunks.index().await, self.entry(&hold.manifest).await) {
-            let chunks = SeenLayers::default().other_chunks(&entry).cloned().collect();
+            let chunks = SeenLayers::default().other_chunks(&entry).cloned().collect_set();
             index.lock().claims.finish(&entry.lookups, &chunks, Instant::now());
         }
         if let Err(error) = self.release(hold, true).await {
@@ -222,7 +223,7 @@ impl Repository {
             requests.push(if *id == self.own_id { self.complete_images() } else { peer.complete_images() });
         }
         let responses = futures::future::join_all(requests).await;
-        voters.into_keys().zip(responses.into_iter().map(Result::unwrap_or_default)).collect()
+        voters.into_keys().zip(responses.into_iter().map(Result::unwrap_or_default)).collect_map()
     }
 
     /// Returns an image that is complete on `manager` but on no other reachable manager. Returns `None` if there is no
@@ -288,7 +289,7 @@ impl Repository {
             for (failure, error) in failures.iter().filter(|(failure, _)| !reported.contains(*failure)) {
                 tracing::warn!("{failure}: {error}");
             }
-            reported = failures.into_keys().collect();
+            reported = failures.into_keys().collect_set();
         }
     }
 
@@ -449,5 +450,5 @@ fn drop_hold(index: &Mutex<Index>, hold: &Hold) {
 
 /// Returns the manifest digest of every recorded image, by its ID.
 fn recorded(state: &Snapshot) -> BTreeMap<Digest, Digest> {
-    state.images().map(|image| (image.id.clone(), image.manifest.clone())).collect()
+    state.images().map(|image| (image.id.clone(), image.manifest.clone())).collect_map()
 }

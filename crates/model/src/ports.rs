@@ -1,6 +1,7 @@
 //! Matching of a service's requested ports with the ports allocated to it.
 
 use crate::{PortConfig, ServiceSpec};
+use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl ServiceSpec {
@@ -16,7 +17,7 @@ impl ServiceSpec {
         &'a self,
         allocated: &'a [PortConfig],
     ) -> impl Iterator<Item = (&'a PortConfig, Option<&'a PortConfig>)> {
-        let fixed: BTreeSet<_> = self.mesh_ports().filter_map(PortConfig::fixed).collect();
+        let fixed: BTreeSet<_> = self.mesh_ports().filter_map(PortConfig::fixed).collect_set();
         let key = |port: &'a PortConfig, number: u16| (port.protocol, number, port.target_port, &port.name, port.mode);
         let mut unmatched: BTreeMap<_, VecDeque<&PortConfig>> = BTreeMap::new();
         for port in allocated {

@@ -9,6 +9,7 @@ pub(crate) use ingress::desired_ingress;
 use crate::driver::{DriverNetwork, DriverState, DriverSubnet, MTU, parse_mtu};
 use crate::overlay::{Bridge, Overlay, Overlays, Tunnel};
 use crate::{DesiredNetworks, Mac, Uplink, tunnel};
+use compact::{Collect, Sort};
 use ipnet::IpNet;
 use model::{EncryptionStage, Network, NetworkId, PackedEndpoint, SharedKey, Vni};
 use std::collections::BTreeSet;
@@ -34,7 +35,7 @@ pub(crate) fn desired_overlays(desired: &DesiredNetworks, state: &DriverState, u
         overlays.insert(network.vni, overlay);
     }
     for (network, overlay) in &mut overlays {
-        overlay.veths = state.attached(*network).map(|(name, _)| name).collect();
+        overlay.veths = state.attached(*network).map(|(name, _)| name).collect_set();
     }
     overlays
 }
@@ -44,7 +45,7 @@ fn base_overlay(desired: &DesiredNetworks, known: &DriverNetwork, uplink: Uplink
     let mtu = overlay_mtu(known, uplink);
     let (tunnel, receiver) =
         tunnels(desired, stage, |port, encrypted_for| Tunnel { local: uplink.local, port, mtu, encrypted_for });
-    let addresses: BTreeSet<IpNet> = known.subnets.iter().filter_map(DriverSubnet::gateway).collect();
+    let addresses: BTreeSet<IpNet> = known.subnets.iter().filter_map(DriverSubnet::gateway).collect_set();
     let mac = Mac::derive(addresses.iter().map(IpNet::addr));
     Overlay {
         bridge: mac.map(|mac| Bridge { mac, addresses, mtu }),
@@ -103,14 +104,14 @@ fn remote_addresses<'a>(
     state: &DriverState,
     network: &Network,
 ) -> Vec<(&'a IpAddr, &'a PackedEndpoint)> {
-    let here: BTreeSet<IpAddr> = local_addresses(state, network.vni).collect();
+    let here: BTreeSet<IpAddr> = local_addresses(state, network.vni).collect_set();
     let mut found = Vec::new();
     for endpoint in desired.endpoints_on(&network.id).filter(|endpoint| endpoint.data_path() != desired.data_path) {
         found.extend(endpoint.addresses().iter().filter(|at| !here.contains(*at)).map(|at| (at, endpoint)));
     }
     // A new container may reuse the address of a container that is still stopping. Prefer the ready container.
     let rank = |endpoint: &'a PackedEndpoint| (!endpoint.is_ready, endpoint.task_bytes());
-    found.sort_unstable_by(|a, b| a.0.cmp(b.0).then_with(|| rank(a.1).cmp(&rank(b.1))));
+    found.sort_compact_by(|a, b| a.0.cmp(b.0).then_with(|| rank(a.1).cmp(&rank(b.1))));
     found.dedup_by_key(|(address, _)| **address);
     found
 }

@@ -32,6 +32,7 @@ mod tap;
 use crate::Mac;
 use crate::namespace::inside;
 use crate::overlay::Tunnel;
+use compact::Collect;
 use endpoint::{EncryptedTunnel, Socket};
 use frame::SEGMENT_HEADER_BYTES;
 use model::{PeerPath, SharedKey, Vni};
@@ -200,7 +201,7 @@ impl EncryptedTunnels {
         }
         let path =
             |peer: IpAddr| sockets.iter().find_map(|(socket, since)| socket.paths.read().answered_since(peer, *since));
-        peers.iter().filter_map(|peer| Some((*peer, path(*peer)?))).collect()
+        peers.iter().filter_map(|peer| Some((*peer, path(*peer)?))).collect_map()
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod volume_executor;
 
 use crate::leader::leader_tasks::LEADER_TASKS;
 use crate::storage::raft_store::{LeaderStore, RaftStore};
+use compact::Collect;
 use control::RaftGroup;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
 use control_drivers::volume_operations::{self, VolumeExecutor};
@@ -239,8 +240,8 @@ fn members(view: &RaftView) -> RaftMembers {
 fn managers(view: &RaftView, unreachable_after: Duration) -> RaftGroup {
     let id = |raft_id: &u64| view.nodes.get(raft_id).and_then(|m| m.node_id.parse::<NodeId>().ok());
     let reached = |raft_id: &&u64| view.keeps_up(**raft_id, unreachable_after);
-    let reachable: BTreeSet<NodeId> = view.voters.iter().filter(reached).filter_map(id).collect();
-    RaftGroup { voters: view.voters.iter().filter_map(id).collect(), reachable }
+    let reachable: BTreeSet<NodeId> = view.voters.iter().filter(reached).filter_map(id).collect_set();
+    RaftGroup { voters: view.voters.iter().filter_map(id).collect_set(), reachable }
 }
 
 async fn apply_step(

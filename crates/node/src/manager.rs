@@ -19,6 +19,7 @@ use crate::storage::state::Layout;
 use crate::storage::store_machine::StoreMachine;
 use crate::threads::ManagerThreads;
 use async_trait::async_trait;
+use compact::Collect;
 use control::load::SharedLoad;
 use dispatcher::{
     Dispatcher, DispatcherParts, ExecCalls, LeaderClient, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,
@@ -356,7 +357,7 @@ fn image_peers(
             .filter_map(|(_, member)| {
                 Some((member.node_id.parse().ok()?, image_rpc::client(member.addr.parse().ok()?, &channels, &runtime)))
             })
-            .collect()
+            .collect_map()
     }
 }
 
@@ -511,7 +512,7 @@ async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<B
         // One pass covers all pending changes.
         while changes.try_next().is_some_and(|event| !matches!(event, Event::Closed)) {}
         let state = client.local();
-        let nodes = state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect();
+        let nodes = state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect_set();
         seams::send_if_changed(&members, nodes);
         if !wait_for_node_change(&mut changes).await {
             return;

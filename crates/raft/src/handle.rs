@@ -26,7 +26,6 @@ use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver as _};
 use openraft_rt_tokio::TokioRuntime;
 use serde::{Serialize, de::DeserializeOwned};
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -182,7 +181,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// Fails if the disk already holds a group.
     pub async fn initialize(&self, me: Member) -> Result<(), InitializeError> {
-        let members = BTreeMap::from([(self.raft_id(), me)]);
+        let members = compact::map([(self.raft_id(), me)]);
         match self.inner.initialize(members).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(_)) => Err(InitializeError::AlreadyInitialized),

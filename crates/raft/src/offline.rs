@@ -16,7 +16,6 @@ use openraft::storage::RaftLogStorage as _;
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use openraft_rt_tokio::TokioRuntime;
 use seams::Disk;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -200,8 +199,8 @@ impl OfflineStorage {
         }
         let leader = CommittedLeaderIdOf::<TypeConfig<RT>>::new(at.term);
         let log_id = LogId::<RT>::new(leader, at.index);
-        let nodes = BTreeMap::from([(raft_id, me)]);
-        let members = Membership::new(vec![BTreeSet::from([raft_id])], nodes);
+        let nodes = compact::map([(raft_id, me)]);
+        let members = Membership::new(vec![compact::set([raft_id])], nodes);
         let members = members.map_err(|e| OfflineError::State(e.to_string()))?;
         let meta = SnapshotMeta::<RT> {
             last_log_id: Some(log_id),

@@ -2,6 +2,7 @@
 
 use crate::adaptive_clock::AdaptiveInstant;
 use crate::types::{LogId, Member, StoredMembership, TypeConfig};
+use compact::Collect;
 use openraft::errors::Fatal;
 use openraft::{RaftMetrics, ServerState};
 use openraft_rt::AsyncRuntime;
@@ -153,9 +154,9 @@ impl RaftView {
             last_log: m.last_log_index,
             snapshot: m.snapshot.map(|id| id.index),
             purged: m.purged.map(|id| id.index),
-            voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
-            nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
+            voters: membership.voter_ids().collect_set(),
+            learners: membership.learner_ids().collect_set(),
+            nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect_map(),
             followers: followers(m, stalls, now),
             quorum_silent_for: m.last_quorum_acked.as_ref().map(|at| now.running_since(at)),
             stopped,

@@ -20,6 +20,7 @@ mod snapshot;
 mod version;
 
 use backend::MemoryFile;
+use compact::Collect;
 use directory::Root;
 use error::{Cause, Error};
 use model::{
@@ -501,7 +502,7 @@ async fn expire_images(session: &Session, swarm: &ClusterId, settings: Settings<
         return Ok(());
     }
     let states = own_snapshots(session, &Subject::SwarmState, swarm).await?;
-    let times: BTreeSet<Timestamp> = states.iter().map(Snapshot::time).collect();
+    let times: BTreeSet<Timestamp> = states.iter().map(Snapshot::time).collect_set();
     let is_needed = |pair: &[Snapshot]| times.range(pair[0].time()..).next().is_some_and(|at| *at < pair[1].time());
     let unneeded: Vec<&str> =
         images.windows(2).filter(|pair| !is_needed(pair)).map(|pair| pair[0].id.as_str()).collect();

@@ -5,6 +5,7 @@
 //! it. Each command therefore gets its own root directory, in a private mount namespace. That root has the system's
 //! programs and network settings, the cache, the repository and the volume, and neither `/proc` nor usable devices.
 
+use compact::Sort;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{self, MountFlags, MountPropagationFlags};
@@ -64,7 +65,7 @@ impl Sandbox {
         paths.push((self.cache_dir.clone(), Access::Write));
         paths.extend(self.dirs.iter().cloned());
         // A parent would hide a child that was mounted before it.
-        paths.sort_by(|a, b| a.0.cmp(&b.0));
+        paths.sort_compact_by(|a, b| a.0.cmp(&b.0));
         let open = |path: &Path| rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
         let sources = paths.iter().map(|(path, _)| open(path).map_err(|error| at(path, error.into())));
         let sources = sources.collect::<io::Result<Vec<_>>>()?;
@@ -112,7 +113,7 @@ fn system_paths() -> Vec<PathBuf> {
     paths.retain(|path| {
         path.is_absolute() && path.parent().is_some() && path.components().all(|part| part != Component::ParentDir)
     });
-    paths.sort();
+    paths.sort_compact();
     paths.dedup_by(|path, earlier| path.starts_with(earlier));
     paths
 }

@@ -2,6 +2,7 @@
 
 use crate::directory::Root;
 use crate::error::{Cause, Error};
+use compact::Collect;
 use model::{BackupInfo, Timestamp};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -53,7 +54,7 @@ impl Snapshot {
         let list = serde_json::from_str::<Option<Vec<Snapshot>>>(json).map_err(|error| unexpected(&error))?;
         let mut list = list.unwrap_or_default();
         list.sort_by_cached_key(|snapshot| (snapshot.time(), snapshot.number::<i64>(SYNCED)));
-        let confirmed: BTreeSet<String> = list.iter().flat_map(|s| s.values(CONFIRMS)).map(str::to_owned).collect();
+        let confirmed: BTreeSet<String> = list.iter().flat_map(|s| s.values(CONFIRMS)).map(str::to_owned).collect_set();
         for snapshot in &mut list {
             snapshot.is_complete = !snapshot.has(PRELIMINARY)
                 || confirmed.contains(&snapshot.id)

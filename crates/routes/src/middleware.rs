@@ -12,6 +12,7 @@ use crate::{
     Compression, Cors, ErrorBackend, ErrorPages, ForwardAuth, MiddlewareChain, MiddlewareStep, PathChange, Rate,
     Redirect, Rewrite, normal_path,
 };
+use compact::Collect;
 use model::RouteLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -125,7 +126,7 @@ impl Middlewares {
     /// The hosts in the addresses of the `forwardauth` middlewares.
     pub(crate) fn authenticator_hosts(self) -> BTreeSet<String> {
         let hosts = self.0.into_values().filter_map(|middleware| Some(middleware.auth?.service.host));
-        hosts.filter(|host| !host.is_empty()).collect()
+        hosts.filter(|host| !host.is_empty()).collect_set()
     }
 }
 

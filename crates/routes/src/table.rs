@@ -6,6 +6,7 @@
 
 use crate::parsed::ParsedLabels;
 use crate::{Host, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
+use compact::Sort;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -68,7 +69,7 @@ impl RouteTable {
             table.default_tls = parsed.default_tls.unwrap_or(table.default_tls);
         }
         // Traefik does not define the order of routers with equal priority, so this table puts the stricter one first.
-        table.tcp_routes.sort_by_key(|(_, route)| {
+        table.tcp_routes.sort_compact_by_key(|(_, route)| {
             let checks = route.allow_lists.len() + route.tls.options.client_cas.len();
             Reverse((route.priority, !route.is_open, checks, route.is_active))
         });
@@ -98,7 +99,7 @@ impl RouteTable {
             self.tls_hosts.extend(strictest.map(|(at, _)| (host.clone(), at)));
             let by_wildcard = wildcard(host).and_then(|wildcard| named.get(&wildcard)).into_iter().flatten();
             let mut all: Vec<usize> = own.iter().chain(by_wildcard).chain(&self.any_host).copied().collect();
-            all.sort_unstable();
+            all.sort_compact();
             all.dedup();
             self.by_host.insert(host.clone(), all);
         }

@@ -2,6 +2,7 @@
 
 use crate::problem::{LabelProblem, Problem};
 use crate::values::{parse_bool, split_list};
+use compact::Collect;
 use model::Host;
 use std::collections::BTreeMap;
 
@@ -121,7 +122,7 @@ impl NamedTlsOptions {
             all.entry(name).or_default().insert(option, value);
         }
         NamedTlsOptions(
-            all.into_iter().map(|(name, values)| (name.to_owned(), TlsOptions::parse(name, &values))).collect(),
+            all.into_iter().map(|(name, values)| (name.to_owned(), TlsOptions::parse(name, &values))).collect_map(),
         )
     }
 

@@ -4,6 +4,7 @@
 
 use crate::problem::{Problem, Sensitive};
 use crate::values::split_list;
+use compact::Collect;
 use labels::HTPASSWD;
 use std::collections::BTreeMap;
 
@@ -57,7 +58,7 @@ impl UsersFiles {
                 .map(|users| users.into_iter().map(Sensitive::from).collect()),
             None => Ok(vec![Sensitive::from(id.as_str())]),
         };
-        UsersFiles(files.iter().map(|(name, id)| (name.clone(), id.clone().and_then(users))).collect())
+        UsersFiles(files.iter().map(|(name, id)| (name.clone(), id.clone().and_then(users))).collect_map())
     }
 
     pub(crate) fn users(&self, name: &str) -> Result<Vec<Sensitive>, String> {

@@ -6,6 +6,7 @@ use crate::forward_auth::{Resolution, Resolutions};
 use crate::input::{RouteInput, ServiceInput};
 use crate::parsed::Labels;
 use crate::values::split_list;
+use compact::Collect;
 use model::RouteLimits;
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ pub fn decode<'a>(services: impl IntoIterator<Item = &'a Labels>) -> RouteInput 
         authenticators,
         middlewares: split_list(middlewares.map_or("", String::as_str)).map(str::to_owned).collect(),
         allows_any_host: first.contains_key(ANY_HOST),
-        users_files: ids.chain(errors).collect(),
+        users_files: ids.chain(errors).collect_map(),
     }
 }
 
@@ -104,22 +105,25 @@ fn encode_resolutions(resolutions: &Resolutions) -> Labels {
         Resolution::Failed => Some((format!("{AUTHENTICATOR}{host}"), String::new())),
         Resolution::Service(name) => Some((format!("{AUTHENTICATOR}{host}"), name.clone())),
     });
-    labels.collect()
+    labels.collect_map()
 }
 
 fn decode_resolutions(labels: &Labels) -> Resolutions {
     let resolution = |name: String| if name.is_empty() { Resolution::Failed } else { Resolution::Service(name) };
-    under_prefix(labels, AUTHENTICATOR).into_iter().map(|(host, name)| (host, resolution(name))).collect()
+    under_prefix(labels, AUTHENTICATOR).into_iter().map(|(host, name)| (host, resolution(name))).collect_map()
 }
 
 /// Returns the labels that begin with `prefix`, without it.
 fn under_prefix(labels: &Labels, prefix: &str) -> Labels {
-    labels.iter().filter_map(|(label, value)| Some((label.strip_prefix(prefix)?.to_owned(), value.clone()))).collect()
+    labels
+        .iter()
+        .filter_map(|(label, value)| Some((label.strip_prefix(prefix)?.to_owned(), value.clone())))
+        .collect_map()
 }
 
 /// Prepends `prefix` to each label.
 fn with_prefix(labels: &Labels, prefix: &str) -> Labels {
-    labels.iter().map(|(label, value)| (format!("{prefix}{label}"), value.clone())).collect()
+    labels.iter().map(|(label, value)| (format!("{prefix}{label}"), value.clone())).collect_map()
 }
 
 #[cfg(test)]

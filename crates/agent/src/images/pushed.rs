@@ -3,6 +3,7 @@
 
 use super::loads::{Load, Loads, Turn};
 use crate::disk;
+use compact::Sort;
 use engine::{Engine, EngineError};
 use futures::future::{Either, select, try_join_all};
 use images::{Downloader, ImageError, Manifest, UnpackedSizes};
@@ -148,7 +149,7 @@ async fn reusable_layers(engine: &dyn Engine, manifest: &Manifest, name: &str) -
     let mut candidates: Vec<String> =
         references.filter(|other| other.starts_with(PUSHED_IMAGE_PREFIX) && !other.contains('@')).collect();
     // Earlier versions of the same image are the most likely to share layers, so they come first.
-    candidates.sort_by_key(|other| other.split(':').next() != name.split(':').next());
+    candidates.sort_compact_by_key(|other| other.split(':').next() != name.split(':').next());
     candidates.truncate(MAX_CANDIDATES);
     // If the image was built on this node, Docker's classic image store already has it, with the digest of its config
     // as the image ID.

@@ -9,6 +9,7 @@
 
 use super::{Runner, TaskDirective};
 use crate::{names, step};
+use compact::Collect;
 use engine::{ContainerPhase, ContainerSummary, EngineError};
 use model::{Mount, MountKind, Task, TaskCause, TaskState};
 use std::collections::BTreeSet;
@@ -110,7 +111,7 @@ impl Runner {
         };
         let node = self.node_info(directive).await?;
         let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
-        Ok(spec.mounts.iter().filter(is_written).map(|m| m.source.clone()).collect())
+        Ok(spec.mounts.iter().filter(is_written).map(|m| m.source.clone()).collect_set())
     }
 
     /// Finds a container that has to stop before the task may use the volume. Returns `None` while another task of the

@@ -10,6 +10,7 @@ use crate::engine_proxy::proxy::is_upgrade;
 use crate::swarm::exec::{ExecCall, ExecInput, ExecResponse, ExecTunnel};
 use crate::transport::reply::{Reply, empty};
 use crate::transport::request::Request;
+use compact::Sort;
 use convert::lookup;
 use docker_api::Failure;
 use docker_api::port_forward::{HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, PortForwardRequest};
@@ -132,7 +133,7 @@ fn candidates(state: &Snapshot, service: &Service, slot: &str) -> Vec<Candidate>
             })
         })
         .collect();
-    all.sort();
+    all.sort_compact();
     all.truncate(ATTEMPTS_MAX);
     all
 }

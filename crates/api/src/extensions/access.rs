@@ -5,6 +5,7 @@ use crate::access::rights::Rights;
 use crate::handlers::logs::tail;
 use crate::transport::reply::{Reply, json, json_bytes};
 use crate::transport::request::{Request, unix_ns};
+use compact::Sort;
 use convert::access::{audit_record, parse_grant};
 use convert::rejection::no_cluster;
 use docker_api::{AccessGrant, Failure, FullAuditPart};
@@ -136,7 +137,7 @@ pub(crate) async fn audit(api: &Api, request: &Request) -> Result<Reply, Failure
         };
         let mut entries: Vec<AuditEntry> =
             state.audit_entries().filter(is_selected).map(|entry| with_hostname(&state, entry)).collect();
-        entries.sort_by_key(|entry| entry.at);
+        entries.sort_compact_by_key(|entry| entry.at);
         let skipped = entries.len().saturating_sub(limit);
         json(&entries.iter().skip(skipped).map(audit_record).collect::<Vec<_>>())
     })

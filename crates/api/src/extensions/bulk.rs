@@ -5,6 +5,7 @@ use crate::access::changes;
 use crate::extensions::stack_copies;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
+use compact::Collect;
 use control::change::image;
 use convert::lookup;
 use convert::validate::against;
@@ -70,7 +71,7 @@ fn stacks_by_object(changes: &ValidateRequest) -> BTreeMap<String, String> {
     let services = changes.services.iter().map(|service| (&service.name, &service.labels));
     let objects = networks.chain(files).chain(services);
     let stacks = objects.filter_map(|(name, labels)| Some((name.clone(), labels.get(STACK_LABEL)?.clone())));
-    stacks.chain([(changes.copy_name.clone(), changes.copy_name.clone())]).collect()
+    stacks.chain([(changes.copy_name.clone(), changes.copy_name.clone())]).collect_map()
 }
 
 /// Drops the removals of objects that a limited user does not see, and the digests of such pushed images. Another

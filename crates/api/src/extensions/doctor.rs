@@ -3,6 +3,7 @@
 use super::network_check;
 use crate::Api;
 use crate::transport::reply::{Reply, json};
+use compact::Collect;
 use convert::secrets::certificate_scope;
 use diagnostics::alerts::AlertInputs;
 use diagnostics::doctor::{self, Evidence, Finding, MissingRules, NoFacts};
@@ -47,7 +48,7 @@ pub(crate) async fn examine(api: &Api) -> Result<Reply, Failure> {
         }
         (probes, plan.requests.keys().cloned().collect())
     };
-    let hosts = join_all(asked.into_iter().map(|node| host_facts(api, node))).await.into_iter().collect();
+    let hosts = join_all(asked.into_iter().map(|node| host_facts(api, node))).await.into_iter().collect_map();
     let (managers, load) = (swarm.raft().unwrap_or_default().group(), swarm.load().unwrap_or_default());
     let alerts = AlertInputs { managers, load, parse_certificate: certificate_scope };
     let (skipped, now) = (plan.skipped, api.now());

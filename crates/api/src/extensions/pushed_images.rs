@@ -6,6 +6,7 @@ use crate::state::repository::repository;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
+use compact::Sort;
 use control::change::image::{self, ImageRejection};
 use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage};
 use images::{Hold, ImageError, PushStage};
@@ -27,7 +28,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
             services.entry(id).or_default().push(service.spec.name.to_string());
         }
     }
-    services.values_mut().for_each(|names| names.sort());
+    services.values_mut().for_each(|names| names.sort_compact());
     let images = state.images().map(|image| PushedImage {
         id: image.id.to_string(),
         tags: image.tags.iter().cloned().collect(),
@@ -112,7 +113,7 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     let pushed = Image {
         id: manifest.config.clone(),
         meta: Meta::default(),
-        tags: [tag].into(),
+        tags: compact::set([tag]),
         manifest: digest,
         platform: platforms.next().unwrap_or_default(),
         other_platforms: platforms.collect(),

@@ -3,6 +3,7 @@
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
+use compact::Collect;
 use convert::validate::comparable;
 use deploy::{DeployedSpecs, RecordedVersion, VersionKind};
 use diagnostics::dry_run::{service_changes, service_summary};
@@ -121,7 +122,7 @@ fn differences<'a>(before: &'a DeployedSpecs, after: &'a DeployedSpecs) -> Vec<D
 }
 
 fn networks(specs: &DeployedSpecs) -> BTreeMap<&str, &NetworkCreate> {
-    specs.networks.iter().map(|network| (network.name.as_str(), network)).collect()
+    specs.networks.iter().map(|network| (network.name.as_str(), network)).collect_map()
 }
 
 /// Compares objects by name. `details` describes a new or changed one, and is empty if the change has no effect.

@@ -11,6 +11,7 @@ use crate::transport::reply::{Reply, empty};
 use crate::transport::request::{ApiVersion, Request, unix_ns};
 use bytes::Bytes;
 use collector::{LogCollector, LogSelection, LogSource};
+use compact::Collect;
 use convert::lookup;
 use docker_api::Failure;
 use docker_api::logs::FILTERED_HEADER;
@@ -93,7 +94,7 @@ fn find(snapshot: &Snapshot, log_target: LogTarget<'_>) -> Result<(LogSource, bo
     match log_target {
         LogTarget::Service(target) => {
             let service = lookup::service(snapshot, target)?;
-            Ok((LogSource::Services(BTreeSet::from([service.id.clone()])), tty(&service.spec.task)?))
+            Ok((LogSource::Services(compact::set([service.id.clone()])), tty(&service.spec.task)?))
         }
         LogTarget::Stack(stack) => {
             let services: BTreeSet<ServiceId> = snapshot
@@ -101,7 +102,7 @@ fn find(snapshot: &Snapshot, log_target: LogTarget<'_>) -> Result<(LogSource, bo
                 .filter(|service| service.spec.labels.get(STACK_LABEL).is_some_and(|name| name == stack))
                 .filter(|service| service.spec.task.container().is_some())
                 .map(|service| service.id.clone())
-                .collect();
+                .collect_set();
             if services.is_empty() {
                 return Err(Failure::new(404, format_args!("nothing found in stack: {stack:.256}")));
             }

@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
 use clap::Args;
+use compact::Collect;
 use docker_api::GoDuration;
 use labels::{Label, POLICY_PREFIX, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,7 +122,7 @@ pub(super) fn encrypts_all(labels: &BTreeMap<String, String>) -> bool {
 pub(super) fn route_dns_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
     let text = labels.get(labels::ROUTE_DNS).map(|text| text.trim()).filter(|text| *text != "off").unwrap_or_default();
     let names = text.split(',').map(|name| name.trim().trim_end_matches('.').to_ascii_lowercase());
-    names.filter(|name| !name.is_empty()).collect()
+    names.filter(|name| !name.is_empty()).collect_set()
 }
 
 /// Parses and validates a `--policy` value.

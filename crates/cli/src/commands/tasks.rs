@@ -8,6 +8,7 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{capitalized, natural_cmp, short_id};
 use crate::opts;
 use clap::Args;
+use compact::Sort;
 use docker_api::{Node, Service, Task};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,7 +88,7 @@ async fn resolve(ctx: &Context, tasks: &[Task]) -> ObjectNames {
 fn render(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Result<String, CliError> {
     let mut named: Vec<(String, Task)> = tasks.into_iter().map(|t| (task_name(&t, names), t)).collect();
     // Within a slot, the newest task comes first.
-    named.sort_by(|(a, x), (b, y)| {
+    named.sort_compact_by(|(a, x), (b, y)| {
         natural_cmp(a, b).then_with(|| y.created_at.cmp(&x.created_at)).then_with(|| x.id.cmp(&y.id))
     });
     let format = flags.format.as_deref();

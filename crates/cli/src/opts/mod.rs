@@ -19,6 +19,7 @@ pub(crate) use resource::{credential_spec, device, generic_resource, generic_res
 pub(crate) use timestamp::timestamp;
 pub(crate) use words::words;
 
+use compact::Collect;
 use docker_api::{GoDuration, InvalidSize, PlacementPreference, SpreadOver, Ulimit, ram_in_bytes};
 use routes::NativeRoute;
 use std::collections::BTreeMap;
@@ -315,7 +316,7 @@ pub(crate) fn filter(text: &str) -> Result<(String, String), String> {
 
 /// Collects pairs into a map. The last value of a key wins.
 pub(crate) fn to_map<'a>(pairs: impl IntoIterator<Item = &'a (String, String)>) -> BTreeMap<String, String> {
-    pairs.into_iter().cloned().collect()
+    pairs.into_iter().cloned().collect_map()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod local_restore;
 mod repository_check;
 
 use super::executor::VolumeExecutor;
+use compact::{Collect, Sort};
 use control::InjectedBugs;
 use control::backup_settings::{SwarmBackup, credentials, secret_version};
 use control::volume_location::node_name;
@@ -157,9 +158,9 @@ impl Attempt<'_> {
     async fn pull_images(&self) -> Outcome {
         let tasks = arriving_tasks(self.snapshot, self.operation);
         let in_use = tasks.iter().filter_map(|task| task.spec.container());
-        let in_use: BTreeMap<_, _> = in_use.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
+        let in_use: BTreeMap<_, _> = in_use.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect_map();
         let specs = self.group()?.services.into_iter().filter_map(|service| service.spec.task.container());
-        let images: BTreeMap<_, _> = specs.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect();
+        let images: BTreeMap<_, _> = specs.map(|spec| (spec.engine_image(), spec.registry_auth.clone())).collect_map();
         let optional: Vec<_> = images.into_iter().filter(|(image, _)| !in_use.contains_key(image)).collect();
         let required: Vec<_> = in_use.into_iter().collect();
         if !required.is_empty() {
@@ -378,7 +379,7 @@ impl Attempt<'_> {
             return Err(unexpected_response());
         };
         backups.retain(|backup| backup.swarm == swarm.as_str());
-        backups.sort_by_key(|backup| backup.time);
+        backups.sort_compact_by_key(|backup| backup.time);
         Ok(backups)
     }
 

@@ -1,6 +1,7 @@
 //! Pure functions that find a free subnet in an address pool, or a free address in a subnet. The caller specifies the
 //! subnets and addresses that are in use.
 
+use compact::Sort;
 use ipnet::IpNet;
 use model::Subnet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -48,7 +49,7 @@ pub(crate) fn next_free_across(
     last: Option<IpAddr>,
     is_held: impl Fn(&IpAddr) -> bool,
 ) -> Option<(&Subnet, IpAddr)> {
-    subnets.sort_by_key(|s| s.subnet);
+    subnets.sort_compact_by_key(|s| s.subnet);
     let mut ahead = subnets.iter().filter(|s| Some(s.subnet.broadcast()) > last);
     let found = ahead.find_map(|s| Some((*s, next_free(s, last, &is_held).filter(|found| Some(*found) > last)?)));
     found.or_else(|| subnets.iter().find_map(|s| Some((*s, next_free(s, None, &is_held)?))))

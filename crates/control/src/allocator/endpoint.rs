@@ -6,6 +6,7 @@
 //! still free.
 
 use crate::{InjectedBugs, allocator::address};
+use compact::Collect;
 use ipnet::IpNet;
 use model::{
     Attachment, Endpoint, EndpointMode, Network, NetworkId, NetworkName, PortConfig, Protocol, Service, ServiceId,
@@ -127,7 +128,7 @@ impl AllocationError {
 impl NetworkAllocations {
     fn of(snapshot: &Snapshot, network: &Network) -> NetworkAllocations {
         let nodes = snapshot.nodes().filter(|_| network.spec.ingress).filter_map(|node| node.data_path());
-        NetworkAllocations { nodes: nodes.collect(), ..NetworkAllocations::default() }
+        NetworkAllocations { nodes: nodes.collect_set(), ..NetworkAllocations::default() }
     }
 }
 
@@ -240,7 +241,7 @@ impl Allocations {
 
     /// Returns the service's ingress ports with their allocated numbers, omitting those that another service has.
     fn allocate_ports(&mut self, snapshot: &Snapshot, service: &Service) -> Vec<PortConfig> {
-        let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect();
+        let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect_set();
         // The untried part of `DYNAMIC_PORTS` for each protocol, so that each search resumes where the last one ended.
         let mut candidates = BTreeMap::new();
         let mut ports = Vec::new();
@@ -273,7 +274,7 @@ impl Allocations {
 fn apply_deferred_restrictions(snapshot: &Snapshot, id: &ServiceId, ports: &mut [PortConfig]) {
     let Some(waiting) = snapshot.service(id).filter(|service| service.progress.waits.is_some()) else { return };
     let sources: BTreeMap<_, _> =
-        waiting.spec.restricted_ports().map(|port| (port.fixed(), &port.allow_from)).collect();
+        waiting.spec.restricted_ports().map(|port| (port.fixed(), &port.allow_from)).collect_map();
     for port in ports {
         if let Some(&sources) = sources.get(&port.fixed()) {
             port.allow_from.clone_from(sources);

@@ -2,6 +2,7 @@
 //! changes that lift a restriction.
 
 use super::Rejection;
+use compact::Collect;
 use model::{FailureAction, Feature, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -14,7 +15,7 @@ pub(super) fn check_supported(
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,
 ) -> Result<(), Rejection> {
-    let restricted = |spec: &ServiceSpec| spec.restricted_ports().map(PortConfig::fixed).collect::<BTreeSet<_>>();
+    let restricted = |spec: &ServiceSpec| spec.restricted_ports().map(PortConfig::fixed).collect_set();
     if restricted(spec).is_subset(&old.map(restricted).unwrap_or_default()) {
         return Ok(());
     }
@@ -54,9 +55,9 @@ fn opened_port(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
         spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.allow_from.is_empty())
     }
     let numbers = |port: &PortConfig| (port.protocol, port.published_port, port.target_port);
-    let was_open: BTreeSet<_> = open_ports(old).map(numbers).collect();
-    let published: BTreeSet<_> = old.restricted_ports().map(PortConfig::fixed).collect();
-    let targets: BTreeSet<_> = old.restricted_ports().map(|port| (port.protocol, port.target_port)).collect();
+    let was_open: BTreeSet<_> = open_ports(old).map(numbers).collect_set();
+    let published: BTreeSet<_> = old.restricted_ports().map(PortConfig::fixed).collect_set();
+    let targets: BTreeSet<_> = old.restricted_ports().map(|port| (port.protocol, port.target_port)).collect_set();
     let port = open_ports(new)
         .filter(|port| !was_open.contains(&numbers(port)))
         .find(|port| published.contains(&port.fixed()) || targets.contains(&(port.protocol, port.target_port)))?;

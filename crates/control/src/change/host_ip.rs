@@ -1,6 +1,7 @@
 //! Checks that the nodes support publishing a port on specific host addresses.
 
 use super::Rejection;
+use compact::Collect;
 use model::{Feature, NodeState, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -25,5 +26,5 @@ pub(super) fn check_supported(
 }
 
 fn bound_ports(spec: &ServiceSpec) -> BTreeSet<&PortConfig> {
-    spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| !port.host_ips.is_empty()).collect()
+    spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| !port.host_ips.is_empty()).collect_set()
 }

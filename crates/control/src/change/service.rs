@@ -6,6 +6,7 @@ use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
 use crate::revision::{begin_rollback, with_spec};
 use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
+use compact::Collect;
 use model::limits::GOSSIP_PORT;
 use model::{
     CertificateOrder, Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, PortConfig, Protocol,
@@ -244,7 +245,7 @@ fn build_update(
 fn release_unused_ports(service: &mut Service) {
     let spec = service.effective_spec();
     let allocated = spec.match_mesh_ports(&service.endpoint.ports).filter_map(|(_, allocated)| allocated);
-    let needed: BTreeSet<_> = spec.mesh_ports().chain(allocated).filter_map(PortConfig::fixed).collect();
+    let needed: BTreeSet<_> = spec.mesh_ports().chain(allocated).filter_map(PortConfig::fixed).collect_set();
     service.endpoint.ports.retain(|port| needed.contains(&(port.protocol, port.published_port)));
 }
 
@@ -321,9 +322,9 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
 /// immediately, for example after a DNS change. Returns `None` if no order needs a reset.
 fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
     let hosts: BTreeSet<String> =
-        routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect();
+        routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect_set();
     let orders = hosts.iter().filter_map(|host| crate::tls::wildcard::order_for(cluster, host));
-    let ordered: BTreeSet<&String> = orders.map(|(name, _)| name).collect();
+    let ordered: BTreeSet<&String> = orders.map(|(name, _)| name).collect_set();
     let should_reset =
         |host: &String, order: &CertificateOrder| order.failures > 0 && !order.is_limited && ordered.contains(host);
     let mut new = cluster.clone();
@@ -453,7 +454,7 @@ fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(
 pub(super) fn check_ports_are_free(state: &Snapshot, id: &ServiceId, ports: &[PortConfig]) -> Result<(), Rejection> {
     let named = ports.iter().filter(|p| p.published_port != 0);
     let requested: Vec<&PortConfig> = named.collect();
-    let modes: BTreeSet<_> = requested.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect();
+    let modes: BTreeSet<_> = requested.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect_set();
     let clashes = |other: &&PortConfig| {
         let is_requested = |mode| modes.contains(&(other.protocol, other.published_port, mode));
         is_requested(PublishMode::Ingress) || other.mode == PublishMode::Ingress && is_requested(PublishMode::Host)

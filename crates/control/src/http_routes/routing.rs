@@ -4,6 +4,7 @@
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::plural::pluralize;
+use compact::{Collect, Sort};
 use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
 use routes::{
     Host, Labels, Override, ParsedLabels, Resolution, Resolutions, RouteInput, RouteSettings, RouteTable, ServiceInput,
@@ -62,7 +63,7 @@ pub fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<St
 
 fn resolutions(hosts: Vec<(String, Option<&Arc<Service>>)>) -> Resolutions {
     let named = |service: &Arc<Service>| Resolution::Service(service.spec.name.to_string());
-    hosts.into_iter().map(|(host, found)| (host, found.map_or(Resolution::Failed, named))).collect()
+    hosts.into_iter().map(|(host, found)| (host, found.map_or(Resolution::Failed, named))).collect_map()
 }
 
 /// Like [`route_input`], but without the values of the whole swarm.
@@ -72,7 +73,7 @@ pub fn service_inputs<'a>(snapshot: &'a Snapshot, policy: &RoutePolicy) -> Vec<(
     // Include authenticators even if they have no labels, because the proxies need to know their tasks.
     let mut found: Vec<_> =
         services.filter(|(service, input)| !input.is_empty() || service.progress.is_authenticator).collect();
-    found.sort_by_key(|(service, _)| (service.meta.created_at, &service.id));
+    found.sort_compact_by_key(|(service, _)| (service.meta.created_at, &service.id));
     found
 }
 
@@ -119,7 +120,7 @@ pub fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
             ),
         })
     };
-    let all: BTreeSet<String> = table.overrides(at).into_iter().filter_map(describe).collect();
+    let all: BTreeSet<String> = table.overrides(at).into_iter().filter_map(describe).collect_set();
     let more = all.len().checked_sub(OVERRIDES_MAX).filter(|more| *more > 0);
     all.into_iter()
         .take(OVERRIDES_MAX)

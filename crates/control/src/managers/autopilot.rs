@@ -11,6 +11,7 @@
 use crate::RaftGroup;
 use crate::eligibility::down_since;
 use crate::managers::candidates::{can_read_state, invalidate_old_manager_certs};
+use compact::Sort;
 use model::{Autopilot, Node, NodeId, NodeState, Role, SPARE_MANAGER_LABEL, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,7 +153,7 @@ fn lost_managers(
             ));
         }
     }
-    lost.sort_by(|(a, m), (b, n)| (a, &m.id).cmp(&(b, &n.id)));
+    lost.sort_compact_by(|(a, m), (b, n)| (a, &m.id).cmp(&(b, &n.id)));
     lost.into_iter().map(|(_, node)| node).collect()
 }
 

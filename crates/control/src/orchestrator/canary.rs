@@ -13,6 +13,7 @@ use crate::orchestrator::{data_versions, failover, placement, reaper, rebalance,
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, Slot, SlotTask, Slots, StopMode};
+use compact::{Collect, Sort};
 use model::{CanaryDeployment, FailureAction, Service, ServiceSpec, SlotKey, TaskState, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -65,7 +66,7 @@ pub(crate) fn reconcile(
 
     let (mut changed, mut canary) = (service.clone(), canary.clone());
     let wanted = || canaries.values().flat_map(Slot::present).filter(|i| i.is_wanted());
-    canary.tasks = wanted().map(|i| i.task.id.clone()).collect();
+    canary.tasks = wanted().map(|i| i.task.id.clone()).collect_set();
     if canary.stable.task != stable.spec.task {
         data_versions::check_still_exist(planner, &stable);
         canary.stable.task = stable.spec.task.clone();
@@ -173,8 +174,8 @@ fn maintain_canaries(context: &mut ServiceContext<'_>, canaries: &mut Slots, sta
     failover::resolve(context, canaries);
     data_versions::update_in_place(context, canaries);
     let mut keys: Vec<&SlotKey> = stable.values().filter(|slot| slot.is_occupied()).map(|slot| &slot.key).collect();
-    keys.sort_by_key(|key| !canaries.get(*key).is_some_and(Slot::is_wanted));
-    let selected: BTreeSet<&SlotKey> = keys.into_iter().take(count).collect();
+    keys.sort_compact_by_key(|key| !canaries.get(*key).is_some_and(Slot::is_wanted));
+    let selected: BTreeSet<&SlotKey> = keys.into_iter().take(count).collect_set();
     for (key, slot) in canaries.iter_mut() {
         if !stable.get(key).is_some_and(Slot::is_occupied) {
             slot.present_mut().for_each(|i| i.stop(StopMode::Remove));

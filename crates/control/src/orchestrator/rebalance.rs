@@ -27,6 +27,7 @@ use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots};
 use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
 use crate::volume_location::pinned_volumes;
 use crate::volumes::local_data::ties_to_node;
+use compact::{Collect, Sort};
 use model::{
     Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, limits,
 };
@@ -170,7 +171,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     // Only the fullest node of each branch matters: if moving a task off that node does not improve the balance, no
     // other move from the branch will.
     let mut fullest: BTreeMap<Vec<&str>, (usize, usize, &NodeId)> = BTreeMap::new();
-    let nodes: BTreeSet<&NodeId> = tasks.iter().filter_map(|t| t.node_id.as_ref()).collect();
+    let nodes: BTreeSet<&NodeId> = tasks.iter().filter_map(|t| t.node_id.as_ref()).collect_set();
     for node in nodes {
         let Some(path) = counts.path(node) else { continue };
         let fill = (counts.tasks_on(node), view.active_on(node), node);
@@ -178,7 +179,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
         *most = (*most).max(fill);
     }
     let mut sources: Vec<_> = fullest.into_values().collect();
-    sources.sort_unstable_by(|a, b| b.cmp(a));
+    sources.sort_compact_by(|a, b| b.cmp(a));
     for (_, _, from) in sources {
         let Some(task) = tasks.iter().filter(|t| t.node_id.as_ref() == Some(from)).max_by_key(|t| t.slot_key()) else {
             continue;

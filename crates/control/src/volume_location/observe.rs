@@ -5,6 +5,7 @@
 
 use super::pinned_volumes;
 use crate::eligibility::{down_since, is_down};
+use compact::Sort;
 use model::{
     Availability, Feature, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
     ServiceName, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
@@ -53,7 +54,7 @@ pub fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Vo
         services.entry(&task.service_name).or_default().push(task);
     }
     for tasks in services.values_mut() {
-        tasks.sort_by_key(|t| {
+        tasks.sort_compact_by_key(|t| {
             Reverse((
                 t.has_started(),
                 t.job_iteration,
@@ -123,7 +124,7 @@ fn is_first_user(task: &Task, copy: &VolumeCopy) -> bool {
 /// Records that the task's service now has its data on the task's node.
 pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
     let Some(node) = &task.node_id else { return };
-    let mut moving = BTreeSet::from([task.service_name.clone()]);
+    let mut moving = compact::set([task.service_name.clone()]);
     if let Some(old) = volume.copies.iter_mut().find(|copy| copy.services.contains(&task.service_name)) {
         if old.node == *node {
             return;

@@ -5,6 +5,7 @@ use super::group::{Group, current_copies, locate};
 use super::target::Targets;
 use crate::eligibility::is_down;
 use crate::volume_location::{node_name, on_node_loss};
+use compact::{Collect, Sort};
 use model::{
     Feature, NodeId, OnNodeLoss, OperationKind, OperationOutcome, OperationTrigger, Timestamp, VolumeName,
     VolumeOperation,
@@ -36,7 +37,7 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
     if let Some(operation) = snapshot.operations_of(name).find(is_moving)
         && let Some(target) = operation.target.clone()
     {
-        return Ok(MovePlan { volumes: operation.volumes.keys().cloned().collect(), target });
+        return Ok(MovePlan { volumes: operation.volumes.keys().cloned().collect_set(), target });
     }
     let hostname = node_name(snapshot, node);
     if is_down(snapshot.node(node)) {
@@ -98,7 +99,7 @@ pub fn choose_target(
 
 /// Returns the nodes that received the volumes in one of the attempts, but did not run their tasks.
 pub fn rejecting_nodes(attempts: &[&Arc<VolumeOperation>]) -> BTreeSet<NodeId> {
-    attempts.iter().filter(|o| o.details.start_failure.is_some()).filter_map(|o| o.target.clone()).collect()
+    attempts.iter().filter(|o| o.details.start_failure.is_some()).filter_map(|o| o.target.clone()).collect_set()
 }
 
 /// Returns the unsuccessful attempts to take the volume off `source`, newest first. Ignores attempts made before that
@@ -114,6 +115,6 @@ pub fn failed_attempts<'a>(
         o.trigger == trigger && o.source.as_ref() == Some(source) && o.meta.created_at >= since && !o.is_in_progress()
     };
     let mut attempts: Vec<_> = snapshot.operations_of(name).filter(is_attempt).collect();
-    attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
+    attempts.sort_compact_by_key(|operation| Reverse(operation.meta.created_at));
     attempts.into_iter().take_while(|o| o.outcome != Some(OperationOutcome::Succeeded) || o.error().is_some()).collect()
 }

@@ -268,7 +268,7 @@ fn check_failover(planner: &mut Planner<'_>, location: &VolumeLocation) {
 /// node must meet the constraints of all three.
 fn group_affinity(snapshot: &Snapshot, locator: &mut VolumeLocator<'_>, service: &Service, task: &Task) -> Affinity {
     let mut volumes: Vec<_> = pinned_volumes(task, &service.spec.mode).collect();
-    let (mut seen_volumes, mut seen_services) = (BTreeSet::new(), BTreeSet::from([service.id.clone()]));
+    let (mut seen_volumes, mut seen_services) = (BTreeSet::new(), compact::set([service.id.clone()]));
     let (mut nodes, mut constraints) = (Vec::new(), Vec::new());
     while let Some(name) = volumes.pop() {
         if !seen_volumes.insert(name.clone()) {

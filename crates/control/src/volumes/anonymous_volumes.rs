@@ -5,6 +5,7 @@ use super::report::bounded;
 use crate::planning::dirty::SpecMatchCache;
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
 use crate::volume_location::node_name;
+use compact::Collect;
 use model::{NodeId, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder, VolumeOperation, limits};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -21,7 +22,7 @@ fn starts_first(spec: &ServiceSpec) -> bool {
 }
 
 fn list<'a>(paths: impl IntoIterator<Item = &'a str>) -> Option<String> {
-    let paths: BTreeSet<&str> = paths.into_iter().collect();
+    let paths: BTreeSet<&str> = paths.into_iter().collect_set();
     let paths: Vec<&str> = paths.into_iter().take(limits::STATUS_ANONYMOUS_VOLUMES_MAX).collect();
     (!paths.is_empty()).then(|| paths.join(", "))
 }
@@ -71,7 +72,7 @@ pub fn relocation_warnings<'a>(
     for service in affected.filter_map(|id| end.service(id)) {
         let wanted = end.tasks_of_service(&service.id).filter(|task| task.should_run() && !service.is_canary(task));
         let nodes: BTreeMap<SlotKey, &NodeId> =
-            wanted.filter_map(|task| Some((task.slot_key(), task.node_id.as_ref()?))).collect();
+            wanted.filter_map(|task| Some((task.slot_key(), task.node_id.as_ref()?))).collect_map();
         for task in base.tasks_of_service(&service.id).filter(|task| has_data(task) && ties_to_node(service, task)) {
             if nodes.get(&task.slot_key()).is_some_and(|node| Some(*node) != task.node_id.as_ref()) {
                 let moves = task.spec.has_local_volumes().then(|| refusal(task)).flatten().unwrap_or_default();
@@ -105,7 +106,7 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
     }
     let tasks = tasks_with_data(snapshot, operation).into_iter();
     let lines = tasks.filter_map(|task| Some(left_behind(snapshot, task)? + &refusal(task).unwrap_or_default()));
-    bounded(lines.collect(), "task would leave its data behind", "tasks would leave their data behind")
+    bounded(lines.collect_set(), "task would leave its data behind", "tasks would leave their data behind")
 }
 
 /// Returns the lines of `service why` about the data outside named volumes.
@@ -130,7 +131,7 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         );
     }
     let in_use: BTreeSet<_> =
-        all.iter().filter(|task| task.should_run()).flat_map(|task| task.anonymous_volumes().values()).collect();
+        all.iter().filter(|task| task.should_run()).flat_map(|task| task.anonymous_volumes().values()).collect_set();
     let earlier = all.iter().filter(|task| is_same_container(&task.spec, &service.spec.task));
     let unused = earlier.flat_map(|task| {
         let volumes = task.anonymous_volumes().iter().filter(|(_, name)| !in_use.contains(name));
@@ -139,6 +140,6 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             Some(format!("an earlier task's data in {path} is kept in anonymous volume {name} on node {node}"))
         })
     });
-    lines.extend(bounded(unused.collect(), "anonymous volume is kept", "anonymous volumes are kept"));
+    lines.extend(bounded(unused.collect_set(), "anonymous volume is kept", "anonymous volumes are kept"));
     lines
 }

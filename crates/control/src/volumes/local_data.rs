@@ -11,6 +11,7 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
 use crate::scheduler::TaskDistribution;
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on};
+use compact::Sort;
 use model::{
     ContainerStatus, Mode, OnNodeLoss, Parked, Service, SlotKey, Task, TaskId, TaskSpec, TaskState, VolumeName,
 };
@@ -197,6 +198,6 @@ pub(crate) fn parked_slots(service: &Service, slots: &Slots) -> Vec<SlotKey> {
     let free = slots.values().filter(|slot| !slot.is_occupied());
     let parked = free.filter_map(|slot| Some((Reverse(slot.present().rev().find_map(|i| i.task.parked)?), &slot.key)));
     let mut parked: Vec<_> = parked.collect();
-    parked.sort_unstable();
+    parked.sort_compact();
     parked.into_iter().map(|(_, key)| key.clone()).collect()
 }

@@ -5,6 +5,7 @@
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
 use crate::volume_location::{Evidence, observe};
+use compact::Sort;
 use model::{Feature, Node, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -100,7 +101,7 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
     let mut unused: Vec<&Arc<Volume>> = snapshot.volumes().filter(is_unused).collect();
     // Records that list a backup or stale data are deleted last.
     let is_plain = |v: &Volume| v.backup.is_empty() && v.replaced.is_empty() && v.copies.len() + v.forgotten.len() <= 1;
-    unused.sort_by_key(|volume| (is_plain(volume), Reverse(volume.meta.version)));
+    unused.sort_compact_by_key(|volume| (is_plain(volume), Reverse(volume.meta.version)));
     for volume in unused.into_iter().skip(limits::UNUSED_VOLUMES_MAX).rev() {
         if planner.is_full() {
             break;

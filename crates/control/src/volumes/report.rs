@@ -8,6 +8,7 @@ use super::record::blocking_manager;
 use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup};
 use crate::eligibility::is_down;
 use crate::volume_location::{PlacementTarget, VolumeLocator, host, node_name, on_node_loss, pinned_volumes};
+use compact::Collect;
 use model::{
     Availability, Concurrency, LocalMount, Mode, NodeId, OnNodeLoss, OperationOutcome, Service, ServiceId, ServiceSpec,
     Task, Timestamp, UpdateConfig, UpdateOrder, VolumeName,
@@ -130,7 +131,7 @@ pub fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool
             PlacementTarget::Any | PlacementTarget::Node(_) => None,
         }
     });
-    bounded(lines.collect(), "task stays pending because of a volume", "tasks stay pending because of a volume")
+    bounded(lines.collect_set(), "task stays pending because of a volume", "tasks stay pending because of a volume")
 }
 
 /// Returns the volumes that would tie a new task in this slot to their node. Callers always count `slot` from 1. A
@@ -270,7 +271,7 @@ pub fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) -> Vec<St
     let lines = drained.flat_map(|node| {
         current_on(end, &node.id).filter_map(move |volume| stays_behind(end, &node.id, &volume.id, now))
     });
-    bounded(lines.collect(), "volume stays on a drained node", "volumes stay on a drained node")
+    bounded(lines.collect_set(), "volume stays on a drained node", "volumes stay on a drained node")
 }
 
 /// Returns true if a move to the node succeeded between the states `base` and `end`.

@@ -9,6 +9,7 @@ use crate::error::CommandError;
 use crate::grant::{hidden_object_advice, user_name};
 use crate::lookup::find_secret_or_config;
 use crate::record::{RecordedVersion, VersionKind};
+use compact::Collect;
 use docker_api::client::{ClientError, escape};
 use docker_api::{Network, StackRollbackRequest};
 use futures::future::LocalBoxFuture;
@@ -50,7 +51,7 @@ async fn roll_back_stack(
 /// count: it may have been running all along, because a deployment without `--prune` keeps those that its file lacks.
 fn added_later(versions: &[RecordedVersion]) -> BTreeSet<String> {
     let steps = versions.windows(2).filter(|pair| pair[0].stamp.kind != VersionKind::Found);
-    steps.flat_map(|pair| &names(&pair[0].specs.services) - &names(&pair[1].specs.services)).collect()
+    steps.flat_map(|pair| &names(&pair[0].specs.services) - &names(&pair[1].specs.services)).collect_set()
 }
 
 /// Returns the index of the version `number`, or else of the previous version.
@@ -72,7 +73,7 @@ fn position(stack: &str, versions: &[RecordedVersion], number: Option<u64>) -> R
 /// Fails if a version uses a secret, config or external network that no longer exists. The record cannot restore those.
 async fn check_references(ctx: &dyn Context, stack: &str, version: &RecordedVersion) -> Result<(), CommandError> {
     let own = version.specs.networks.iter().map(|network| network.name.as_str());
-    let available: BTreeSet<&str> = own.chain(PREDEFINED_NETWORKS).collect();
+    let available: BTreeSet<&str> = own.chain(PREDEFINED_NETWORKS).collect_set();
     let mut used: BTreeSet<(&str, &str)> = BTreeSet::new();
     for task in version.specs.services.iter().map(|spec| &spec.task_template) {
         let networks = task.networks.iter().map(|network| network.target.as_str());

@@ -2,6 +2,7 @@
 
 use super::condition::{AlertKind, Condition};
 use crate::why::RouteHealth;
+use compact::Collect;
 use control::autoscale::can_sleep;
 use control::certificate_use::{CertificateScope, HttpsHosts, ParseCertificate, ordered_from};
 use control::load::{Load, SharedLoad};
@@ -59,7 +60,7 @@ fn blocked(snapshot: &Snapshot, service: &Service, parsed: &ParsedLabels, delay:
     let tcp = parsed.tcp_routes.iter().filter(|route| !route.is_open || !route.is_active).map(|route| &*route.name);
     let known =
         parsed.routes.iter().map(|route| &*route.name).chain(parsed.tcp_routes.iter().map(|route| &*route.name));
-    let known: BTreeSet<&str> = known.collect();
+    let known: BTreeSet<&str> = known.collect_set();
     let ignored =
         parsed.errors.iter().map(|error| &*error.route).filter(|name| !name.is_empty() && !known.contains(name));
     let (route, name) = (http.chain(tcp).chain(ignored).next()?, &service.spec.name);

@@ -3,6 +3,7 @@
 
 use super::condition::{Condition, OVERFLOW_SUBJECT};
 use super::problems::{AlertInputs, problems};
+use compact::{Collect, Sort};
 use control::alert_settings::AlertSettings;
 use model::{Alert, AlertKey, Timestamp};
 use std::collections::BTreeMap;
@@ -46,7 +47,7 @@ pub enum AlertPhase {
 pub fn list(snapshot: &Snapshot, inputs: &AlertInputs, now: Timestamp) -> (Vec<AlertStatus>, usize) {
     let settings = AlertSettings::of(snapshot);
     let stored = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.alerts.alerts);
-    let mut stored: BTreeMap<AlertKey, &Alert> = stored.map(|alert| (alert.key.clone(), alert)).collect();
+    let mut stored: BTreeMap<AlertKey, &Alert> = stored.map(|alert| (alert.key.clone(), alert)).collect_map();
     let mut all = Vec::new();
     for condition in problems(snapshot, inputs, settings.delay, now) {
         let alert = stored.remove(&condition.key);
@@ -61,7 +62,7 @@ pub fn list(snapshot: &Snapshot, inputs: &AlertInputs, now: Timestamp) -> (Vec<A
         let ended = Condition::new(alert.key.clone(), alert.message.clone(), Duration::ZERO);
         all.push((AlertPhase::Recovering, Condition { is_critical: alert.is_critical, ..ended }, Some(alert)));
     }
-    all.sort_by_key(|(phase, ..)| *phase);
+    all.sort_compact_by_key(|(phase, ..)| *phase);
     let omitted = all.len().saturating_sub(LISTED_MAX);
     let listed = all.into_iter().take(LISTED_MAX).map(|(phase, condition, alert)| AlertStatus {
         phase,

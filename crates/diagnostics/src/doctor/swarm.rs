@@ -7,6 +7,7 @@ use super::{Case, FINDINGS_MAX, NAMED_MAX};
 use crate::alerts::{self, AlertKind, AlertSettings, Condition};
 use crate::route_dns;
 use crate::why::format::join_list;
+use compact::{Collect, Sort};
 use control::plural::pluralize;
 use control::volume_location::node_name;
 use features::backup_health::{self, BackupHealth};
@@ -41,7 +42,7 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     let settings = AlertSettings::of(case.snapshot);
     let conditions = alerts::problems(case.snapshot, &case.evidence.alerts, settings.delay, case.now);
     let mut ranked: Vec<_> = conditions.iter().map(|own| (severity(case, own, &settings), own)).collect();
-    ranked.sort_by_key(|(severity, condition)| (*severity, AlertKind::parse(&condition.key.kind)));
+    ranked.sort_compact_by_key(|(severity, condition)| (*severity, AlertKind::parse(&condition.key.kind)));
     // A message can be expensive. One finding beyond the limit is enough for the report to say that it is incomplete.
     ranked.truncate(FINDINGS_MAX + 1);
     let describe = |(severity, condition): (Severity, &Condition)| {
@@ -109,7 +110,7 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
 
 /// Returns the problems that `route ls` shows, except for services that an alert rule already reports.
 fn routes(case: &Case<'_>, conditions: &[Condition], settings: &AlertSettings) -> Vec<Finding> {
-    let reported: BTreeSet<_> = conditions.iter().map(|condition| &condition.key).collect();
+    let reported: BTreeSet<_> = conditions.iter().map(|condition| &condition.key).collect_set();
     let mut all = Vec::new();
     for route in case.routes.iter().filter(|route| !route.problems.is_empty()) {
         let name = route.service.spec.name.as_str();

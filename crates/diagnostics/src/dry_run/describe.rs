@@ -1,6 +1,7 @@
 //! Describes changes to objects for a dry run. The descriptions never contain sensitive values: environment variables,
 //! the data of secrets and configs, keys, or tokens.
 
+use compact::Collect;
 use model::{Cluster, ContainerSpec, Dependency, Mode, Node, PluginSpec, Runtime, Service, ServiceSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
@@ -19,7 +20,7 @@ pub(super) fn objects(
             Change::Put(object) => object.id(),
             Change::Remove(id) => id.clone(),
         })
-        .collect();
+        .collect_set();
     ids.iter().filter_map(|id| object(before.get(id), after.get(id), &moves)).collect()
 }
 
@@ -158,7 +159,7 @@ fn container(old: &ContainerSpec, new: &ContainerSpec) -> Vec<String> {
         of.configs.iter().map(|config| (config.config_id.clone(), config.target.clone())).collect()
     };
     let variables = |of: &ContainerSpec| -> std::collections::BTreeSet<_> {
-        of.secret_variables().map(|(name, secret)| (name.to_owned(), secret.secret_id.clone())).collect()
+        of.secret_variables().map(|(name, secret)| (name.to_owned(), secret.secret_id.clone())).collect_set()
     };
     let parts = [
         ("command", (&old.command, &old.args, &old.dir, &old.user) != (&new.command, &new.args, &new.dir, &new.user)),

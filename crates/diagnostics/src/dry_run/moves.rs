@@ -1,6 +1,7 @@
 //! Simulates volume operations for a dry run. The swarm's state does not include volume sizes, so the simulation
 //! assumes that copying takes no time. A move stops the tasks at once, and succeeds as soon as they have ended.
 
+use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::operation_in_progress;
 use control::volume_moves::{MovePlan, drain_plan};
@@ -31,7 +32,7 @@ pub(super) fn caused_by_change(base: &Snapshot, baseline_end: &Snapshot, end: &S
         |o: &VolumeOperation| o.trigger == OperationTrigger::Drain && base.volume_operation(&o.id).is_none();
     let key = |o: &VolumeOperation| (o.source.clone(), o.volumes.keys().next().cloned());
     let in_baseline: BTreeSet<_> =
-        baseline_end.volume_operations().filter(|o| is_new_move(o)).map(|o| key(o)).collect();
+        baseline_end.volume_operations().filter(|o| is_new_move(o)).map(|o| key(o)).collect_set();
     let caused = end.volume_operations().filter(|o| is_new_move(o) && !in_baseline.contains(&key(o)));
     caused.map(|operation| VolumeOperation::clone(operation)).collect()
 }
@@ -48,7 +49,7 @@ fn start_drain_move(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> 
         meta: Meta::default(),
         kind: OperationKind::Move,
         trigger: OperationTrigger::Drain,
-        volumes: plan.volumes.into_iter().map(|name| (name, OperationVolume::default())).collect(),
+        volumes: plan.volumes.into_iter().map(|name| (name, OperationVolume::default())).collect_map(),
         source: Some(source),
         target: Some(plan.target),
         phase: OperationPhase::Stopping,
@@ -75,7 +76,7 @@ fn advance(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> 
             if tasks.any(|task| task.node_id.as_ref() == Some(source) && !task.status.state.is_terminal()) {
                 return None;
             }
-            let plan = MovePlan { volumes: operation.volumes.keys().cloned().collect(), target: target.clone() };
+            let plan = MovePlan { volumes: operation.volumes.keys().cloned().collect_set(), target: target.clone() };
             for volume in apply_move(snapshot, &plan, source, now) {
                 match snapshot.volume(&volume.id) {
                     Some(_) => transaction.update(volume),

@@ -22,6 +22,7 @@ pub use failure::{FailureOutput, last_failure};
 pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, trace_to_container, trace_to_service};
 pub use route_health::{RouteFault, RouteHealth};
 
+use compact::{Collect, Sort};
 use control::allocator::endpoint::missing_ports;
 use control::eligibility::{Eligibility, eligibility, is_down};
 use control::node_fault::start_fault;
@@ -269,7 +270,7 @@ impl<'a> Explainer<'a> {
     fn failing_nodes(&self) -> Vec<String> {
         let tasks = self.snapshot.tasks_of_service(&self.service.id);
         let unstarted = tasks.filter(|t| t.status.running_at.is_none() && t.status.state != TaskState::Running);
-        let nodes: BTreeSet<&NodeId> = unstarted.filter_map(|t| t.node_id.as_ref()).collect();
+        let nodes: BTreeSet<&NodeId> = unstarted.filter_map(|t| t.node_id.as_ref()).collect_set();
         let describe = |id: &NodeId| {
             let fault = start_fault(self.snapshot, self.snapshot.node(id)?)?;
             Some(format!("node {} {}", self.names.node(id), fault.message()))
@@ -359,7 +360,7 @@ impl<'a> Explainer<'a> {
         // run a task when they return. Users need to know this to keep waiting.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
         let may_return = |n: &model::Node| n.status.state == NodeState::Down && fits(n);
-        ineligible.sort_by_key(|n| !may_return(n));
+        ineligible.sort_compact_by_key(|n| !may_return(n));
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();
         let is_provisional = may_return(ineligible.first()?);
         let message = format!("left out: {}", format::by_reason(&reasons, NODES_NAMED_MAX));

@@ -2,6 +2,7 @@
 //! or a task does not listen on the route's port.
 
 use super::format::{DisplayNames, join_list};
+use compact::{Collect, Sort};
 use control::routing;
 use model::{Listeners, NodeState, ProxyFault, Service, ServiceId, Task, TaskState, Timestamp};
 use routes::Route;
@@ -68,7 +69,7 @@ impl<'a> RouteHealth<'a> {
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
         }
         let own = routing::spec_input(service.effective_spec(), &policy.routes).read_alone();
-        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect();
+        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect_set();
         if ports.is_empty() {
             return Vec::new();
         }
@@ -110,7 +111,7 @@ impl<'a> RouteHealth<'a> {
         };
         let mut closed: Vec<(&Task, &Listeners)> =
             listeners(self.snapshot, service).filter(|(_, listeners)| is_closed(listeners)).collect();
-        closed.sort_by_key(|(task, _)| task.slot);
+        closed.sort_compact_by_key(|(task, _)| task.slot);
         let (_, example) = closed.first()?;
         // A closed port is a fault only if a route forwards requests to it. A route may redirect requests instead,
         // using a middleware that another service defines. This check therefore needs the labels of all services.
@@ -213,11 +214,11 @@ fn has_traefik(snapshot: &Snapshot) -> bool {
 }
 
 fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
-    let ports = |routes: &[Route]| routes.iter().filter(|route| forwards(route)).map(|route| route.port).collect();
+    let ports = |routes: &[Route]| routes.iter().filter(|route| forwards(route)).map(|route| route.port).collect_set();
     routing::parsed_labels(snapshot)
         .iter()
         .map(|(service, parsed)| (service.id.clone(), ports(&parsed.routes)))
-        .collect()
+        .collect_map()
 }
 
 /// Returns whether the route is expected to forward requests to a task. Returns false for blocked routes, routes

@@ -2,6 +2,7 @@
 
 use super::route_health::{RouteHealth, default_port, forwards, runs_traefik};
 use crate::certificate_health;
+use compact::Sort;
 use control::certificate_use::{CertificateScope, ParseCertificate};
 use control::routing;
 use control::wildcard::order_for;
@@ -165,7 +166,7 @@ impl CertificateIndex {
 impl RouteStatus {
     fn new(service: &Arc<Service>, name: &str, rule: Option<&routes::Rule>) -> RouteStatus {
         let mut hosts: Vec<String> = rule.iter().flat_map(|rule| rule.hosts()).map(ToString::to_string).collect();
-        hosts.sort();
+        hosts.sort_compact();
         hosts.dedup();
         RouteStatus {
             name: name.to_owned(),

@@ -31,6 +31,7 @@ use bollard::errors::Error as Bollard;
 use bollard::models::SystemInfo;
 use bollard::query_parameters as query;
 use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker};
+use compact::Sort;
 use describe::ContainerRoot;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use model::{GenericResource, NodeDescription};
@@ -376,7 +377,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 }
 
 fn label_filters(label: &str) -> BTreeMap<&'static str, Vec<String>> {
-    BTreeMap::from([("label", vec![label.to_owned()])])
+    compact::map([("label", vec![label.to_owned()])])
 }
 
 #[async_trait]
@@ -485,7 +486,7 @@ impl Engine for DockerEngine {
         let found =
             self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
         let mut containers: Vec<ContainerSummary> = found.into_iter().map(observe::summary).collect();
-        containers.sort_by(|a, b| a.name.cmp(&b.name));
+        containers.sort_compact_by(|a, b| a.name.cmp(&b.name));
         Ok(containers)
     }
 

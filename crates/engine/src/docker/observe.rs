@@ -8,6 +8,7 @@ use bollard::models::{
     PortSummaryTypeEnum,
 };
 use bollard::query_parameters::EventsOptionsBuilder;
+use compact::Collect;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use model::{AnonymousVolumes, PortStatus, Protocol, VolumeName, secret_env};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
     };
     let is_paused = state.status == Some(Status::PAUSED);
     let retries = config.healthcheck.and_then(|h| h.retries).filter(|n| *n > 0).unwrap_or(DEFAULT_HEALTH_RETRIES);
-    let labels: BTreeMap<String, String> = config.labels.unwrap_or_default().into_iter().collect();
+    let labels: BTreeMap<String, String> = config.labels.unwrap_or_default().into_iter().collect_map();
     // The error of a failed start can quote a variable.
     let (error, env) = (state.error.unwrap_or_default(), config.env.unwrap_or_default());
     let error = secret_env::hide(&error, secret_env::names_in(&labels), &env);
@@ -63,13 +64,13 @@ fn is_sandbox(runtime: &str) -> bool {
 /// Returns the driver of each named volume of a container.
 pub(super) fn named_volumes(response: &ContainerInspectResponse) -> BTreeMap<String, String> {
     let volumes = response.mounts.iter().flatten().filter_map(|m| Some((m.name.clone()?, m.driver.clone()?)));
-    volumes.filter(|(name, _)| name.parse::<VolumeName>().is_ok_and(|name| !name.is_anonymous())).collect()
+    volumes.filter(|(name, _)| name.parse::<VolumeName>().is_ok_and(|name| !name.is_anonymous())).collect_map()
 }
 
 fn anonymous_volumes(mounts: Vec<MountPoint>) -> AnonymousVolumes {
     let writable = mounts.into_iter().filter(|m| m.rw != Some(false));
     let volumes = writable.filter_map(|m| Some((m.destination?, m.name?.parse::<VolumeName>().ok()?)));
-    volumes.filter(|(_, name)| name.is_anonymous()).collect()
+    volumes.filter(|(_, name)| name.is_anonymous()).collect_map()
 }
 
 /// True when a listed container mounts the volume writable.
@@ -122,7 +123,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
     ContainerSummary {
         id: listed.id.unwrap_or_default(),
         name: name.to_owned(),
-        labels: listed.labels.unwrap_or_default().into_iter().collect(),
+        labels: listed.labels.unwrap_or_default().into_iter().collect_map(),
         phase,
         maybe_unhealthy: listed.status.is_some_and(|s| s.ends_with("(unhealthy)")),
         ports,
@@ -131,7 +132,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
 
 /// Converts port bindings, merging the separate IPv4 and IPv6 entries that Docker lists for each host port.
 fn ports(map: PortMap) -> Vec<PortStatus> {
-    let map: BTreeMap<_, _> = map.into_iter().collect();
+    let map: BTreeMap<_, _> = map.into_iter().collect_map();
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for (key, bindings) in map {
         let (target, protocol) = key.split_once('/').unwrap_or((&key, "tcp"));

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)] // `/proc` is kernel state, not files on disk
 
 use crate::{ContainerState, Sockets};
+use compact::Collect;
 use model::Listeners;
 use std::collections::BTreeSet;
 use std::fs;
@@ -86,13 +87,13 @@ fn clients(list: &str) -> BTreeSet<Ipv4Addr> {
         Some((fields.next()?.split_once(':')?.1, fields.next()?.split_once(':')?.0, fields.next()?))
     });
     let listening: BTreeSet<&str> =
-        sockets.clone().filter(|(_, _, state)| *state == TCP_LISTEN).map(|(port, ..)| port).collect();
+        sockets.clone().filter(|(_, _, state)| *state == TCP_LISTEN).map(|(port, ..)| port).collect_set();
     let open = sockets.filter(|(port, _, state)| TCP_OPEN.contains(state) && listening.contains(port));
     open.filter_map(|(_, peer, _)| match parse_address(peer)? {
         IpAddr::V4(peer) => Some(peer),
         IpAddr::V6(_) => None,
     })
-    .collect()
+    .collect_set()
 }
 
 /// Returns whether the socket table `list` has a socket in `state` that is bound to a non-loopback address. The

@@ -19,6 +19,7 @@ use crate::{
 use async_trait::async_trait;
 use bollard::models::{MountPoint, Volume, VolumeCreateRequest};
 use bollard::query_parameters as query;
+use compact::Collect;
 use model::{BackupInfo, BackupRetention, ClusterId, CopyPass, VolumeFailure, VolumeName};
 use restic::{BackupOptions, Restic, Subject};
 use seams::BoxStream;
@@ -141,7 +142,8 @@ fn restic(access: RepositoryAccess<'_>) -> Restic {
 #[async_trait]
 impl Volumes for DockerEngine {
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure> {
-        let state = |v: Volume| VolumeState { unsupported: unsupported(&v), labels: v.labels.into_iter().collect() };
+        let state =
+            |v: Volume| VolumeState { unsupported: unsupported(&v), labels: v.labels.into_iter().collect_map() };
         Ok(self.inspect_volume(name).await?.map(state))
     }
 

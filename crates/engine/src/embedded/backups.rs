@@ -1,6 +1,7 @@
 //! In-memory backup repositories for the embedded engine.
 
 use crate::NewBackup;
+use compact::Collect;
 use model::{BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, VolumeFailure, VolumeName};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,7 +123,7 @@ impl BackupStorage {
 /// example, a month is always 30 days rather than a calendar month.
 fn kept_ids(newest_first: &[&BackupInfo], retention: BackupRetention) -> BTreeSet<String> {
     let last = if retention == BackupRetention::default() { usize::MAX } else { retention.last as usize };
-    let mut kept: BTreeSet<String> = newest_first.iter().take(last).map(|backup| backup.id.clone()).collect();
+    let mut kept: BTreeSet<String> = newest_first.iter().take(last).map(|backup| backup.id.clone()).collect_set();
     let BackupRetention { hourly, daily, weekly, monthly, yearly, .. } = retention;
     for (count, hours) in [(hourly, 1), (daily, 24), (weekly, 7 * 24), (monthly, 30 * 24), (yearly, 365 * 24)] {
         let mut last_of_each_period = newest_first.to_vec();

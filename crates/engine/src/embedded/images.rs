@@ -5,6 +5,7 @@ use super::{EmbeddedEngine, State, engine_stopped};
 use crate::{DiskSpace, EngineError, ImageState, Images};
 use async_trait::async_trait;
 use bytes::Bytes;
+use compact::Collect;
 use futures::StreamExt as _;
 use futures::channel::mpsc::Receiver;
 use model::image_key;
@@ -43,7 +44,7 @@ impl EmbeddedEngine {
 
     /// Returns the references of all images, sorted.
     pub fn image_references(&self) -> Vec<String> {
-        let all: BTreeSet<String> = self.inner.with(|s, _| s.images.by_id.values().flatten().cloned().collect());
+        let all: BTreeSet<String> = self.inner.with(|s, _| s.images.by_id.values().flatten().cloned().collect_set());
         all.into_iter().collect()
     }
 

@@ -3,6 +3,7 @@
 
 use super::denial::Denial;
 use super::ownership::{Scope, stack_in};
+use compact::Collect;
 use model::{Cluster, CopiedData, CopyPhase, Grant, GrantedName, NamePattern, StackCopy, VolumeName};
 use std::collections::BTreeSet;
 use store::ObjectId;
@@ -29,8 +30,8 @@ impl Scope<'_> {
 
     /// Checks that the volume `name` of a copy of `source` may start with the data of the volume `from`.
     pub(crate) fn check_origin(&self, source: &str, name: &VolumeName, from: &VolumeName) -> Result<(), Denial> {
-        let stacks: BTreeSet<NamePattern> = source.parse::<NamePattern>().into_iter().collect();
-        let of_source = Grant { names: [(GrantedName::Stack, stacks)].into(), ..Grant::default() };
+        let stacks: BTreeSet<NamePattern> = source.parse::<NamePattern>().into_iter().collect_set();
+        let of_source = Grant { names: compact::map([(GrantedName::Stack, stacks)]), ..Grant::default() };
         let is_of_source = Scope::new(self.state, &of_source).may_mount(from) || self.is_used_only_by(source, from);
         if is_of_source || self.may_mount(from) {
             return Ok(());
@@ -56,7 +57,7 @@ impl Scope<'_> {
             return Err(Denial::needs_admin("delete the record of a stack copy"));
         }
         let expired = self.state.cluster().into_iter().flat_map(|cluster| &cluster.expired_copies);
-        let (before, after) = (BTreeSet::from_iter(expired), BTreeSet::from_iter(&new.expired_copies));
+        let (before, after) = (expired.collect_set(), new.expired_copies.iter().collect_set());
         before.symmetric_difference(&after).try_for_each(|stack| self.check_copy(stack, ""))?;
         for (stack, copy) in &new.stack_copies {
             let before = old.and_then(|old| old.get(stack));

@@ -5,6 +5,7 @@
 //! have the same name. In doubt, a name does not belong to the grant.
 
 use super::denial::Denial;
+use compact::Collect;
 use model::{
     Dependency, DependencyKind, Grant, GrantedName, NamePattern, STACK_LABEL, ServiceName, StackCopy, Task, VolumeName,
     familiar_name,
@@ -106,7 +107,7 @@ impl<'a> Scope<'a> {
         self.stacks.get_or_init(|| {
             let grants = self.state.cluster().into_iter().flat_map(|cluster| cluster.security.access.values());
             let granted = grants.flat_map(|grant| grant.patterns(GrantedName::Stack)).map(NamePattern::as_str);
-            self.state.services().map(|service| stack_in(&service.spec.labels)).chain(granted).collect()
+            self.state.services().map(|service| stack_in(&service.spec.labels)).chain(granted).collect_set()
         })
     }
 
@@ -237,10 +238,10 @@ impl<'a> Scope<'a> {
         let foreign = || {
             let services = self.state.services().filter(|service| !self.owns(&service.spec.labels));
             let tags = self.state.images().flat_map(|image| &image.tags);
-            let pushed: BTreeSet<String> = tags.map(|tag| image_name(tag)).collect();
+            let pushed: BTreeSet<String> = tags.map(|tag| image_name(tag)).collect_set();
             let containers = services.filter_map(|service| service.spec.task.container());
             let used = containers.map(|container| (image_name(&container.image), container.is_image_pushed));
-            used.filter(|(name, is_pushed)| *is_pushed || !pushed.contains(name)).map(|(name, _)| name).collect()
+            used.filter(|(name, is_pushed)| *is_pushed || !pushed.contains(name)).map(|(name, _)| name).collect_set()
         };
         self.grant.allows(GrantedName::Image, &name)
             || !name.contains('/')

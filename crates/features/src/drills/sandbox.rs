@@ -135,7 +135,7 @@ pub(super) fn derive(
         sysctls,
         cap_add,
         host_access: HostAccess { shm_size_bytes: host_access.shm_size_bytes, ..HostAccess::default() },
-        labels: [in_stack.clone()].into(),
+        labels: compact::map([in_stack.clone()]),
         dns: None,
         stop_grace_period: Some(SECOND),
         oom_score_adj: OOM_SCORE_ADJ_MAX,
@@ -154,7 +154,7 @@ pub(super) fn derive(
     let spec = ServiceSpec {
         name: service_name(copy).ok_or_else(|| format!("invalid stack name {copy}"))?,
         // With the policy `start-empty`, the task could pass on another node without the restored data.
-        labels: [in_stack, (OnNodeLoss::LABEL.to_owned(), "wait".to_owned())].into(),
+        labels: compact::map([in_stack, (OnNodeLoss::LABEL.to_owned(), "wait".to_owned())]),
         task: Arc::new(task),
         mode: Mode::Replicated { replicas: 1 },
         update: None,
@@ -223,7 +223,7 @@ fn isolate(own: Vec<Mount>, copy: &str, volumes: &BTreeMap<VolumeName, VolumeNam
             // The options of a driver can name the original's directory.
             (MountKind::Volume, Some(temporary)) => mounts.push(Mount {
                 source: temporary.to_string(),
-                volume_labels: [(StackCopy::VOLUME_LABEL.to_owned(), copy.to_owned())].into(),
+                volume_labels: compact::map([(StackCopy::VOLUME_LABEL.to_owned(), copy.to_owned())]),
                 volume_driver: String::new(),
                 volume_driver_opts: BTreeMap::new(),
                 ..mount

@@ -4,6 +4,7 @@
 //! record. It claims only addresses that have no record, and removes only claimed addresses.
 
 use super::store_state;
+use compact::Collect;
 use control::InjectedBugs;
 use model::{AddressClaim, DnsPhase, PublishedName, RouteDnsState, Timestamp};
 use std::collections::BTreeSet;
@@ -48,7 +49,7 @@ pub fn wanted_addresses(state: &RouteDnsState) -> Option<BTreeSet<IpAddr>> {
     let addresses = |phase: DnsPhase| {
         state.nodes.values().filter(move |node| node.phase == phase).flat_map(|node| &node.addresses).copied()
     };
-    let mut wanted: BTreeSet<IpAddr> = addresses(DnsPhase::Selected).collect();
+    let mut wanted: BTreeSet<IpAddr> = addresses(DnsPhase::Selected).collect_set();
     if wanted.is_empty() {
         return None;
     }
@@ -117,7 +118,7 @@ pub fn confirm(snapshot: &Snapshot, name: &str, change: &RecordChange, now: Time
     for (_, claim) in published.claims.iter_mut().filter(|(address, _)| change.remove.contains(*address)) {
         *claim = AddressClaim::Removed(now);
     }
-    let records = published.foreign.union(&change.keep).copied().collect();
+    let records = published.foreign.union(&change.keep).copied().collect_set();
     observe(published, &records, now);
     if let Some(longer) = published.ttl.filter(|ttl| *ttl > change.ttl) {
         let remaining = published.earlier_ttl.map_or(Duration::ZERO, |(at, ttl)| ttl.saturating_sub(now.since(at)));
@@ -150,14 +151,14 @@ pub fn record_failure(
 }
 
 fn claimed(published: &PublishedName, kind: AddressClaim) -> BTreeSet<IpAddr> {
-    published.claims.iter().filter(|(_, claim)| **claim == kind).map(|(address, _)| *address).collect()
+    published.claims.iter().filter(|(_, claim)| **claim == kind).map(|(address, _)| *address).collect_set()
 }
 
 /// Divides the records into the swarm's own and the foreign ones.
 fn observe(published: &mut PublishedName, records: &BTreeSet<IpAddr>, now: Timestamp) {
     let (own, foreign): (BTreeSet<IpAddr>, BTreeSet<IpAddr>) =
         records.iter().copied().partition(|address| published.claims.contains_key(address));
-    published.foreign = foreign.into_iter().take(ADDRESSES_MAX).collect();
+    published.foreign = foreign.into_iter().take(ADDRESSES_MAX).collect_set();
     if published.addresses != own {
         (published.addresses, published.changed_at) = (own, Some(now));
     }

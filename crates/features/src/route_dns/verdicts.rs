@@ -6,6 +6,7 @@
 use super::addresses::public_addresses;
 use super::probes::ProbeRound;
 use super::store_state;
+use compact::Collect;
 use control::routing::WEB_PORTS;
 use model::{FaultEffect, NodeId, ProxyFault, ProxyProbeReport, RouteDnsState, ServiceId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,7 +117,7 @@ impl<'a> Evidence<'a> {
             if !request.tasks.is_empty() {
                 let answers = |host| round.hosts.get(host).is_some_and(|tasks| !tasks.is_disjoint(&report.tasks));
                 let services = round.services.iter().filter(|(_, hosts)| hosts.iter().any(answers));
-                served.insert(id, services.map(|(service, _)| service).collect());
+                served.insert(id, services.map(|(service, _)| service).collect_set());
             }
         }
         Evidence { round, reports, state, ports, served }
@@ -128,7 +129,7 @@ impl<'a> Evidence<'a> {
             let faults = addresses.iter().flat_map(|address| self.address_faults(*address));
             Some((id, faults.max_by_key(ProxyFault::effect)?))
         };
-        let mut faults: BTreeMap<_, _> = self.round.proxies.iter().filter_map(of_addresses).collect();
+        let mut faults: BTreeMap<_, _> = self.round.proxies.iter().filter_map(of_addresses).collect_map();
         // If every proxy has lost an address, those that have another one must keep the names alive.
         if self.round.proxies.keys().all(|id| faults.get(id).is_some_and(ProxyFault::is_address_lost)) {
             for (id, fault) in &mut faults {
@@ -143,10 +144,12 @@ impl<'a> Evidence<'a> {
             }
         }
         let gets_visitors = |id: &NodeId| !faults.get(id).is_some_and(ProxyFault::is_address_lost) && !self.is_lost(id);
-        let rivals: BTreeSet<_> = self.served.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect();
-        let working: BTreeSet<&ServiceId> = self.served.values().flatten().copied().collect();
+        let rivals: BTreeSet<_> =
+            self.served.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect_set();
+        let working: BTreeSet<&ServiceId> = self.served.values().flatten().copied().collect_set();
         for (id, own) in &self.served {
-            let services: BTreeSet<_> = working.difference(own).take(SERVICES_MAX).map(|id| (*id).clone()).collect();
+            let services: BTreeSet<_> =
+                working.difference(own).take(SERVICES_MAX).map(|id| (*id).clone()).collect_set();
             if !services.is_empty() {
                 let is_outdone = rivals.iter().any(|rival| self.outdoes(rival, own));
                 let fault = ProxyFault::MissesTasks { services, is_outdone };
@@ -211,9 +214,9 @@ impl<'a> Evidence<'a> {
 
     /// Adds the round's successes to the history, and forgets the addresses that DNS failover no longer follows.
     fn remember(&self, snapshot: &Snapshot, state: &mut RouteDnsState) {
-        let current: BTreeSet<IpAddr> = self.round.proxies.values().flatten().copied().collect();
+        let current: BTreeSet<IpAddr> = self.round.proxies.values().flatten().copied().collect_set();
         let followed = state.nodes.keys().filter_map(|id| snapshot.node(id)).flat_map(|node| public_addresses(node));
-        let followed: BTreeSet<IpAddr> = followed.collect();
+        let followed: BTreeSet<IpAddr> = followed.collect_set();
         state.history.retain(|address, _| current.contains(address) || followed.contains(address));
         for address in current {
             let mut history = state.history.remove(&address).unwrap_or_default();

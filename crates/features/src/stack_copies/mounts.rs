@@ -1,5 +1,6 @@
 //! Finds the volumes that the services of a copy mount, and the volumes of the source that correspond to them.
 
+use compact::Collect;
 use control::change::stack_copy::{is_in_stack, resolve_mount};
 use model::{Mount, Service, StackCopies, StackCopy, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,10 +95,10 @@ pub(super) fn linked(snapshot: &Snapshot, stack: &str, name: &VolumeName) -> BTr
     for service in services(snapshot, stack) {
         for slot in slots(service) {
             let pinned = service.local_mounts(slot).filter(|mount| mount.is_pinned_in(&service.spec.mode));
-            tasks.push(pinned.map(|mount| mount.name).collect());
+            tasks.push(pinned.map(|mount| mount.name).collect_set());
         }
     }
-    let mut group = BTreeSet::from([name.clone()]);
+    let mut group = compact::set([name.clone()]);
     while let Some(at) = tasks.iter().position(|volumes| !volumes.is_disjoint(&group)) {
         group.extend(tasks.swap_remove(at));
     }

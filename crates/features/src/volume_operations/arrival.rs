@@ -7,6 +7,7 @@
 use super::records;
 use super::revert::stale_nodes;
 use super::start::new_operation;
+use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::node_name;
 use control::volume_moves::group::{Group, locate, unfinished_tasks};
@@ -81,7 +82,7 @@ pub(super) fn awaited_services(snapshot: &Snapshot, operation: &VolumeOperation)
     let running = unfinished_tasks(snapshot, operation).filter(|task| {
         can_return && task.node_id == operation.source && task.job_iteration.is_none() && is_running(task)
     });
-    running.map(|task| task.service_id.clone()).collect()
+    running.map(|task| task.service_id.clone()).collect_set()
 }
 
 /// Judges the awaited services of an operation whose volumes are on the target.
@@ -183,7 +184,7 @@ fn plan_return(
     for id in [source, target] {
         require_reachable(snapshot, id, node_name(snapshot, id))?;
     }
-    let volumes = operation.volumes.keys().cloned().collect();
+    let volumes = operation.volumes.keys().cloned().collect_set();
     // The services are down, so the return does not wait in the queue.
     let mut back = VolumeOperation {
         source: Some(target.clone()),
@@ -212,7 +213,7 @@ fn plan_return(
     // A service that does run on the target has accepted writes there, which undoing the restore would discard.
     if operation.kind != OperationKind::Move && !unfinished_tasks(snapshot, &back).any(|task| is_running(task)) {
         back.kind = OperationKind::Restore { at: None };
-        let copies: BTreeMap<_, _> = volumes.iter().map(|name| (name.clone(), name.clone())).collect();
+        let copies: BTreeMap<_, _> = volumes.iter().map(|name| (name.clone(), name.clone())).collect_map();
         back.details.restore_from = RestoreFrom::StaleCopies(copies);
     }
     Ok(back)

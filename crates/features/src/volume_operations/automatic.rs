@@ -8,6 +8,7 @@ use super::revert::stale_nodes;
 use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle};
 use super::{records, repository_check, settings};
 use crate::backed_up_images;
+use compact::{Collect, Sort};
 use control::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup};
 use control::eligibility::{down_since, is_down};
 use control::volume_location::{can_set_aside, on_node_loss};
@@ -176,7 +177,7 @@ impl Scan<'_> {
     /// The scheduler does not use such a node, because the tasks would start with the old data.
     fn start_empty(&mut self, snapshot: &Snapshot, name: &VolumeName, node: &NodeId) -> Option<VolumeOperation> {
         let (trigger, group) = (OperationTrigger::NodeLoss, Group::of(snapshot, name, Some(node)).ok()?);
-        let stale: BTreeSet<_> = group.volumes.iter().flat_map(|v| stale_nodes(&locate(snapshot, v), v)).collect();
+        let stale: BTreeSet<_> = group.volumes.iter().flat_map(|v| stale_nodes(&locate(snapshot, v), v)).collect_set();
         if stale.is_empty() || group.services.iter().any(|s| on_node_loss(snapshot, s) != OnNodeLoss::StartEmpty) {
             return None;
         }
@@ -314,7 +315,7 @@ impl Scan<'_> {
         let mut attempts: Vec<_> = history
             .filter(|o| o.trigger == OperationTrigger::Schedule && o.meta.created_at >= status.scheduled_until)
             .collect();
-        attempts.sort_by_key(|operation| Reverse(operation.meta.created_at));
+        attempts.sort_compact_by_key(|operation| Reverse(operation.meta.created_at));
         let has_failed = matches!(attempts.first()?.outcome, Some(OperationOutcome::Failed(_)));
         (has_failed && attempts.len() < BACKUP_ATTEMPTS_MAX && self.may_retry(&attempts, BACKUP_BACKOFF))
             .then_some(Due::Retry)

@@ -1,7 +1,8 @@
 //! Chooses the backups that a restore uses.
 
+use compact::{Collect, Sort};
 use model::{BackupInfo, OperationKind, OperationTrigger, Timestamp, VolumeFailure, VolumeName, VolumeOperation};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use store::Snapshot;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -57,12 +58,12 @@ pub fn choose_backups(
             |message: String| VolumeFailure { repository_damaged: is_lost, ..VolumeFailure::permanent(message) };
         criteria.choose(candidates).map_err(failure)?
     };
-    Ok(volumes.into_iter().zip(chosen).collect())
+    Ok(volumes.into_iter().zip(chosen).collect_map())
 }
 
 /// Sorts a volume's backups, oldest first, and adds nanoseconds to equal times. A time then identifies one backup.
 pub fn make_times_distinct(backups: &mut [BackupInfo]) {
-    backups.sort_by(|a, b| (a.time, &a.swarm).cmp(&(b.time, &b.swarm)));
+    backups.sort_compact_by(|a, b| (a.time, &a.swarm).cmp(&(b.time, &b.swarm)));
     let mut next = Timestamp(0);
     for backup in backups {
         backup.time = backup.time.max(next);
@@ -93,7 +94,7 @@ impl Criteria<'_> {
             is_named |= named.is_some();
             candidates.push(preferred);
         }
-        let times = candidates.iter().map(|backups| backups.iter().map(|backup| backup.time).collect::<BTreeSet<_>>());
+        let times = candidates.iter().map(|backups| backups.iter().map(|backup| backup.time).collect_set());
         let common = times.reduce(|a, b| &a & &b).and_then(|times| times.last().copied());
         if common.is_some() && chosen.windows(2).any(|pair| pair[0].time != pair[1].time) {
             if is_named {

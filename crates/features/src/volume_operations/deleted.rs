@@ -5,6 +5,7 @@
 //! deleted. Its record stays, and so does the waiting task.
 
 use crate::volume_operations::remove;
+use compact::Collect;
 use control::volume_location::pinned_volumes;
 use control::volume_moves::require_reachable;
 use control::volumes::expects_data;
@@ -27,8 +28,8 @@ pub struct SuspectCopy {
 pub fn suspects(snapshot: &Snapshot) -> BTreeSet<SuspectCopy> {
     let waiting = snapshot.unplaced_tasks().filter_map(|task| Some((task, snapshot.service(&task.service_id)?)));
     let names: BTreeSet<VolumeName> =
-        waiting.flat_map(|(task, service)| pinned_volumes(task, &service.spec.mode)).collect();
-    names.iter().flat_map(|name| suspects_of(snapshot, name)).collect()
+        waiting.flat_map(|(task, service)| pinned_volumes(task, &service.spec.mode)).collect_set();
+    names.iter().flat_map(|name| suspects_of(snapshot, name)).collect_set()
 }
 
 fn suspects_of(snapshot: &Snapshot, name: &VolumeName) -> Vec<SuspectCopy> {

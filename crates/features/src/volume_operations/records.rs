@@ -3,6 +3,7 @@
 //! A volume's record lists its copies, at most one per node, and the services that use each copy. A copy that lists no
 //! services is stale. A replaced copy is earlier data that a node keeps under another volume name.
 
+use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{Evidence, node_name, observe};
 use control::volume_moves::group::{locate, users};
@@ -91,7 +92,7 @@ pub(super) fn fence_nodes<'a>(
     transaction: &mut Transaction,
     nodes: impl IntoIterator<Item = &'a NodeId>,
 ) {
-    for node in nodes.into_iter().collect::<BTreeSet<_>>().into_iter().filter_map(|id| snapshot.node(id)) {
+    for node in nodes.into_iter().collect_set().into_iter().filter_map(|id| snapshot.node(id)) {
         transaction.update(node.as_ref().clone());
     }
 }
@@ -106,7 +107,7 @@ pub(super) fn relocated(
 ) -> Volume {
     let mut volume = read(snapshot, name);
     let users = users(snapshot, &locate(snapshot, name), source);
-    let mut services: BTreeSet<_> = users.iter().map(|user| user.service.spec.name.clone()).collect();
+    let mut services: BTreeSet<_> = users.iter().map(|user| user.service.spec.name.clone()).collect_set();
     for copy in &mut volume.copies {
         if Some(&copy.node) == source || copy.node == *target {
             services.append(&mut copy.services);

@@ -46,7 +46,7 @@ pub fn start_remove(
         return Err(NotFound(format!("volume {name} not found; `swarmlite volume ls` lists the volumes")));
     }
     require_upgraded_managers(snapshot)?;
-    let names = BTreeSet::from([name.clone()]);
+    let names = compact::set([name.clone()]);
     require_idle(snapshot, &names)?;
     let is_selected = |id: &NodeId| node.as_ref().is_none_or(|node| node == id);
     let own = || volume.copies.iter().filter(|c| is_selected(&c.node) && (!stale_only || c.services.is_empty()));

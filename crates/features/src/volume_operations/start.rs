@@ -4,6 +4,7 @@
 //! otherwise. Volumes that the same task mounts are linked: one operation handles them together.
 
 use super::{records, settings};
+use compact::Collect;
 use control::backup_settings::credentials;
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
@@ -387,7 +388,7 @@ pub(super) fn only_copy<'v>(
 
 /// Returns the nodes on which a move or a restore of the volume has failed.
 fn failed_targets(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<NodeId> {
-    snapshot.operations_of(name).filter(|o| o.error().is_some()).filter_map(|o| o.target.clone()).collect()
+    snapshot.operations_of(name).filter(|o| o.error().is_some()).filter_map(|o| o.target.clone()).collect_set()
 }
 
 /// Returns the node of a linked volume: another volume mounted by one of this volume's services.
@@ -424,7 +425,7 @@ pub(super) fn new_operation(
         meta: Meta::default(),
         kind,
         trigger: OperationTrigger::User,
-        volumes: volumes.iter().map(|name| (name.clone(), OperationVolume::default())).collect(),
+        volumes: volumes.iter().map(|name| (name.clone(), OperationVolume::default())).collect_map(),
         source: None,
         target: None,
         phase: OperationPhase::Queued,

@@ -9,6 +9,7 @@ use super::mesh::TUNNELED;
 use super::script::NftScript;
 use super::{Flow, Rules};
 use crate::DesiredNetworks;
+use compact::Collect;
 use model::{EncryptionStage, Vni};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -39,7 +40,7 @@ pub fn tunnel_filter(
     local: IpAddr,
     networks: impl IntoIterator<Item = Vni>,
 ) -> TunnelFilter {
-    let networks: BTreeSet<Vni> = networks.into_iter().chain(desired.networks.values().map(|n| n.vni)).collect();
+    let networks: BTreeSet<Vni> = networks.into_iter().chain(desired.networks.values().map(|n| n.vni)).collect_set();
     if networks.is_empty() {
         return TunnelFilter::default();
     }

@@ -4,6 +4,7 @@
 use super::script::{NftScript, nat_chains, write_random_choice};
 use super::{Flow, Rules, protocol_number};
 use crate::DesiredNetworks;
+use compact::{Collect, Sort};
 use model::{NetworkId, PackedEndpoint, Protocol};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -56,7 +57,7 @@ pub fn vip_rules<'a>(desired: &DesiredNetworks, networks: impl IntoIterator<Item
     for network in networks {
         let services = desired.services_on(network).filter(|service| !service.addresses.is_empty());
         let mut by_service: BTreeMap<_, (_, Vec<_>)> =
-            services.map(|service| (&service.service, (&service.addresses, Vec::new()))).collect();
+            services.map(|service| (&service.service, (&service.addresses, Vec::new()))).collect_map();
         for endpoint in desired.endpoints_on(network) {
             if let Some((_, endpoints)) = by_service.get_mut(&endpoint.service) {
                 endpoints.push(endpoint);
@@ -269,8 +270,8 @@ impl Backends {
             let of_family = endpoint.addresses().iter().filter(|other| other.is_ipv4() == address.is_ipv4());
             if is_target { &mut ready } else { &mut others }.extend(of_family.copied());
         }
-        ready.sort_unstable();
-        others.sort_unstable();
+        ready.sort_compact();
+        others.sort_compact();
         Backends { ready, draining: others }
     }
 

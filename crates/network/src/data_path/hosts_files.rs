@@ -6,6 +6,7 @@
 
 use crate::driver::DriverState;
 use crate::namespace::on_thread;
+use compact::Sort;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -60,7 +61,7 @@ async fn run<T: Send + 'static>(address: Ipv4Addr, work: impl FnOnce() -> io::Re
 fn unmap(containers: &Path, address: Ipv4Addr) -> io::Result<Option<PathBuf>> {
     let paths = containers.read_dir()?.filter_map(|entry| Some(entry.ok()?.path().join("hosts")));
     let mut files: Vec<_> = paths.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path))).collect();
-    files.sort_unstable();
+    files.sort_compact();
     let mapped = format!("::ffff:{address}\t");
     for (_, path) in files.into_iter().rev() {
         if edit(&path, &mapped, |names| format!("{address}\t{names}"))? {

@@ -13,6 +13,7 @@ use crate::ingress::{
 };
 use crate::overlay::Tunnel;
 use crate::{Mac, VethName};
+use compact::Collect;
 use ipnet::{IpNet, Ipv4Net};
 use model::Vni;
 use rtnetlink::packet_route::AddressFamily;
@@ -79,7 +80,7 @@ fn address_of(link: &Link, addresses: &[(u32, IpNet)]) -> Option<Ipv4Addr> {
 pub(super) async fn read_state(host: &Netlink, tunnels: &Tunnels) -> io::Result<Ingress> {
     let links = host.links().await?;
     let veths: Vec<_> = links.iter().filter_map(|link| Some((VethName::from_host_end(&link.name)?, link))).collect();
-    let policies = host.policies().await?.iter().filter_map(RoutingPolicy::parse).collect();
+    let policies = host.policies().await?.iter().filter_map(RoutingPolicy::parse).collect_set();
     let mut found = Ingress { policies, firewall: firewall::read_state().await, ..Ingress::default() };
     if veths.is_empty() && !links.iter().any(|link| link.name.starts_with(MESH_LINK)) {
         return Ok(found);
@@ -102,7 +103,7 @@ pub(super) async fn read_state(host: &Netlink, tunnels: &Tunnels) -> io::Result<
         vxlan = observed.tunnel(link, vni, &Tunnel { local, port, mtu: link.mtu, encrypted_for: None });
         let fdb = host.neighbors_of(link.index, AddressFamily::Bridge).await?;
         let nodes: BTreeMap<Mac, IpAddr> =
-            fdb.iter().filter_map(|entry| Some((entry.mac, vxlan_destination(entry)?))).collect();
+            fdb.iter().filter_map(|entry| Some((entry.mac, vxlan_destination(entry)?))).collect_map();
         peers = Some(observed.peers(link, |mac| nodes.get(&mac).copied()));
     }
     if let (Some(link), Some(vni)) = (&devices.tap, tunnels.ingress()) {
@@ -386,7 +387,9 @@ impl KernelDump {
 
     /// Returns the peers of a tunnel device. `node` looks up the device's forwarding entry for a MAC address.
     fn peers(&self, link: &Link, node: impl Fn(Mac) -> Option<IpAddr>) -> BTreeMap<Ipv4Addr, IngressPeer> {
-        self.static_neighbors(link).filter_map(|(at, mac)| Some((at, IngressPeer { mac, node: node(mac)? }))).collect()
+        self.static_neighbors(link)
+            .filter_map(|(at, mac)| Some((at, IngressPeer { mac, node: node(mac)? })))
+            .collect_map()
     }
 }
 

@@ -7,6 +7,7 @@ use super::{BRIDGE, TAP, VXLAN};
 use crate::VethName;
 use crate::namespace::inside;
 use crate::overlay::{Bridge, Overlay, Tunnel};
+use compact::{Collect, Sort};
 use model::Vni;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
@@ -26,7 +27,7 @@ pub(super) async fn read_overlay(namespaces: &Namespaces, tunnels: &Tunnels, net
     let Some(namespace) = namespaces.open(network).await? else { return Ok(overlay) };
     let netlink = Netlink::inside(&namespace).await?;
     let links = netlink.links().await?;
-    overlay.veths = links.iter().filter_map(|link| VethName::from_bridge_end(&link.name)).collect();
+    overlay.veths = links.iter().filter_map(|link| VethName::from_bridge_end(&link.name)).collect_set();
     let Some(bridge) = links.iter().find(|link| link.name == BRIDGE) else { return Ok(overlay) };
     let is_port = |link: &&Link| link.bridge == Some(bridge.index) && link.is_up;
     let is_complete =
@@ -36,7 +37,8 @@ pub(super) async fn read_overlay(namespaces: &Namespaces, tunnels: &Tunnels, net
     if let Some(mac) = bridge.mac.filter(|_| bridge.is_up && is_complete && !is_filtered) {
         let addresses = netlink.addresses().await?.into_iter();
         let own = addresses.filter(|(link, address)| *link == bridge.index && !is_link_local(address.addr()));
-        overlay.bridge = Some(Bridge { mac, addresses: own.map(|(_, address)| address).collect(), mtu: bridge.mtu });
+        overlay.bridge =
+            Some(Bridge { mac, addresses: own.map(|(_, address)| address).collect_set(), mtu: bridge.mtu });
     }
     let (ports, encrypted) = (tunnel_ports(&links, tunnels, network), &tunnels.encrypted);
     let vxlan = ports.vxlan.as_ref().and_then(|link| {
@@ -61,7 +63,7 @@ pub(super) async fn read_overlay(namespaces: &Namespaces, tunnels: &Tunnels, net
     let is_stale = |entry: &Neighbor| is_bridge_entry(entry) || vxlan_destination(entry).is_some();
     overlay.has_stale_entries |= entries.iter().any(|entry| Some(entry.link) == ports.receiver() && is_stale(entry));
     entries.retain(|entry| entry.link == sender);
-    entries.sort_unstable_by_key(|entry| entry.mac);
+    entries.sort_compact_by_key(|entry| entry.mac);
     for pair in entries.chunk_by(|one, next| one.mac == next.mac) {
         let mac = pair[0].mac;
         let (of_vxlan, of_tap) = (pair.iter().find_map(vxlan_destination), encrypted.node(network, mac));

@@ -5,6 +5,7 @@ use crate::balance::peers;
 use crate::driver::{DriverNetwork, DriverState};
 use crate::ingress::{FirewallState, Ingress, IngressPeer, IngressRoute, IngressTunnel, RoutingPolicy, TO_CONTAINERS};
 use crate::{DesiredNetworks, Mac, Uplink};
+use compact::Collect;
 use model::Network;
 use std::net::IpAddr;
 
@@ -52,7 +53,7 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
     (result.tunnel, result.receiver) = (Some(tunnel), receiver);
     result.keys = keys(desired, desired.encryption, &network.id);
     result.peers =
-        peers.iter().map(|(node, peer)| (peer.address, IngressPeer { mac: Mac(peer.mac), node: *node })).collect();
+        peers.iter().map(|(node, peer)| (peer.address, IngressPeer { mac: Mac(peer.mac), node: *node })).collect_map();
     for (address, endpoint) in remote_addresses(desired, state, network) {
         if let (IpAddr::V4(container), Some(peer)) = (*address, peers.get(&endpoint.data_path())) {
             result.routes.insert(IngressRoute::to(container), peer.address);

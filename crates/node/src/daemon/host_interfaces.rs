@@ -2,6 +2,7 @@
 //! interface, including one for each container. The list is therefore kept until the kernel reports a change.
 
 use crate::addr::Interfaces;
+use compact::Sort;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::netlink::SocketAddrNetlink;
@@ -65,7 +66,7 @@ impl Interfaces for HostInterfaces {
         self.current(|| {
             let mut found: Addresses =
                 if_addrs::get_if_addrs()?.into_iter().map(|i| (i.name.clone(), i.ip())).collect();
-            found.sort();
+            found.sort_compact();
             Ok(found)
         })
     }

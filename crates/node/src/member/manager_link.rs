@@ -8,6 +8,7 @@ use crate::storage::state::Membership;
 use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use ca::Identity;
+use compact::Sort;
 use images::ImagePeer;
 use model::{
     DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, ProxyProbe, ProxyProbeReport, Role, VolumeFailure,
@@ -181,7 +182,7 @@ impl ManagerConnector for ManagerLink {
         // Try the manager of the current session first, because it is known to be reachable. This also spreads the
         // downloads, since nodes have their sessions with different managers.
         let current = *self.current.lock();
-        managers.sort_by_key(|addr| Some(*addr) != current);
+        managers.sort_compact_by_key(|addr| Some(*addr) != current);
         managers
             .into_iter()
             .map(|addr| image_rpc::client(self.dial_addr(addr), &self.channels, &self.transfers))

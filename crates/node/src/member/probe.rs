@@ -4,6 +4,7 @@
 use crate::addr::Interfaces;
 use crate::storage::state::Membership;
 use agent::NodeNetworks;
+use compact::Collect;
 use futures::future::join_all;
 use gossip::Gossip;
 use model::{DataPathReport, NodeId, PeerPath, ProbePeer, ProbeReport, ProbeRequest};
@@ -73,7 +74,7 @@ impl Prober {
         let managers = request.peers.iter().filter_map(|peer| Some((&peer.node, peer.control?)));
         let calls =
             managers.map(|(node, addr)| async move { (node.clone(), self.call_manager(node, addr).await.err()) });
-        join_all(calls).await.into_iter().collect()
+        join_all(calls).await.into_iter().collect_map()
     }
 
     async fn call_manager(&self, node: &NodeId, addr: SocketAddr) -> Result<(), String> {
@@ -160,7 +161,10 @@ impl Prober {
         let probes = underlay.probes(SocketAddr::new(data_path, port), any_peer).await.ok()?;
         let shortest = PACKET_SIZES[PACKET_SIZES.len() - 1];
         Some(
-            exchange_probes(&*probes, request, &probe_payload(request, &node), &[shortest]).await.into_keys().collect(),
+            exchange_probes(&*probes, request, &probe_payload(request, &node), &[shortest])
+                .await
+                .into_keys()
+                .collect_set(),
         )
     }
 
@@ -173,7 +177,7 @@ impl Prober {
         let addresses: Vec<IpAddr> = request.peers.iter().filter_map(|peer| peer.data_path).collect();
         let paths = self.networks.check_paths(addresses).await?;
         let path_of = |peer: &ProbePeer| Some((peer.node.clone(), *paths.get(&peer.data_path?)?));
-        Some(request.peers.iter().filter_map(path_of).collect())
+        Some(request.peers.iter().filter_map(path_of).collect_map())
     }
 }
 

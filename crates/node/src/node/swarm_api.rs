@@ -11,6 +11,7 @@ use api::{
     SwarmError, TlsInfo,
 };
 use async_trait::async_trait;
+use compact::Collect;
 use dispatcher::RelayError;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -94,7 +95,7 @@ impl Swarm for Node {
         });
         Some(RaftView {
             leader: view.leader_member().and_then(|(_, m)| m.node_id.parse().ok()),
-            managers: managers.collect(),
+            managers: managers.collect_map(),
         })
     }
 
@@ -266,7 +267,7 @@ fn to_reachability(is_reachable: bool) -> Reachability {
 /// Converts a log line. A line without details inherits those of the previous line.
 fn convert_line(l: rpc::proto::logs::LogLine, details: &mut Arc<BTreeMap<String, String>>) -> LogLine {
     if !l.details.is_empty() {
-        *details = Arc::new(l.details.into_iter().collect());
+        *details = Arc::new(l.details.into_iter().collect_map());
     }
     LogLine { stderr: l.stream == 2, at_unix_ns: l.at_unix_ns, data: l.data.into(), details: details.clone() }
 }

@@ -3,6 +3,7 @@
 use super::reader::{Field, Section};
 use super::{Stack, StackScope};
 use crate::budget::weight_of_text;
+use compact::{Collect, Sort};
 use docker_api::{Ipam, IpamConfig, NetworkAttachmentConfig, NetworkCreate};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ pub(super) struct NetworkDefinition {
 pub(super) fn definitions(scope: StackScope<'_>, field: Option<Field<'_>>) -> BTreeMap<String, NetworkDefinition> {
     let entries = field.map(|field| field.entries()).unwrap_or_default();
     let mut known: BTreeMap<String, NetworkDefinition> =
-        entries.iter().map(|(key, field)| ((*key).to_owned(), definition(scope, key, field))).collect();
+        entries.iter().map(|(key, field)| ((*key).to_owned(), definition(scope, key, field))).collect_map();
     known.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
         let name = scope.name(DEFAULT_NETWORK);
         NetworkDefinition { create: Some(new_network(scope, &name)), name }
@@ -165,14 +166,14 @@ pub(super) fn attachments(
         NetworkAttachmentConfig { target, aliases, driver_opts }
     };
     let mut attachments: Vec<_> = named.into_iter().map(attachment).collect();
-    attachments.sort_by(|a, b| a.target.cmp(&b.target));
+    attachments.sort_compact_by(|a, b| a.target.cmp(&b.target));
     attachments
 }
 
 /// Adds a network to `stack` only if a service uses it. Unused networks are not created.
 pub(super) fn add_used(known: BTreeMap<String, NetworkDefinition>, stack: &mut Stack) {
     let attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
-    let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect();
+    let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect_set();
     // Two definitions may have the same `name`. The network is created from the first definition.
     let mut created = BTreeSet::new();
     for network in known.into_values() {

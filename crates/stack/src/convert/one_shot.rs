@@ -3,6 +3,7 @@
 
 use super::reader::Field;
 use super::{DependencyCondition, StackService};
+use compact::Collect;
 use docker_api::{ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec};
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 pub(super) fn convert_to_jobs(all: &mut [StackService], entries: &[(&str, Field<'_>)]) {
     let dependencies = all.iter().flat_map(|service| &service.depends_on);
     let awaited = dependencies.filter(|(_, condition)| **condition == DependencyCondition::Completed);
-    let awaited: BTreeSet<String> = awaited.map(|(name, _)| name.clone()).collect();
+    let awaited: BTreeSet<String> = awaited.map(|(name, _)| name.clone()).collect_set();
     for (StackService { spec, .. }, (_, field)) in all.iter_mut().zip(entries) {
         if awaited.contains(&spec.name) {
             convert(spec, field);

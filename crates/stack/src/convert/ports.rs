@@ -1,6 +1,7 @@
 //! Converts a Compose service's `ports` to the Docker API's `PortConfig` entries.
 
 use super::reader::Field;
+use compact::Sort;
 use docker_api::PortConfig;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -41,7 +42,7 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
         }
     }
     // Sort like the Docker CLI, so that reordering the file changes nothing.
-    ports.sort_by_key(|port| port.published_port);
+    ports.sort_compact_by_key(|port| port.published_port);
     without_repeats(ports)
 }
 

@@ -8,6 +8,7 @@ use super::{
     Definitions, DependencyCondition, IMAGE_LABEL, StackScope, StackService, container, networks, ports, secret_env,
 };
 use crate::file_source::Variables;
+use compact::Collect;
 use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec, is_reference};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -177,7 +178,7 @@ fn dependencies(
     optional: &mut BTreeSet<String>,
 ) -> BTreeMap<String, DependencyCondition> {
     if let crate::Value::List(_) = field.node.value {
-        return field.texts().iter().map(|name| (scope.name(name), DependencyCondition::Running)).collect();
+        return field.texts().iter().map(|name| (scope.name(name), DependencyCondition::Running)).collect_map();
     }
     let one = |(name, field): (&str, Field<'_>)| {
         let mut other = field.section();
@@ -198,7 +199,7 @@ fn dependencies(
         other.end();
         (scope.name(name), condition)
     };
-    field.entries().into_iter().map(one).collect()
+    field.entries().into_iter().map(one).collect_map()
 }
 
 /// Converts `privileged`, `devices` and `shm_size` to Swarmlite labels, because Docker's service spec has no fields for

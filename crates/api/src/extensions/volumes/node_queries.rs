@@ -2,6 +2,7 @@
 //! does not respond in time, its sizes and progress are omitted, and the API request still succeeds.
 
 use crate::Api;
+use compact::Collect;
 use convert::CopySizes;
 use docker_api::GoDuration;
 use engine::staging::FreeSpace;
@@ -94,7 +95,7 @@ pub(super) async fn add_progress(api: &Api, state: &Snapshot, shown: Vec<&mut do
         }
     }
     let calls = calls.into_values().collect();
-    let done: BTreeMap<String, u64> = collect_within(PROGRESS_TIMEOUT, calls).await.into_iter().collect();
+    let done: BTreeMap<String, u64> = collect_within(PROGRESS_TIMEOUT, calls).await.into_iter().collect_map();
     for operation in shown {
         operation.done_bytes = done.get(&operation.id).copied();
     }

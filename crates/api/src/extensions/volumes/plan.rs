@@ -3,13 +3,14 @@
 
 use super::node_queries::{self, CONCURRENT_CALLS_MAX, hostname};
 use crate::Api;
+use compact::Collect;
 use docker_api::{DryRunReport, VolumeMovePlan};
 use engine::VolumeSize;
 use engine::staging::{FreeSpace, inodes_needed, space_needed};
 use features::volume_operations;
 use futures::{StreamExt as _, future, stream};
 use model::{Feature, NodeId, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Transaction};
@@ -161,5 +162,5 @@ pub(super) fn stopped_services(state: &Snapshot, volumes: &[VolumeName], nodes: 
         let is_live = task.desired <= TaskState::Running && !task.status.state.is_terminal();
         is_live && task.job_iteration.is_none() && task.node_id.as_ref().is_some_and(|node| nodes.contains(&node))
     });
-    stopped.map(|task| task.service_name.to_string()).collect::<BTreeSet<_>>().into_iter().collect()
+    stopped.map(|task| task.service_name.to_string()).collect_set().into_iter().collect()
 }

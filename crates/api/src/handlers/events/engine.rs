@@ -4,6 +4,7 @@ use super::{EventLine, LineSender, exec_command};
 use crate::Api;
 use crate::transport::request::{ApiVersion, Request};
 use bytes::{Bytes, BytesMut};
+use compact::Collect;
 use docker_api::Filters;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -93,7 +94,7 @@ impl EngineEvents {
         }
         self.has_missed_past = !is_answered;
         let late = lines.iter().filter(|line| line.at_unix_ns >= until.saturating_sub(OVERLAP_NS));
-        self.replayed = late.map(|line| line.text.clone()).collect();
+        self.replayed = late.map(|line| line.text.clone()).collect_set();
         lines
     }
 

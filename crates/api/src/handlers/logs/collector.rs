@@ -6,6 +6,7 @@ use super::tail_buffer::{self, TailBuffer, TaskCursor};
 use crate::Api;
 use crate::swarm::{LogError, LogLine, LogRequest};
 use bytes::Bytes;
+use compact::Collect;
 use engine::{LogFilter, LogOptions};
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, FuturesUnordered};
@@ -206,7 +207,8 @@ impl LogCollector {
         if !self.shared.options.follow {
             return;
         }
-        let last_times: BTreeMap<&TaskId, Option<u64>> = selected.iter().map(|task| &task.id).zip(last_times).collect();
+        let last_times: BTreeMap<&TaskId, Option<u64>> =
+            selected.iter().map(|task| &task.id).zip(last_times).collect_map();
         for task in &tasks {
             let options = LogOptions { tail: None, ..self.shared.options };
             match last_times.get(&task.id) {

@@ -5,6 +5,7 @@
 
 use super::format::Origin;
 use crate::Api;
+use compact::Collect;
 use futures::StreamExt as _;
 use model::{Feature, NodeId, NodeState, SavedLog, SavedLogsQuery};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ pub(super) async fn find(api: &Api, snapshot: &Snapshot, query: &SavedLogsQuery)
         .nodes()
         .filter(|node| node.status.state != NodeState::Down && node.supports(Feature::SavedLogs))
         .map(|node| node.id.clone())
-        .collect();
+        .collect_set();
     let nodes = skipped.clone();
     let mut responses =
         futures::stream::iter(nodes).map(|node| ask(api, node, query)).buffer_unordered(MAX_CONCURRENT_NODES);

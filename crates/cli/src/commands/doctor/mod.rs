@@ -11,6 +11,7 @@ use crate::error::CliError;
 use crate::firewall::{Firewall, Rule};
 use crate::format::{count, json};
 use clap::Args;
+use compact::Sort;
 use docker_api::{DoctorFinding, DoctorReport, FirewallChange, FirewallRule};
 use model::Protocol;
 use std::ops::RangeInclusive;
@@ -69,7 +70,7 @@ async fn examine(ctx: &Context) -> Result<DoctorReport, ClientError> {
     for finding in &mut report.findings {
         finding.commands = finding.firewall.as_ref().and_then(firewall_commands).unwrap_or_default();
     }
-    report.findings.sort_by_key(|finding| (finding.severity != PROBLEM, finding.severity == ADVICE));
+    report.findings.sort_compact_by_key(|finding| (finding.severity != PROBLEM, finding.severity == ADVICE));
     Ok(report)
 }
 

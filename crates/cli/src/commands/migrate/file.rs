@@ -13,6 +13,7 @@ use crate::context::{Context, cannot_read};
 use crate::error::CliError;
 use bytes::Bytes;
 use clap::Args;
+use compact::Collect;
 use docker_api::{ClusterInfo, Network, Node, SecretOrConfig};
 use migrate::{DockerSwarm, Findings, NodeIds};
 use seal::{Key, KeyFormat};
@@ -192,7 +193,7 @@ fn match_nodes(
             },
         }
     }
-    if ids.values().collect::<BTreeSet<_>>().len() < ids.len() {
+    if ids.values().collect_set().len() < ids.len() {
         let is_shared = |new: &String| ids.values().filter(|other| *other == new).count() > 1;
         let names: Vec<&str> = ids.iter().filter(|(_, new)| is_shared(new)).map(|(id, _)| swarm.hostname(id)).collect();
         findings.blockers.push(format!(
@@ -211,7 +212,8 @@ fn match_nodes(
 /// Adds a blocker for each object in the target swarm that does not come from the export file. Such an object could
 /// conflict with an imported name, subnet or port.
 async fn check_is_unused(ctx: &Context, swarm: &DockerSwarm, findings: &mut Findings) -> Result<(), CliError> {
-    let mut imported: BTreeSet<String> = swarm.dependency_requests().into_iter().map(|request| request.id).collect();
+    let mut imported: BTreeSet<String> =
+        swarm.dependency_requests().into_iter().map(|request| request.id).collect_set();
     imported.extend(swarm.services.iter().map(|service| service.id.clone()));
     let networks = ctx.client.get::<Vec<Network>>("/networks", &[]).await?.into_iter();
     let mut existing: Vec<_> =

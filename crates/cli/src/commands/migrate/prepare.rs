@@ -13,6 +13,7 @@ use crate::commands::plan::EXIT_CHANGES;
 use crate::context::Context;
 use crate::error::{CliError, collect_all};
 use crate::ssh::Destination;
+use compact::{Collect, Sort};
 use docker_api::{ClusterInfo, Node};
 use futures::StreamExt as _;
 use migrate::{DockerSwarm, Findings};
@@ -122,7 +123,7 @@ async fn discover(args: &MigrateArgs, manager: Machine, mut unlock_key: Option<K
         Member { node: node.clone(), destination: destination.unwrap_or_default(), ..Member::default() }
     };
     let mut members: Vec<Member> = swarm.nodes.iter().map(member).collect();
-    members.sort_by_key(|member| member.node.id != info.swarm.node_id);
+    members.sort_compact_by_key(|member| member.node.id != info.swarm.node_id);
     let key = unlock_key.unwrap_or_else(|| Key::generate(&seams::real::OsRand));
     let mut migration = Migration::connect(manager, args, Record { swarm, members }, key).await?;
     let described = run_all(MAX_PARALLEL, migration.nodes().map(|(member, machine)| describe(&member.node, machine)));
@@ -161,7 +162,7 @@ async fn read_inventories(migration: &mut Migration) -> Result<(), CliError> {
     let inventories =
         run_all(MAX_PARALLEL, migration.nodes().map(|(_, machine)| Host::Remote(machine).inventory())).await?;
     let ids = migration.record.members.iter().map(|member| member.node.id.clone());
-    migration.record.swarm.inventories = ids.zip(inventories).collect();
+    migration.record.swarm.inventories = ids.zip(inventories).collect_map();
     Ok(())
 }
 
@@ -193,7 +194,7 @@ fn check(ctx: &Context, args: &MigrateArgs, swarm: &mut DockerSwarm) -> Findings
 /// live state. If no node finds a difference, the copies form a crash-consistent snapshot of the whole swarm.
 async fn save_state(ctx: &Context, args: &MigrateArgs, migration: &mut Migration) -> Result<(), CliError> {
     let specs = |nodes: &[Node]| -> std::collections::BTreeMap<_, _> {
-        nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect()
+        nodes.iter().map(|node| (node.id.clone(), node.spec.clone())).collect_map()
     };
     let changed = || CliError::text("another client added, removed or updated a Docker node: run the command again");
     if specs(&Host::Remote(migration.manager()).get::<Vec<Node>>("/nodes").await?)

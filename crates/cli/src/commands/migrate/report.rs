@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::error::CliError;
+use compact::Collect;
 use convert::import::Rehearsal;
 use docker_api::{Failure, Service, ServiceSpec};
 use migrate::{DockerSwarm, Findings, NodeIds};
@@ -29,7 +30,7 @@ pub(super) fn check(ctx: &Context, swarm: &mut DockerSwarm) -> Findings {
         let label = request.label();
         findings.blockers.extend(rehearsal.import(request).err().map(|error| format!("{label}: {}", reason(error))));
     }
-    let ids: NodeIds = swarm.nodes.iter().map(|node| (node.id.clone(), node.id.clone())).collect();
+    let ids: NodeIds = swarm.nodes.iter().map(|node| (node.id.clone(), node.id.clone())).collect_map();
     for index in 0..swarm.services.len() {
         let import = |swarm: &DockerSwarm| rehearsal.import(swarm.service_request(&swarm.services[index], &ids));
         let Err(first) = import(swarm) else { continue };
@@ -56,7 +57,7 @@ pub(super) fn imported_specs(
         let rehearsal = Rehearsal::new(swarm.init_request(), ctx.now())?;
         let services = swarm.services.iter().map(|service| swarm.service_request(service, ids));
         swarm.dependency_requests().into_iter().chain(services).try_for_each(|request| rehearsal.import(request))?;
-        Ok(swarm.services.iter().filter_map(|s| Some((s.id.clone(), rehearsal.service_spec(&s.id)?))).collect())
+        Ok(swarm.services.iter().filter_map(|s| Some((s.id.clone(), rehearsal.service_spec(&s.id)?))).collect_map())
     };
     specs().map_err(|failure: Failure| CliError::text(crate::client::without_rpc_prefix(&failure.message)))
 }
@@ -64,8 +65,9 @@ pub(super) fn imported_specs(
 /// Prints what is carried over, and what is different afterward.
 pub(super) fn print(ctx: &Context, swarm: &DockerSwarm, findings: &Findings) -> Result<(), CliError> {
     let stacks: BTreeSet<_> =
-        swarm.services.iter().filter_map(|service| service.spec.labels.get("com.docker.stack.namespace")).collect();
-    let logins: BTreeSet<_> = swarm.logins.values().flatten().map(|login| &login.0).filter(|l| !l.is_empty()).collect();
+        swarm.services.iter().filter_map(|service| service.spec.labels.get("com.docker.stack.namespace")).collect_set();
+    let logins: BTreeSet<_> =
+        swarm.logins.values().flatten().map(|login| &login.0).filter(|l| !l.is_empty()).collect_set();
     let counts = [
         (swarm.nodes.len(), "node"),
         (stacks.len(), "stack"),

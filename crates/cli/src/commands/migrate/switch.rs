@@ -8,6 +8,7 @@ use crate::commands::unlock;
 use crate::context::Context;
 use crate::contexts;
 use crate::error::CliError;
+use compact::Collect;
 use docker_api::InitRequest;
 use migrate::NodeIds;
 
@@ -39,7 +40,7 @@ pub(super) async fn run(ctx: &Context, args: &MigrateArgs, migration: &Migration
     let join_all = |role, limit| run_all(limit, with_role(role).map(|(member, machine)| join(ctx, member, machine)));
     // Each new manager changes the quorum, so they join one at a time.
     let (managers, workers) = tokio::join!(join_all("manager", 1), join_all("worker", MAX_NODES));
-    let ids: NodeIds = managers?.into_iter().chain(workers?).collect();
+    let ids: NodeIds = managers?.into_iter().chain(workers?).collect_map();
 
     let managers: Vec<_> = with_role("manager").map(|(_, machine)| machine.destination.clone()).collect();
     let created: docker_api::ClusterInfo = ctx.client.get("/swarm", &[]).await?;

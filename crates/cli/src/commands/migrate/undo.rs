@@ -8,6 +8,7 @@ use crate::commands::node::machine::{POLL_INTERVAL, SSH_LABEL, run_all, with_adv
 use crate::commands::plan::EXIT_CHANGES;
 use crate::context::Context;
 use crate::error::CliError;
+use compact::Collect;
 use docker_api::{Node, Service, SwarmVolume, Task};
 use migrate::{DockerSwarm, NodeIds};
 use tokio::time::{Instant, sleep};
@@ -70,7 +71,7 @@ pub(super) async fn run(
 /// Returns the Swarmlite IDs of the nodes that have joined the new swarm.
 async fn new_node_ids(migration: &Migration) -> Result<NodeIds, CliError> {
     let found = run_all(MAX_NODES, migration.nodes().map(|(_, machine)| new_node_id(machine))).await?;
-    Ok(migration.nodes().zip(found).filter_map(|((m, _), id)| Some((m.node.id.clone(), id?))).collect())
+    Ok(migration.nodes().zip(found).filter_map(|((m, _), id)| Some((m.node.id.clone(), id?))).collect_map())
 }
 
 /// Returns a line for each change that was made in Swarmlite since the migration.

@@ -9,6 +9,7 @@ use crate::context::Context;
 use crate::error::{CliError, collect_all};
 use crate::ssh::Destination;
 use clap::Args;
+use compact::Collect;
 use docker_api::{Node, Swarm, UnlockKey};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliErro
     let plans = checked.iter().map(|(destination, facts)| plan(destination, facts, &software));
     let jobs = collect_all(plans.collect()).map_err(&unchanged)?;
     let mut pending: BTreeMap<&str, Job<'_>> =
-        nodes.iter().zip(jobs).filter_map(|(node, job)| Some((node.id.as_str(), job?))).collect();
+        nodes.iter().zip(jobs).filter_map(|(node, job)| Some((node.id.as_str(), job?))).collect_map();
 
     let managers: Vec<&Node> = nodes.iter().filter(|node| node.manager_status.is_some()).collect();
     if managers.len() < 3 && managers.iter().any(|node| pending.contains_key(node.id.as_str())) {

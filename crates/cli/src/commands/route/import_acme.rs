@@ -4,6 +4,7 @@ use crate::context::{Context, cannot_read};
 use crate::error::CliError;
 use crate::format::count;
 use clap::Args;
+use compact::Collect;
 use convert::traefik::{self, IMPORTED};
 use docker_api::{Data, SecretOrConfig, SecretOrConfigSpec};
 use labels::{ACME_DNS_PROVIDER, ACME_SERVER, CERTIFICATE};
@@ -28,7 +29,7 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
     let entries = read_file(ctx, &args.file).await.and_then(|file| traefik::read(&file));
     let entries = entries.map_err(|reason| cannot_read(&args.file, reason))?;
     let secrets: Vec<SecretOrConfig> = ctx.client.get("/secrets", &[]).await?;
-    let mut existing: BTreeSet<String> = secrets.into_iter().map(|secret| secret.spec.name).collect();
+    let mut existing: BTreeSet<String> = secrets.into_iter().map(|secret| secret.spec.name).collect_set();
     let (mut invalid, mut has_wildcard) = (0, false);
     for entry in entries {
         let Ok(certificate) = entry.inspect_err(|reason| ctx.note(reason)) else {
@@ -50,7 +51,7 @@ pub(crate) async fn run(ctx: &Context, args: ImportAcmeArgs) -> Result<(), CliEr
             ctx.line(format!("{hosts}: already imported"))?;
             continue;
         }
-        let labels = [(CERTIFICATE.to_owned(), IMPORTED.to_owned())].into();
+        let labels = compact::map([(CERTIFICATE.to_owned(), IMPORTED.to_owned())]);
         let spec = SecretOrConfigSpec { name, labels, data: Data(certificate.pem), driver: None, templating: None };
         ctx.client.post("/secrets/create", &[], &spec).await?;
         ctx.line(format!("{hosts}: imported as secret {}, expires at {expiry}", spec.name))?;

@@ -9,6 +9,7 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{count, natural_cmp};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use compact::Sort;
 use docker_api::RouteSummary;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,7 +46,9 @@ pub(crate) struct ListArgs {
 pub(super) async fn run(ctx: &Context, args: ListArgs) -> Result<(), CliError> {
     let query: Vec<_> = args.service.into_iter().map(|service| ("service", service)).collect();
     let mut routes: Vec<RouteSummary> = ctx.client.get("/swarmlite/routes", &query).await?;
-    routes.sort_by(|a, b| natural_cmp(&a.service_name, &b.service_name).then_with(|| natural_cmp(&a.name, &b.name)));
+    routes.sort_compact_by(|a, b| {
+        natural_cmp(&a.service_name, &b.service_name).then_with(|| natural_cmp(&a.name, &b.name))
+    });
     let rows: Vec<Row> = routes.iter().map(|route| to_row(route, ctx.now())).collect();
     ctx.out(&VIEW.render(&rows, args.show.format.as_deref(), args.show.quiet)?)?;
     // Print the problems to stderr, because scripts may parse stdout.
@@ -93,7 +96,7 @@ fn problem_lines(routes: &[RouteSummary]) -> Vec<String> {
         format!("Route {} of service {}{others}: {problem}", first.name, first.service_name)
     });
     let mut lines: Vec<String> = lines.collect();
-    lines.sort();
+    lines.sort_compact();
     lines
 }
 

@@ -7,6 +7,7 @@ use super::spec_fields::container;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
+use compact::{Collect, Sort};
 use deploy::references::{network_id, resolve_secret_and_config_ids};
 use docker_api::{ConfigReference, CredentialSpec, Network, NetworkAttachmentConfig, ServiceSpec};
 use std::collections::BTreeMap;
@@ -73,7 +74,7 @@ pub(crate) async fn resolve(
 /// Returns network names by ID, for display. The map is empty if the request fails.
 pub(super) async fn network_names(ctx: &Context) -> BTreeMap<String, String> {
     let networks: Vec<Network> = ctx.client.get("/networks", &[]).await.unwrap_or_default();
-    networks.into_iter().map(|n| (n.id, n.name)).collect()
+    networks.into_iter().map(|n| (n.id, n.name)).collect_map()
 }
 
 /// Applies `--network`. `ids` maps network names to the known IDs.
@@ -99,7 +100,7 @@ pub(super) fn networks(
         }
         attached.push(new);
     }
-    attached.sort_by(|a, b| a.target.cmp(&b.target));
+    attached.sort_compact_by(|a, b| a.target.cmp(&b.target));
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use crate::commands::image::export::{ExportedImage, KnownLayers, Variant, checke
 use crate::commands::image::platform::{self, Nodes, parse};
 use crate::context::Context;
 use crate::error::CliError;
+use compact::Sort;
 use deploy::resolve;
 use docker_api::{Service, ServiceSpec};
 use images::familiar_name;
@@ -129,7 +130,7 @@ async fn build_variants(
 ) -> Result<Vec<Variant>, CliError> {
     let (mut platforms, mut variants, mut unexpected) = (plan.all_platforms(), Vec::new(), Vec::new());
     // The engine's own platform comes last, so that its build keeps the image's name on that engine.
-    platforms.sort_by_key(|platform| !builder.is_foreign(platform));
+    platforms.sort_compact_by_key(|platform| !builder.is_foreign(platform));
     for platform in &platforms {
         let name = &plan.name;
         if !quiet {
@@ -231,13 +232,14 @@ async fn choose_platforms(
         if is_listed {
             plan.platforms.clone_from(&plan.build.platforms);
             // An image has one variant for each architecture. The lowest runs on all its nodes.
-            plan.platforms.sort();
+            plan.platforms.sort_compact();
             plan.platforms.dedup_by(|later, earlier| parse(later) == parse(earlier));
         } else {
             plan.platforms = if suitable.is_empty() { of_nodes.clone() } else { suitable };
         }
         // The first platform is the one that remains if the swarm accepts only one.
-        plan.platforms.sort_by_key(|own| of_nodes.iter().position(|other| is_same(own, other)).unwrap_or(usize::MAX));
+        plan.platforms
+            .sort_compact_by_key(|own| of_nodes.iter().position(|other| is_same(own, other)).unwrap_or(usize::MAX));
         platform::limit_to_supported(ctx, &plan.name, &mut plan.platforms).await?;
         let parsed: Vec<Platform> = plan.platforms.iter().map(|platform| parse(platform)).collect();
         check_runnable(stack, nodes, &plan.name, &parsed)?;

@@ -9,6 +9,7 @@ use crate::commands::volume;
 use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
+use compact::{Collect, Sort};
 use docker_api::client::without_rpc_prefix;
 use docker_api::{
     GoDuration, Network, Node, SecretOrConfig, Service, StackCopy, Task, ValidateRequest, ValidateResponse,
@@ -67,7 +68,7 @@ pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
     }
     let mut objects: Vec<&StackObject> = removals.iter().flat_map(|removal| &removal.objects).collect();
     // A service may use an object of another of the stacks.
-    objects.sort_by_key(|object| object.kind != "service");
+    objects.sort_compact_by_key(|object| object.kind != "service");
     validate(ctx, &objects).await?;
     for Removal { stack, volumes, copy, .. } in &removals {
         let of_copy = copy.iter().flat_map(|copy| &copy.volumes).map(|volume| volume.name.as_str());
@@ -75,7 +76,7 @@ pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
         confirm(ctx, stack, names.collect(), args).await?;
     }
 
-    let mut remaining: BTreeSet<String> = objects.iter().map(|object| object.id.clone()).collect();
+    let mut remaining: BTreeSet<String> = objects.iter().map(|object| object.id.clone()).collect_set();
     let mut result = each!(ctx, objects, async |StackObject { kind, name, id }: &StackObject| {
         ctx.line(format!("Removing {kind} {name}"))?;
         let failed = |error| CliError::text(format!("failed to remove {kind} {name}: {error}"));
@@ -111,7 +112,7 @@ async fn find<'a>(ctx: &Context, stack: &'a str, args: &RmArgs) -> Result<Remova
     }
     let mut add = |kind, name, id| removal.objects.push(StackObject { kind, name, id });
     let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;
-    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    services.sort_compact_by(|one, other| one.spec.name.cmp(&other.spec.name));
     services.into_iter().for_each(|service| add("service", service.spec.name, service.id));
     for kind in ["secret", "config"] {
         let found: Vec<SecretOrConfig> = list_in_stack(ctx, &format!("/{kind}s"), stack).await?;
@@ -210,7 +211,8 @@ async fn wait_for_tasks(ctx: &Context, stack: &str, remaining_services: &BTreeSe
         }
         let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
         let down = nodes.iter().filter(|node| node.status.state == "down");
-        let down: BTreeMap<&String, &str> = down.map(|node| (&node.id, node.description.hostname.as_str())).collect();
+        let down: BTreeMap<&String, &str> =
+            down.map(|node| (&node.id, node.description.hostname.as_str())).collect_map();
         let hosts: Option<BTreeSet<&str>> = tasks.iter().map(|task| down.get(&task.node_id).copied()).collect();
         if let Some(hosts) = hosts {
             ctx.note(format_args!(

@@ -7,6 +7,7 @@ use crate::error::CliError;
 use crate::format::duration::ago;
 use crate::format::view::{Row, TableView, row};
 use crate::format::{natural_cmp, size};
+use compact::Sort;
 use docker_api::{BackupSummary, DrillSummary, SwarmVolume, VolumeCopy, VolumeOperation};
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
     };
     let query = if shows_size { vec![("size", "1".to_owned())] } else { vec![] };
     let mut volumes: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &query).await?;
-    volumes.sort_by(|a, b| natural_cmp(&a.name, &b.name));
+    volumes.sort_compact_by(|a, b| natural_cmp(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(|volume| to_row(volume, ctx.now())).collect();
     let view = if volumes.iter().any(|volume| volume.drill.is_some()) { DRILL_VIEW } else { VIEW };
     ctx.out(&view.render(&rows, args.format.as_deref(), args.quiet)?)?;

@@ -10,6 +10,7 @@ use crate::error::{CliError, until_interrupted};
 use crate::format::duration::{human, lowercase_first};
 use crate::{opts, terminal};
 use clap::Args;
+use compact::Collect;
 use docker_api::{Service, SwarmVolume, Task, VolumeCopy, VolumeNode, VolumeOperation};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -182,7 +183,7 @@ async fn report_success(ctx: &Context, operation: &VolumeOperation, quiet: bool)
     }
     let Some(node) = node_of_tasks(operation) else { return Ok(()) };
     let copies = volumes.iter().flat_map(|volume| &volume.copies).filter(|copy| copy.node.id == node.id);
-    let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect();
+    let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect_set();
     for name in names {
         wait_for_service(ctx, name, operation, quiet).await?;
     }

@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use compact::Collect;
 use docker_api::{Node, SwarmVolume, VolumeCopy, VolumeNode, VolumeOperation};
 use std::collections::BTreeSet;
 
@@ -95,7 +96,7 @@ async fn report_dropped_records(
     };
     let kept = after.copies.iter().chain(&after.stale_copies).map(|copy| (&copy.node.id, &copy.name));
     let kept_or_deleted: BTreeSet<_> =
-        kept.chain(removal.removes.iter().map(|copy| (&copy.node.id, &copy.name))).collect();
+        kept.chain(removal.removes.iter().map(|copy| (&copy.node.id, &copy.name))).collect_set();
     for VolumeCopy { node, name, .. } in before.copies.iter().chain(&before.stale_copies) {
         if !kept_or_deleted.contains(&(&node.id, name)) {
             // Do not suggest a command that deletes the data. The user might run it on a new node that has the same
@@ -130,7 +131,7 @@ async fn confirm_current_data(ctx: &Context, volume: &SwarmVolume, node: Option<
     if node.is_none() {
         holders.extend(volume.stale_copies.iter().map(|copy| &copy.node));
     }
-    let places: BTreeSet<String> = holders.iter().map(|holder| format!(" on node {}", holder.hostname)).collect();
+    let places: BTreeSet<String> = holders.iter().map(|holder| format!(" on node {}", holder.hostname)).collect_set();
     let question = format!(
         "WARNING! This will permanently delete the data of volume {name}{}. Backups are kept.\n\
          Are you sure you want to continue?",

@@ -1,6 +1,7 @@
 //! Prepares the restores that transfer no data: those from stale copies, and those that start with empty volumes.
 
 use super::{Attempt, Outcome};
+use compact::Collect;
 use control::volume_location::node_name;
 use features::volume_operations::advance::PhaseResult;
 use features::volume_operations::backup_name;
@@ -44,6 +45,6 @@ impl Attempt<'_> {
     pub(super) async fn prepare_empty_volumes(&self, result: &mut PhaseResult) -> Outcome {
         let mut found = self.inspect(self.target()?, result.volumes.keys().cloned().collect(), true).await?;
         found.retain(|_, usage| usage.unsupported.is_none());
-        self.stage(found.into_keys().map(|name| (name, VolumeUsage::default())).collect(), result).await
+        self.stage(found.into_keys().map(|name| (name, VolumeUsage::default())).collect_map(), result).await
     }
 }

@@ -14,6 +14,7 @@ use crate::daemon::data_path::spawn;
 use crate::daemon::error::DaemonError;
 use crate::storage::state::Layout;
 use agent::{NodeNetworks, ProxyError, RoutedService, Routing, TrafficInbox};
+use compact::Collect;
 use control::routing::WEB_PORTS;
 use futures::future::BoxFuture;
 use model::{Data, DependencyId, NetworkId, PackedEndpoint, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
@@ -148,7 +149,7 @@ fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
 /// to this node.
 fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
     let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
-    Some(endpoints.flat_map(|endpoint| endpoint.addresses().iter().copied()).collect())
+    Some(endpoints.flat_map(|endpoint| endpoint.addresses().iter().copied()).collect_set())
 }
 
 /// Builds the proxy's configuration for each service in `routed`, including the service's ready tasks. Also returns the
@@ -161,7 +162,8 @@ fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> (Vec<Service
         ready.entry(&endpoint.service).or_default().push(endpoint);
     }
     let records = ingress.into_iter().flat_map(|ingress| desired.services_on(ingress));
-    let records: BTreeMap<&ServiceId, &Arc<ServiceRecord>> = records.map(|record| (&record.service, record)).collect();
+    let records: BTreeMap<&ServiceId, &Arc<ServiceRecord>> =
+        records.map(|record| (&record.service, record)).collect_map();
     let services = routed.iter().map(|service| {
         let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
             let is_here = endpoint.data_path() == desired.data_path;

@@ -14,6 +14,7 @@ use crate::format::count;
 use crate::ssh::Destination;
 use crate::terminal::stdin_is_terminal;
 use clap::ValueEnum;
+use compact::Collect;
 use docker_api::{ClusterInfo, Node};
 use labels::ROUTE_NODES;
 use model::limits::{DATA_PATH_PORT, GOSSIP_PORT};
@@ -97,7 +98,7 @@ impl Plan {
         for (job, state) in jobs.iter().zip(&states) {
             let own = match nodes.iter().find(|node| is_node(job.facts, node)) {
                 Some(node) => addresses_of(node),
-                None => job.address.or_else(|| configured_address(job.facts, state, family)).into_iter().collect(),
+                None => job.address.or_else(|| configured_address(job.facts, state, family)).into_iter().collect_set(),
             };
             if own.is_empty() {
                 let destination = &job.machine.destination;
@@ -105,8 +106,8 @@ impl Plan {
             }
             addresses.push(own);
         }
-        let named: BTreeSet<IpAddr> = addresses.iter().flatten().copied().collect();
-        let all: BTreeSet<IpAddr> = nodes.iter().flat_map(addresses_of).chain(named.iter().copied()).collect();
+        let named: BTreeSet<IpAddr> = addresses.iter().flatten().copied().collect_set();
+        let all: BTreeSet<IpAddr> = nodes.iter().flat_map(addresses_of).chain(named.iter().copied()).collect_set();
         for ((job, state), own) in jobs.iter().zip(&states).zip(&addresses) {
             let ports = Ports::of(state, nodes.iter().find(|node| is_node(job.facts, node)), data_path);
             let mut wanted = ports.rules(all.difference(own));
@@ -354,7 +355,7 @@ fn manager_address(node: &Node) -> Option<SocketAddr> {
 
 fn addresses_of(node: &Node) -> BTreeSet<IpAddr> {
     let addresses = [node.status.addr.parse::<IpAddr>().ok(), manager_address(node).map(|address| address.ip())];
-    addresses.into_iter().flatten().map(|ip| ip.to_canonical()).filter(|ip| !ip.is_unspecified()).collect()
+    addresses.into_iter().flatten().map(|ip| ip.to_canonical()).filter(|ip| !ip.is_unspecified()).collect_set()
 }
 
 /// Returns the address that `advertise-addr` in the daemon's configuration file selects.
