@@ -5,7 +5,6 @@
 
 use crate::assignment::{InvalidUpdate, MAX_NETWORK_RECORDS};
 use bytes::Bytes;
-use compact::Collect;
 use model::{EncryptionStage, KeysRecord, Network, NetworkId, NodeRecord, PackedEndpoint, ServiceRecord, persisted};
 use network::DesiredNetworks;
 use rpc::proto::dispatcher as proto;
@@ -280,11 +279,11 @@ pub(crate) async fn read(disk: &dyn Disk, path: &Path, data_path: Option<SocketA
     let desired = DesiredNetworks {
         port: saved.port,
         encryption: saved.encryption,
-        networks: saved.networks.into_iter().map(|n| (n.id.clone(), n)).collect_map(),
-        services: saved.services.into_iter().map(|s| ((s.network.clone(), s.service.clone()), s)).collect_map(),
+        networks: saved.networks.into_iter().map(|n| (n.id.clone(), n)).collect(),
+        services: saved.services.into_iter().map(|s| ((s.network.clone(), s.service.clone()), s)).collect(),
         endpoints: saved.endpoints.into_iter().collect(),
-        nodes: saved.nodes.into_iter().map(|n| ((n.network.clone(), n.node.clone()), n)).collect_map(),
-        keys: saved.keys.into_iter().map(|k| (k.network.clone(), k)).collect_map(),
+        nodes: saved.nodes.into_iter().map(|n| ((n.network.clone(), n.node.clone()), n)).collect(),
+        keys: saved.keys.into_iter().map(|k| (k.network.clone(), k)).collect(),
         ..DesiredNetworks::clone(&empty.desired)
     };
     Some(ReceivedNetworks { known: saved.known, encryption_index: saved.encryption_index, desired: Arc::new(desired) })

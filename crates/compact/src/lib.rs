@@ -2,8 +2,8 @@
 //!
 //! The standard library compiles its sort, about 8 KB of machine code, again for each call of `sort_by` or
 //! `sort_by_key`. It does the same for `collect()` into a `BTreeMap` or `BTreeSet`, which sorts its input. The methods
-//! here have the same results, and share one sort. They are somewhat slower, so the scheduler and the store do not use
-//! them.
+//! here have the same results, and share one sort. They are somewhat slower, and their B-trees are less dense. Use the
+//! standard library on a hot path whose input grows with the number of tasks, nodes or endpoints.
 
 #![forbid(unsafe_code)]
 
@@ -31,7 +31,7 @@ pub trait Sort<T> {
 
 /// Replacements for `collect()` that insert one item at a time.
 pub trait Collect: Iterator + Sized {
-    /// Collects pairs into a map. The last value of a key wins.
+    /// Collects pairs into a map. Among equal keys, it keeps the first key and the last value.
     fn collect_map<K: Ord, V>(self) -> BTreeMap<K, V>
     where
         Self: Iterator<Item = (K, V)>,
@@ -41,7 +41,7 @@ pub trait Collect: Iterator + Sized {
         map
     }
 
-    /// Collects items into a set.
+    /// Collects items into a set. Among equal items, it keeps the first.
     fn collect_set(self) -> BTreeSet<Self::Item>
     where
         Self::Item: Ord,

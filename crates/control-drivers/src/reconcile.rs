@@ -3,7 +3,6 @@
 //! everything.
 
 use crate::{BACKOFF, MAX_SLEEP, Stopped};
-use compact::Collect;
 use control::{Batch, Budget, InjectedBugs, ReconcileKey, affected, expand, reconcile_with_bugs};
 use model::{ServiceId, Timestamp};
 use seams::Clock;
@@ -173,7 +172,7 @@ impl Driver {
     }
 
     fn add_due(&mut self, services: impl IntoIterator<Item = ServiceId>) {
-        let waiting: BTreeSet<ServiceId> = self.due.iter().cloned().collect_set();
+        let waiting: BTreeSet<ServiceId> = self.due.iter().cloned().collect();
         self.due.extend(services.into_iter().filter(|s| !waiting.contains(s)));
     }
 

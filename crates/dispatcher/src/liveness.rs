@@ -158,6 +158,19 @@ mod tests {
     use super::fixture::{CALM, Swarm, ms};
     use super::*;
 
+    // Promise: node-down-large
+    #[test]
+    fn nodes_of_a_mass_failure_go_down_together() {
+        let mut swarm = Swarm::new(12);
+        swarm.heartbeats(0..1, 0);
+        swarm.heartbeats(1..2, 30_100);
+        swarm.heartbeats(2..12, 29_500);
+        let first = evaluate_liveness(&swarm.snapshot, swarm.inputs());
+        assert!(first.mass_failure_guard.is_some() && first.transaction.is_empty());
+        swarm.now += ms(500);
+        assert_eq!(evaluate_liveness(&swarm.snapshot, swarm.inputs()).transaction.changes.len(), 11);
+    }
+
     #[test]
     fn timeouts_apply_in_order_of_precedence() {
         let mut swarm = Swarm::new(500);

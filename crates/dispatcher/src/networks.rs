@@ -125,10 +125,10 @@ impl NetworkMembership {
         }
         affects_all |= !changed.is_disjoint(&self.on_all_nodes);
         if affects_all {
-            return snapshot.nodes().map(|node| node.id.clone()).collect_set();
+            return snapshot.nodes().map(|node| node.id.clone()).collect();
         }
         let changed_networks = changed.iter().filter_map(|id| self.by_id.get(id));
-        changed_networks.flat_map(|members| members.nodes.keys()).cloned().collect_set()
+        changed_networks.flat_map(|members| members.nodes.keys()).cloned().collect()
     }
 
     /// Rebuilds all networks from a snapshot, at startup and after commits were missed.
@@ -254,7 +254,7 @@ impl NetworkMembership {
 /// Returns all objects that may have a record on the network.
 fn possible_members(snapshot: &Snapshot, network: &Network) -> BTreeSet<ObjectId> {
     let id = ObjectId::from(&network.id);
-    let mut found: BTreeSet<ObjectId> = snapshot.users_of(&id).cloned().collect_set();
+    let mut found: BTreeSet<ObjectId> = snapshot.users_of(&id).cloned().collect();
     // A service that is leaving the network still has tasks on it for a while.
     let tasks = found.iter().filter_map(|id| if let ObjectId::Task(id) = id { snapshot.task(id) } else { None });
     let services: Vec<ObjectId> = tasks.map(|task| ObjectId::from(&task.service_id)).collect();

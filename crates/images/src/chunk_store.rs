@@ -9,7 +9,6 @@ use crate::error::ImageError;
 use crate::manifest::{CHUNK_BYTES, digest_of};
 use crate::peer::{Hold, REPLICATION_TIMEOUT};
 use bytes::Bytes;
-use compact::Collect;
 use model::Digest;
 use parking_lot::Mutex;
 use seams::Disk;
@@ -85,7 +84,7 @@ impl Index {
 
     /// Starts a garbage collection with all chunks that have no claim. Returns the manifests that are held.
     pub(crate) fn condemn_unclaimed(&mut self) -> Vec<Digest> {
-        self.condemned = self.sizes.keys().chain(&self.unconfirmed).cloned().collect_set();
+        self.condemned = self.sizes.keys().chain(&self.unconfirmed).cloned().collect();
         for digest in self.claims.iter(Instant::now()).flat_map(|(_, claim, _)| &claim.chunks) {
             self.condemned.remove(digest);
         }

@@ -9,7 +9,7 @@ pub(crate) use ingress::desired_ingress;
 use crate::driver::{DriverNetwork, DriverState, DriverSubnet, MTU, parse_mtu};
 use crate::overlay::{Bridge, Overlay, Overlays, Tunnel};
 use crate::{DesiredNetworks, Mac, Uplink, tunnel};
-use compact::{Collect, Sort};
+use compact::Collect;
 use ipnet::IpNet;
 use model::{EncryptionStage, Network, NetworkId, PackedEndpoint, SharedKey, Vni};
 use std::collections::BTreeSet;
@@ -111,7 +111,7 @@ fn remote_addresses<'a>(
     }
     // A new container may reuse the address of a container that is still stopping. Prefer the ready container.
     let rank = |endpoint: &'a PackedEndpoint| (!endpoint.is_ready, endpoint.task_bytes());
-    found.sort_compact_by(|a, b| a.0.cmp(b.0).then_with(|| rank(a.1).cmp(&rank(b.1))));
+    found.sort_unstable_by(|a, b| a.0.cmp(b.0).then_with(|| rank(a.1).cmp(&rank(b.1))));
     found.dedup_by_key(|(address, _)| **address);
     found
 }

@@ -1,7 +1,6 @@
 //! Walks a directory tree depth-first, using bounded memory. The entries of each directory are visited in the byte
 //! order of their names.
 
-use compact::Sort;
 use std::collections::BinaryHeap;
 use std::fs::File;
 use std::mem::MaybeUninit;
@@ -114,7 +113,7 @@ impl Level {
             }
         })?;
         self.batch = names.into_vec();
-        self.batch.sort_compact_by(|a, b| b.cmp(a));
+        self.batch.sort_unstable_by(|a, b| b.cmp(a));
         // A name can be listed twice if it is removed and created again during the listing.
         self.batch.dedup();
         self.batch.retain(|name| self.resume_at.as_ref() != Some(name));

@@ -128,7 +128,7 @@ impl AllocationError {
 impl NetworkAllocations {
     fn of(snapshot: &Snapshot, network: &Network) -> NetworkAllocations {
         let nodes = snapshot.nodes().filter(|_| network.spec.ingress).filter_map(|node| node.data_path());
-        NetworkAllocations { nodes: nodes.collect_set(), ..NetworkAllocations::default() }
+        NetworkAllocations { nodes: nodes.collect(), ..NetworkAllocations::default() }
     }
 }
 

@@ -5,7 +5,7 @@ use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
 use crate::volume_location::VolumeLocator;
 use crate::volumes::local_data;
-use compact::{Collect, Sort};
+use compact::Sort;
 use model::{SlotId, SlotKey, TaskState};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,11 +32,11 @@ pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
 }
 
 fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
-    let taken: BTreeSet<&SlotKey> = slots.values().filter(|s| s.is_occupied()).map(|s| &s.key).collect_set();
+    let taken: BTreeSet<&SlotKey> = slots.values().filter(|s| s.is_occupied()).map(|s| &s.key).collect();
     let keys = (1..).map(|n| SlotKey { run: None, slot: SlotId::Number(n) });
     // Slots that have kept their data come first.
     let parked = local_data::parked_slots(context.service, slots);
-    let taken: BTreeSet<&SlotKey> = taken.into_iter().chain(&parked).collect_set();
+    let taken: BTreeSet<&SlotKey> = taken.into_iter().chain(&parked).collect();
     let free: Vec<SlotKey> = parked.iter().cloned().chain(keys.filter(|k| !taken.contains(k))).take(count).collect();
     for key in free {
         slot::get_or_insert(slots, key).add(context, RestartState::default());
@@ -73,7 +73,7 @@ fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
         let rank = if has_data { (false, false, level, 0) } else { (true, on.is_none(), level, copy) };
         order.push((rank, key.clone()));
     }
-    order.sort_compact();
+    order.sort_unstable();
     for (_, key) in order.into_iter().skip(keep) {
         let items = slots.get_mut(&key).map(|s| &mut s.items);
         items.into_iter().flatten().for_each(|i| i.stop(StopMode::Remove));

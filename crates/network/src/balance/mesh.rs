@@ -11,7 +11,7 @@ use super::{Flow, Rules, isolation, protocol_number};
 use crate::ingress::{TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
 use crate::overlay::CONTAINER_LINKS;
 use crate::{DesiredNetworks, PagedMap};
-use compact::{Collect, Sort};
+use compact::Collect;
 use ipnet::{IpNet, Ipv4Net};
 use model::{NetworkId, PortConfig, Protocol, PublishMode, ServiceId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +83,7 @@ pub struct Mesh {
 /// omits the address's first byte, and a node whose mark is taken gets the next free one.
 pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<IpAddr, MeshPeer> {
     let nodes = desired.nodes.values().filter(|node| node.network == *ingress).map(|node| node.data_path);
-    let nodes: BTreeSet<IpAddr> = nodes.chain([desired.data_path]).collect_set();
+    let nodes: BTreeSet<IpAddr> = nodes.chain([desired.data_path]).collect();
     let mut taken = BTreeSet::new();
     let peer = |node: IpAddr| {
         let number = match node {
@@ -105,14 +105,14 @@ pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<
         };
         (node, MeshPeer { mac: [0x02, 0x53, a, b, c, d], address, mark })
     };
-    nodes.into_iter().map(peer).collect_map()
+    nodes.into_iter().map(peer).collect()
 }
 
 /// Returns the source addresses that a container on this node sees in connections from the nodes' own processes, such
 /// as their HTTP proxies. Clients of published ports on other hosts keep their own addresses.
 pub fn node_sources(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeSet<Ipv4Addr> {
     let nodes = peers(desired, ingress).into_values().flat_map(|peer| [peer.address, peer.alias()]);
-    nodes.chain([crate::ingress::GATEWAY]).collect_set()
+    nodes.chain([crate::ingress::GATEWAY]).collect()
 }
 
 /// Computes this node's mesh rules. `own_ports` are the host-mode ports, by container address.
@@ -142,7 +142,7 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
     }
     for service in desired.services_on(&network.id) {
         let mut all = ready.remove(&service.service).unwrap_or_default();
-        all.sort_compact();
+        all.sort_unstable();
         let only_here = service.prefer_local && all.iter().any(|(_, is_here)| *is_here);
         let addresses = |is_active: bool| {
             all.iter().filter(move |(_, is_here)| (*is_here || !only_here) == is_active).map(|(address, _)| *address)
@@ -159,7 +159,7 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
     rules.networks =
         outermost(others.filter_map(|s| if let IpNet::V4(v4) = s.subnet { Some(v4.trunc()) } else { None }));
     let others = nodes.into_iter().filter(|(node, _)| *node != desired.data_path);
-    rules.peers = others.map(|(_, peer)| (peer.mac, peer.mark)).collect_map();
+    rules.peers = others.map(|(_, peer)| (peer.mac, peer.mark)).collect();
     rules
 }
 

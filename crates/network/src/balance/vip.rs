@@ -4,7 +4,7 @@
 use super::script::{NftScript, nat_chains, write_random_choice};
 use super::{Flow, Rules, protocol_number};
 use crate::DesiredNetworks;
-use compact::{Collect, Sort};
+use compact::Collect;
 use model::{NetworkId, PackedEndpoint, Protocol};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -270,8 +270,8 @@ impl Backends {
             let of_family = endpoint.addresses().iter().filter(|other| other.is_ipv4() == address.is_ipv4());
             if is_target { &mut ready } else { &mut others }.extend(of_family.copied());
         }
-        ready.sort_compact();
-        others.sort_compact();
+        ready.sort_unstable();
+        others.sort_unstable();
         Backends { ready, draining: others }
     }
 

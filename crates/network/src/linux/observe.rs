@@ -7,7 +7,7 @@ use super::{BRIDGE, TAP, VXLAN};
 use crate::VethName;
 use crate::namespace::inside;
 use crate::overlay::{Bridge, Overlay, Tunnel};
-use compact::{Collect, Sort};
+use compact::Collect;
 use model::Vni;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
@@ -63,7 +63,7 @@ pub(super) async fn read_overlay(namespaces: &Namespaces, tunnels: &Tunnels, net
     let is_stale = |entry: &Neighbor| is_bridge_entry(entry) || vxlan_destination(entry).is_some();
     overlay.has_stale_entries |= entries.iter().any(|entry| Some(entry.link) == ports.receiver() && is_stale(entry));
     entries.retain(|entry| entry.link == sender);
-    entries.sort_compact_by_key(|entry| entry.mac);
+    entries.sort_unstable_by_key(|entry| entry.mac);
     for pair in entries.chunk_by(|one, next| one.mac == next.mac) {
         let mac = pair[0].mac;
         let (of_vxlan, of_tap) = (pair.iter().find_map(vxlan_destination), encrypted.node(network, mac));

@@ -5,7 +5,6 @@ use crate::balance::peers;
 use crate::driver::{DriverNetwork, DriverState};
 use crate::ingress::{FirewallState, Ingress, IngressPeer, IngressRoute, IngressTunnel, RoutingPolicy, TO_CONTAINERS};
 use crate::{DesiredNetworks, Mac, Uplink};
-use compact::Collect;
 use model::Network;
 use std::net::IpAddr;
 
@@ -53,7 +52,7 @@ fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverStat
     (result.tunnel, result.receiver) = (Some(tunnel), receiver);
     result.keys = keys(desired, desired.encryption, &network.id);
     result.peers =
-        peers.iter().map(|(node, peer)| (peer.address, IngressPeer { mac: Mac(peer.mac), node: *node })).collect_map();
+        peers.iter().map(|(node, peer)| (peer.address, IngressPeer { mac: Mac(peer.mac), node: *node })).collect();
     for (address, endpoint) in remote_addresses(desired, state, network) {
         if let (IpAddr::V4(container), Some(peer)) = (*address, peers.get(&endpoint.data_path())) {
             result.routes.insert(IngressRoute::to(container), peer.address);

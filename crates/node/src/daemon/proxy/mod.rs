@@ -149,7 +149,7 @@ fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
 /// to this node.
 fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
     let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
-    Some(endpoints.flat_map(|endpoint| endpoint.addresses().iter().copied()).collect_set())
+    Some(endpoints.flat_map(|endpoint| endpoint.addresses().iter().copied()).collect())
 }
 
 /// Builds the proxy's configuration for each service in `routed`, including the service's ready tasks. Also returns the
