@@ -102,3 +102,19 @@ fn errors_never_repeat_the_secret() {
         assert!(message.contains(error) && !message.contains("hunter2"), "{message}");
     }
 }
+
+/// The API rejects a label in these lists while a manager runs a release that would ignore it.
+#[test]
+fn lists_of_backup_and_alert_labels_have_every_declared_label() {
+    use swarmlite_control::{alert_settings, backup_settings};
+    for (prefix, list) in [
+        (::labels::BACKUP_PREFIX, backup_settings::SERVICE_LABELS.as_slice()),
+        (::labels::BACKUP_VERIFY, &backup_settings::DRILL_LABELS),
+        ("swarmlite.policy.backup-", &backup_settings::SWARM_LABELS),
+        ("swarmlite.alert.", &alert_settings::LABELS),
+    ] {
+        let declared: Vec<&str> =
+            ::labels::all().map(|label| label.name).filter(|name| name.starts_with(prefix)).collect();
+        assert!(!declared.is_empty() && declared.iter().all(|name| list.contains(name)), "{declared:?} in {list:?}");
+    }
+}

@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 /// The commit of the first release, which has no swarm networks, routing mesh or HTTP routes.
 const FIRST_RELEASE: &str = "a7a6904";
 /// The commit of release 0.2.0.
-pub(crate) const LATEST_RELEASE: &str = "2686d0be";
+pub(crate) const RELEASE_0_2: &str = "2686d0be";
 /// The commits of all releases. Every later commit must stay compatible with the data of these releases and with users'
 /// scripts for them.
-const RELEASES: [&str; 3] = [FIRST_RELEASE, "377fb0c", LATEST_RELEASE];
+const RELEASES: [&str; 4] = [FIRST_RELEASE, "377fb0c", RELEASE_0_2, "4920bd8e"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {

@@ -23,7 +23,7 @@ const RELEASE_TOOLS: &[tools::Tool] =
 pub(crate) fn run(context: Context) -> StepResult {
     let prepare = || {
         let mut command = command()?;
-        let earlier = upgrade::sources(upgrade::LATEST_RELEASE)?;
+        let earlier = upgrade::sources(upgrade::RELEASE_0_2)?;
         let old = package::build_deb_from(&earlier, &package::build_release(&earlier, &earlier.join("target"))?, "1")?;
         let new = package::build_deb(&package::build_release(&run::root(), &run::target())?, "2")?;
         command.args([old, new]);
