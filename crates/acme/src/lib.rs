@@ -28,6 +28,7 @@ use compact::Collect;
 use control::acme_settings::AcmeSettings;
 use control::certificate_use::ordered_from;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use instant_acme::CertificateIdentifier;
 use model::{DependencyId, DependencySpec, PayloadId, Timestamp};
 use order::OrderDriver;
@@ -50,7 +51,11 @@ type CertificateCache = BTreeMap<PayloadId, Certificate>;
 
 /// Orders and renews the certificates of all route hosts until the future is dropped. Only the leader may call this,
 /// and `store` must accept proposals only during that leader's Raft term.
-pub async fn run(store: &dyn StoreClient, seams: &Env) {
+pub fn run<'a>(store: &'a dyn StoreClient, seams: &'a Env) -> BoxFuture<'a, ()> {
+    Box::pin(order_certificates(store, seams))
+}
+
+async fn order_certificates(store: &dyn StoreClient, seams: &Env) {
     let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
     let (mut cleanup, mut settings) = (RecordCleanup::default(), settings_version(&store.local()));
     loop {

@@ -73,6 +73,7 @@ pub use state_file::StateFileError;
 pub use traffic::TrafficInbox;
 
 use engine::{ContainerSummary, Engine, EngineError};
+use futures::future::BoxFuture;
 use model::{BugSwitch, NodeDescription, NodeId, NodeTls, PayloadId, Task, persisted};
 use network::{DesiredNetworks, driver};
 use parking_lot::Mutex;
@@ -197,7 +198,18 @@ impl Agent {
     ///
     /// # Errors
     /// Fails if the state file is unreadable or corrupt. The error explains how to recover.
-    pub async fn start(
+    pub fn start(
+        config: AgentConfig,
+        env: Env,
+        engine: Arc<dyn Engine>,
+        connector: Arc<dyn ManagerConnector>,
+        networks: Arc<NodeNetworks>,
+        tasks: &Tasks,
+    ) -> BoxFuture<'_, Result<Agent, StateFileError>> {
+        Box::pin(Self::load_and_spawn(config, env, engine, connector, networks, tasks))
+    }
+
+    async fn load_and_spawn(
         config: AgentConfig,
         env: Env,
         engine: Arc<dyn Engine>,

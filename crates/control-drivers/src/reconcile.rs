@@ -4,6 +4,7 @@
 
 use crate::{BACKOFF, MAX_SLEEP, Stopped};
 use control::{Batch, Budget, InjectedBugs, ReconcileKey, affected, expand, reconcile_with_bugs};
+use futures::future::BoxFuture;
 use model::{ServiceId, Timestamp};
 use seams::Clock;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,8 +48,10 @@ pub struct DriverSettings {
 /// the driver). A later driver then sees all effects of an earlier driver, and no proposal of the earlier driver can be
 /// applied afterward. Conflict detection alone is not enough: two drivers could replace different tasks without a
 /// conflict, and together replace too many.
-pub async fn run(client: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, settings: DriverSettings) {
-    Driver::new(client, clock, settings).run().await;
+pub fn run(client: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, settings: DriverSettings) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        Driver::new(client, clock, settings).run().await;
+    })
 }
 
 struct Driver {

@@ -7,6 +7,7 @@ use control::InjectedBugs;
 use control::certificate_use::ParseCertificate;
 use features::stack_copies::{Deadlines, Inputs, SearchScope, Step, Timer, next_step, record_search, record_sweep};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use model::{
@@ -33,21 +34,23 @@ const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs until the node is no longer the leader or a manager. Start it once the leader has applied the commits of earlier
 /// terms, with a client that accepts proposals only in its term. It is safe to drop the future at any point.
-pub async fn run(
+pub fn run(
     client: Arc<dyn StoreClient>,
     clock: Arc<dyn Clock>,
     rand: Arc<dyn Rand>,
     executor: Arc<dyn VolumeExecutor>,
     parse_certificate: ParseCertificate,
     bugs: InjectedBugs,
-) {
-    let changes = client.changes();
-    let driver = Driver { client, clock, rand, executor, parse_certificate, bugs, changed: watch::Sender::new(()) };
-    tokio::select! {
-        biased;
-        _stopped = driver.follow(changes) => {}
-        _stopped = driver.run_copies() => {}
-    }
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let changes = client.changes();
+        let driver = Driver { client, clock, rand, executor, parse_certificate, bugs, changed: watch::Sender::new(()) };
+        tokio::select! {
+            biased;
+            _stopped = driver.follow(changes) => {}
+            _stopped = driver.run_copies() => {}
+        }
+    })
 }
 
 struct Driver {

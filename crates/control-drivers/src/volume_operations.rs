@@ -13,6 +13,7 @@ use features::volume_operations::advance::{self, Step};
 use features::volume_operations::deleted;
 use features::volume_operations::{CLOCK_JUMP_MIN, Scan, arrival, damage, queue};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use model::{
@@ -35,16 +36,18 @@ const EXISTENCE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs volume operations until the node is no longer the leader or a manager. Start it when the node becomes the
 /// leader, with a client that accepts proposals only in that term. It is safe to drop the future at any point.
-pub async fn run(
+pub fn run(
     client: Arc<dyn StoreClient>,
     clock: Arc<dyn Clock>,
     rand: Arc<dyn Rand>,
     executor: Arc<dyn VolumeExecutor>,
     bugs: InjectedBugs,
-) {
-    let (objects_changed, progress_possible) = (watch::Sender::new(()), watch::Sender::new(()));
-    let driver = Driver { client, clock, rand, executor, bugs, objects_changed, progress_possible };
-    let _stopped = driver.run().await;
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (objects_changed, progress_possible) = (watch::Sender::new(()), watch::Sender::new(()));
+        let driver = Driver { client, clock, rand, executor, bugs, objects_changed, progress_possible };
+        let _stopped = driver.run().await;
+    })
 }
 
 struct Driver {

@@ -14,6 +14,7 @@ mod shell;
 
 use async_trait::async_trait;
 use auth::Body;
+use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -58,7 +59,11 @@ pub struct DashboardSession {
 }
 
 /// Serves one browser connection until it ends or `tasks` stop.
-pub async fn serve(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks: &Tasks) {
+pub fn serve(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks: &Tasks) -> BoxFuture<'_, ()> {
+    Box::pin(serve_connection(stream, backend, tasks))
+}
+
+async fn serve_connection(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks: &Tasks) {
     let connections = tasks.clone();
     let service = service_fn(move |request| {
         let (backend, tasks) = (Arc::clone(&backend), connections.clone());

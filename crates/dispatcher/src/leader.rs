@@ -6,6 +6,7 @@ use crate::liveness::{LivenessInputs, MassFailureGuard, SessionRecords, evaluate
 use crate::pace;
 use crate::status::{self, ReportedStatus};
 use crate::{DispatcherBugs, GRACE_PERIODS, MASS_FAILURE_PERIODS, MAX_DESCRIPTION_BYTES, ReportError};
+use futures::future::BoxFuture;
 use model::{Node, NodeDescription, NodeId, Timestamp};
 use parking_lot::Mutex;
 use rpc::proto::cluster::{Accepted, ReportRequest};
@@ -104,19 +105,21 @@ impl LeaderReports {
     ///
     /// `store` must accept proposals only in this leadership term, and must not forward them to a new leader. A deposed
     /// leader receives no more heartbeats, so it would propose to mark all nodes down.
-    pub async fn lead(
+    pub fn lead(
         &self,
         store: Arc<dyn StoreClient>,
         suspects: watch::Receiver<BTreeSet<NodeId>>,
         unresponsive: watch::Receiver<BTreeSet<NodeId>>,
-    ) {
-        let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
-        let leader_state =
-            LeaderState { store, sessions: Arc::default(), session_reported: Arc::default(), statuses: sender };
-        *self.leader_state.lock() = Some(leader_state.clone());
-        let _step_down = StepDownGuard(self);
-        let detect_failures = self.detect_failures(&leader_state, suspects, unresponsive);
-        tokio::join!(self.write_statuses(&*leader_state.store, queue), detect_failures);
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
+            let leader_state =
+                LeaderState { store, sessions: Arc::default(), session_reported: Arc::default(), statuses: sender };
+            *self.leader_state.lock() = Some(leader_state.clone());
+            let _step_down = StepDownGuard(self);
+            let detect_failures = self.detect_failures(&leader_state, suspects, unresponsive);
+            tokio::join!(self.write_statuses(&*leader_state.store, queue), detect_failures);
+        })
     }
 
     /// Records session reports. Returns the number rejected, and the nodes whose description must be resent.

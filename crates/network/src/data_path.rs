@@ -23,6 +23,7 @@ use crate::{DesiredNetworks, VethName};
 use compact::Collect;
 use container_dns::ContainerDns;
 use dns_servers::NetworkDnsServers;
+use futures::future::BoxFuture;
 use hosts_files::HostsFiles;
 use ipnet::IpNet;
 use model::{AddressRequest, EncryptionStage, NetworkId, PeerPath, Vni};
@@ -196,7 +197,11 @@ impl DataPath {
     }
 
     /// Reconciles at startup and after each change. Once a minute, it also rereads the kernel's state and reconciles.
-    pub async fn run(self: &Arc<Self>) {
+    pub fn run(self: &Arc<Self>) -> BoxFuture<'_, ()> {
+        Box::pin(self.follow_changes())
+    }
+
+    async fn follow_changes(self: &Arc<Self>) {
         let mut desired = self.desired.clone();
         let (mut resync_at, mut external_change) =
             (Instant::now() + RESYNC_INTERVAL, self.fabric.wait_for_external_change());
@@ -226,7 +231,11 @@ impl DataPath {
     }
 
     /// Reconciles the overlay networks, and then the load balancing rules. A failure does not stop the remaining steps.
-    pub async fn reconcile(self: &Arc<Self>) -> Result<(), FabricError> {
+    pub fn reconcile(self: &Arc<Self>) -> BoxFuture<'_, Result<(), FabricError>> {
+        Box::pin(self.reconcile_once())
+    }
+
+    async fn reconcile_once(self: &Arc<Self>) -> Result<(), FabricError> {
         let mut networks = self.networks.lock().await;
         let result = match self.observe(&mut networks.observed).await {
             Ok(()) => self.converge(&mut networks, None).await,
@@ -254,7 +263,11 @@ impl DataPath {
     /// Handles a driver request. On return, the state is on disk, and a joining container is attached and has its VIP
     /// rules. The request's other effects may be applied later, so that a failure to apply them never prevents the
     /// engine from stopping a container.
-    pub async fn handle(self: &Arc<Self>, request: DriverRequest) -> DriverResponse {
+    pub fn handle(self: &Arc<Self>, request: DriverRequest) -> BoxFuture<'_, DriverResponse> {
+        Box::pin(self.respond(request))
+    }
+
+    async fn respond(self: &Arc<Self>, request: DriverRequest) -> DriverResponse {
         if let DriverRequest::RequestAddress(pool, address_request) = request {
             return self.request_address(pool, address_request).await;
         }

@@ -125,7 +125,17 @@ impl DataPathLauncher {
     ///
     /// # Errors
     /// Returns the reason why this host has no working data path.
-    pub async fn connect(
+    pub fn connect(
+        self,
+        desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
+        is_synced: watch::Receiver<bool>,
+        allocator: Arc<dyn AddressAllocator>,
+        tasks: &Tasks,
+    ) -> BoxFuture<'_, Result<DataPathConnection, String>> {
+        Box::pin(self.open_session(desired, is_synced, allocator, tasks))
+    }
+
+    async fn open_session(
         self,
         desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
         is_synced: watch::Receiver<bool>,
