@@ -42,6 +42,15 @@ impl Fixture {
         fixture
     }
 
+    /// Copies an empty repository whose key has a minimal scrypt cost. With a key from `restic init`, each command spends
+    /// half a second of CPU time on the password. Tests of a missing repository do not call this.
+    fn init(&self) {
+        let empty = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/repository");
+        let copy = Command::new("cp").arg("-rT").arg(empty).arg(self.path("repository")).status().unwrap();
+        assert!(copy.success());
+        self.sh("cd repository; mkdir data index locks snapshots");
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -165,6 +174,7 @@ async fn empty_volume_is_restored_and_wrong_settings_are_explained() {
 #[ignore = "requires restic and root"]
 async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
     let f = Fixture::new();
+    f.init();
     f.sh("echo old >data/old; touch -d 2020-01-01 data/old; echo new >data/new");
     let state = BackupOptions { subject: Subject::SwarmState, ..options(0) };
     let state = f.restic.backup_bytes(&f.repository, state, b"state").await.unwrap();
@@ -195,6 +205,7 @@ async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
 #[ignore = "requires restic and root"]
 async fn incomplete_backup_is_not_listed() {
     let f = Fixture::new();
+    f.init();
     // Create a file that even root cannot read. A read of `/proc/PID/mem` starts at address 0, which is not mapped.
     f.sh(&format!("echo a >data/good; touch data/bad; mount --bind /proc/{}/mem data/bad", std::process::id()));
     let _mount = Cleanup(|| drop(f.sh("umount -l data/bad")));
@@ -238,7 +249,8 @@ async fn full_repository_is_reported_and_pruned() {
 #[ignore = "requires restic and root"]
 async fn backup_succeeds_while_another_process_holds_a_lock() {
     let f = Fixture::new();
-    f.sh("restic init; echo a >data/file");
+    f.init();
+    f.sh("echo a >data/file");
     let mut other = tokio::process::Command::new("restic");
     other.args(["backup", "--quiet", "--no-cache", "--stdin", "--repo", &f.repository.location]);
     other.env("RESTIC_PASSWORD", &f.repository.password).stdin(std::process::Stdio::piped());
@@ -277,6 +289,7 @@ async fn lock_of_another_users_process_is_kept() {
 #[ignore = "requires restic and root"]
 async fn full_local_disk_is_reported() {
     let f = Fixture::new();
+    f.init();
     let _mount = f.mount_tmpfs("restored");
     f.sh("head -c 1M /dev/urandom >data/file");
     assert_fails(f.restore(&f.backup(options(1)).await.unwrap()).await, "the node's disk is full");
@@ -342,6 +355,7 @@ async fn sftp_checks_keys_and_a_dropped_backup_removes_its_lock() {
 #[ignore = "requires restic and root"]
 async fn restore_cannot_write_through_a_link_or_into_a_device() {
     let f = Fixture::new();
+    f.init();
     f.sh("mkdir data/dir outside; echo a >data/dir/file");
     let backup = f.backup(options(1)).await.unwrap();
     // restic 0.14 writes through whatever has the name already, as it does for a snapshot with duplicate names.
@@ -383,6 +397,7 @@ async fn backup_sees_only_the_volume_the_cache_and_the_repository() {
 #[ignore = "requires restic and root"]
 async fn special_files_and_privileged_attributes_are_restored() {
     let f = Fixture::new();
+    f.init();
     f.sh("cd data; mknod device c 1 3; echo a >file; chown 70:71 file; chmod 6700 file");
     rustix::fs::setxattr(f.path("data/file"), "trusted.a", b"b", rustix::fs::XattrFlags::empty()).unwrap();
     let restored = f.restore(&f.backup(options(1)).await.unwrap()).await.unwrap();
@@ -396,6 +411,7 @@ async fn special_files_and_privileged_attributes_are_restored() {
 #[ignore = "requires restic and root"]
 async fn damage_is_reported_and_stops_the_deletion_of_backups() {
     let f = Fixture::new();
+    f.init();
     let (subject, swarm) = (options(0).subject, swarm("a"));
     f.sh("echo a >data/small");
     let intact = f.backup(options(1)).await.unwrap();
@@ -420,6 +436,7 @@ async fn damage_is_reported_and_stops_the_deletion_of_backups() {
 async fn repository_without_any_free_space_is_pruned() {
     let f = Fixture::new();
     let _mount = f.mount_tmpfs("repository");
+    f.init();
     f.sh("mount -o remount,size=4m repository; head -c 1M /dev/urandom >data/file");
     f.backup(options(1)).await.unwrap();
     f.sh("echo a >data/file");
@@ -438,6 +455,7 @@ async fn check_finds_a_corrupt_or_missing_file() {
     let f = Fixture::new();
     let missing = f.restic.check(&f.repository, 1, 1).await.unwrap_err();
     assert!(missing.message.contains("does not exist") && !missing.repository_damaged, "{missing:?}");
+    f.init();
     f.sh("head -c 2M /dev/urandom >data/large");
     f.backup(options(1)).await.unwrap();
     f.restic.check(&f.repository, 1, 1).await.unwrap();
@@ -460,7 +478,7 @@ async fn check_finds_a_corrupt_or_missing_file() {
 #[ignore = "requires restic and root"]
 async fn check_reports_no_damage_for_a_locked_or_unreachable_repository() {
     let mut f = Fixture::new();
-    f.sh("restic init");
+    f.init();
     let mut other = tokio::process::Command::new("restic");
     other.args(["backup", "--quiet", "--no-cache", "--stdin", "--repo", &f.repository.location]);
     other.env("RESTIC_PASSWORD", &f.repository.password).stdin(std::process::Stdio::piped());
@@ -482,6 +500,7 @@ async fn check_reports_no_damage_for_a_locked_or_unreachable_repository() {
 #[ignore = "requires restic and root"]
 async fn images_are_kept_while_a_backup_of_the_state_needs_them() {
     let f = Fixture::new();
+    f.init();
     let of = |subject: Subject, second: u64| BackupOptions { subject, pass: BackupPass::Live, ..options(second) };
     f.sh("echo a >data/a; echo b >data/b");
     let mut images = Vec::new();
