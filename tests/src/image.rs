@@ -13,13 +13,18 @@ pub const WEB_1: &str = "localhost/swarmlite-web:1";
 pub const WEB_2: &str = "localhost/swarmlite-web:2";
 /// The load generator for network benchmarks (`tests/image/load.rs`).
 pub const LOAD: &str = "localhost/swarmlite-load:1";
+/// The application of the generated scenarios (`tests/image/app.rs`).
+pub const APP: &str = "localhost/swarmlite-app:1";
+/// The same application, in an image that declares `/data` as a volume.
+pub const APP_WITH_VOLUME: &str = "localhost/swarmlite-app:volume";
 
 const WEB_SOURCE: &str = include_str!("../image/web.rs");
 /// The image label that holds the hash of `WEB_SOURCE`. An image is rebuilt if the source no longer matches this hash.
 const SOURCE_HASH_LABEL: &str = "com.swarmlite.test.program";
 
 /// The layer of the web images. It is built once per process, because a test may import it into several Docker Engines.
-static WEB_LAYER: LazyLock<Outcome<Vec<u8>>> = LazyLock::new(layer);
+static WEB_LAYER: LazyLock<Outcome<Vec<u8>>> = LazyLock::new(|| layer("web"));
+static APP_LAYER: LazyLock<Outcome<Vec<u8>>> = LazyLock::new(|| layer("app"));
 
 /// Builds and imports the web images unless they are up to date.
 pub async fn ensure(engine: &ApiClient) -> Outcome<()> {
@@ -40,6 +45,13 @@ pub async fn ensure(engine: &ApiClient) -> Outcome<()> {
         }
     }
     Ok(())
+}
+
+/// Builds and imports [`APP`] and [`APP_WITH_VOLUME`].
+pub async fn import_app(engine: &ApiClient) -> Outcome<()> {
+    let changes = ["ENTRYPOINT [\"/app\"]", "VOLUME /data"].map(String::from);
+    import(engine, APP, &changes[..1], APP_LAYER.clone()?).await?;
+    import(engine, APP_WITH_VOLUME, &changes, APP_LAYER.clone()?).await
 }
 
 /// Imports the load generator's image. `program` is the result of [`compile_load_program`].
@@ -101,14 +113,15 @@ pub fn hash(text: &str) -> String {
     format!("{hash:016x}")
 }
 
-/// Returns a tar archive of a file system that contains only the web server. `/bin/sh` is a link to the same binary.
-fn layer() -> Outcome<Vec<u8>> {
+/// Returns a tar archive of a file system that contains only one program. `/bin/sh` is a link to the same binary.
+fn layer(program: &str) -> Outcome<Vec<u8>> {
     let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
-    compile("web.rs", &scratch.path().join("web"))?;
+    compile(&format!("{program}.rs"), &scratch.path().join(program))?;
     for directory in ["etc", "tmp", "data", "bin"] {
         std::fs::create_dir(scratch.path().join(directory)).map_err(|error| error.to_string())?;
     }
-    std::os::unix::fs::symlink("/web", scratch.path().join("bin/sh")).map_err(|error| error.to_string())?;
+    std::os::unix::fs::symlink(format!("/{program}"), scratch.path().join("bin/sh"))
+        .map_err(|error| error.to_string())?;
     tar(scratch.path())
 }
 

@@ -20,6 +20,7 @@ pub mod history;
 pub mod http;
 pub mod image;
 pub mod laptop;
+pub mod memory_trend;
 pub mod network;
 pub mod node;
 pub mod panics;

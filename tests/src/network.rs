@@ -2,11 +2,10 @@
 //! namespace. With namespaces, tests can disconnect a node or limit its bandwidth.
 
 use crate::Outcome;
-use std::collections::BTreeSet;
+use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 
 /// How the nodes are connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +23,8 @@ pub struct Network {
     /// Distinguishes concurrent clusters. It appears in namespace names and in the third byte of addresses.
     number: u8,
     hosts: usize,
+    /// The locked file that keeps other clusters, also of other processes, from choosing the same number.
+    _reservation: File,
 }
 
 // === impl Network ===
@@ -31,7 +32,8 @@ pub struct Network {
 impl Network {
     /// Creates a network for `hosts` hosts.
     pub fn new(kind: NetworkKind, hosts: usize) -> Outcome<Self> {
-        let network = Self { kind, number: allocate_number()?, hosts };
+        let (number, reservation) = allocate_number()?;
+        let network = Self { kind, number, hosts, _reservation: reservation };
         if kind == NetworkKind::Namespaces {
             network
                 .build()
@@ -157,25 +159,20 @@ impl Drop for Network {
             }
             let _ = ip(&["netns", "del", &self.switch()]);
         }
-        NUMBERS_IN_USE.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.number);
     }
 }
 
-/// The values of `Network::number` that this process has reserved. The set keeps concurrently starting clusters from
-/// choosing the same number.
-static NUMBERS_IN_USE: Mutex<BTreeSet<u8>> = Mutex::new(BTreeSet::new());
-
 /// Reserves the first number whose namespaces and loopback addresses are unused.
-fn allocate_number() -> Outcome<u8> {
-    let mut numbers = NUMBERS_IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+fn allocate_number() -> Outcome<(u8, File)> {
     let taken = |number: &u8| {
         std::path::Path::new(&format!("/run/netns/slt{number}-sw")).exists()
             || std::net::TcpListener::bind(SocketAddr::from(([127, 1, *number, 1], crate::node::CONTROL_PORT))).is_err()
     };
-    let free = (1..=200).find(|number| !numbers.contains(number) && !taken(number));
-    let number = free.ok_or("no free network number: are old test clusters still running?")?;
-    numbers.insert(number);
-    Ok(number)
+    let reserve = |number: u8| {
+        let file = File::create(std::env::temp_dir().join(format!("swarmlite-test-network-{number}.lock"))).ok()?;
+        (file.try_lock().is_ok() && !taken(&number)).then_some((number, file))
+    };
+    (1..=200).find_map(reserve).ok_or("no free network number: are old test clusters still running?".into())
 }
 
 fn port(host: usize) -> String {

@@ -100,7 +100,8 @@ impl Node {
         std::fs::read(self.log_path()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 
-    fn log_path(&self) -> PathBuf {
+    /// Returns the file to which the daemon, its data path and its proxy log.
+    pub fn log_path(&self) -> PathBuf {
         self.dir.join("daemon.log")
     }
 

@@ -7,6 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,10 +38,11 @@ pub struct PrivateEngine {
 impl PrivateEngine {
     /// Creates an engine without starting it.
     pub fn new(host: usize, dir: PathBuf) -> Self {
+        static CREATED: AtomicUsize = AtomicUsize::new(0);
         Self {
             host,
             dir,
-            cgroup: format!("{CGROUP_PREFIX}-{}-{host}", std::process::id()),
+            cgroup: format!("{CGROUP_PREFIX}-{}-{}", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed)),
             args: Vec::new(),
             child: None,
         }
@@ -60,6 +62,12 @@ impl PrivateEngine {
     /// Returns the address for `docker -H`.
     pub fn address(&self) -> String {
         format!("unix://{}", self.socket().display())
+    }
+
+    /// Returns a directory for bind mounts. All hosts of a cluster have it at the same path, each with its own content,
+    /// which survives a power cut.
+    pub fn host_data(&self) -> PathBuf {
+        self.dir.with_file_name("host-data")
     }
 
     fn socket(&self) -> PathBuf {
@@ -98,10 +106,12 @@ impl PrivateEngine {
             // The directories for driver sockets and named network namespaces must be private to each host.
             .arg(format!(
                 "hostname h{}; mkdir -p {PRIVATE_DIRS} && for dir in {PRIVATE_DIRS}; do mount -t tmpfs machine $dir; done; \
-                 mkdir -p {INITIAL_DIRS}; exec docker-init -- \"$@\"",
+                 mkdir -p {INITIAL_DIRS} \"$1\" \"$2\"; mount --bind \"$1\" \"$2\"; shift 2; exec docker-init -- \"$@\"",
                 self.host + 1
             ))
-            .args(["sh", "dockerd", "--data-root"])
+            .arg("sh")
+            .args([self.dir.join("host-data"), self.host_data()])
+            .args(["dockerd", "--data-root"])
             .arg(self.dir.join("data"))
             .arg("--exec-root")
             .arg(self.dir.join("exec"))

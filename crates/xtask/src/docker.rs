@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -106,11 +106,17 @@ pub(crate) fn ensure() -> Result<Docker, String> {
 pub(crate) fn start_newer(install_root: &Path, uses_containerd_store: bool) -> Result<Docker, String> {
     // A killed run may have left its engine running.
     let _ = stop(NEWER);
-    // Unlike the flag `--feature`, the file also works with the engine of Debian's stable release.
-    let file = install_root.join("daemon.json");
-    run::write(&file, &format!(r#"{{"features": {{"containerd-snapshotter": {uses_containerd_store}}}}}"#))?;
+    let file = write_newer_config(install_root, uses_containerd_store)?;
     let mut dockerd = Command::new(install_root.join("usr/sbin/dockerd"));
     start(NEWER, dockerd.arg("--config-file").arg(file).env("PATH", path_with(install_root)))
+}
+
+/// Writes the configuration file that selects the image store, and returns its path. Unlike the flag `--feature`, the
+/// file also works with the engine of Debian's stable release.
+pub(crate) fn write_newer_config(install_root: &Path, uses_containerd_store: bool) -> Result<PathBuf, String> {
+    let file = install_root.join("daemon.json");
+    run::write(&file, &format!(r#"{{"features": {{"containerd-snapshotter": {uses_containerd_store}}}}}"#))?;
+    Ok(file)
 }
 
 /// Installs Docker and the test tools, for tests that start their own engines.

@@ -62,13 +62,6 @@ pub(crate) fn ansible() -> Result<(), String> {
     })
 }
 
-/// Runs the soak test. Its nodes start their own engines, so Docker only has to be installed.
-pub(crate) fn soak(args: &[String]) -> Result<(), String> {
-    artifacts::build_binaries(&["swarmlite", "swarmlite-soak"])?;
-    docker::ensure_installed()?;
-    run::show(set_test_env(Command::new(artifacts::binary("swarmlite-soak")).args(args), None, false))
-}
-
 /// Sends the same commands to Docker Swarm and Swarmlite. `--write` updates [`COMPARISON_RECORD`].
 pub(crate) fn compare(args: &[String]) -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite", "swarmlite-compare"])?;

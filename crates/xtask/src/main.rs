@@ -20,6 +20,7 @@ mod deny;
 mod dist;
 mod docker;
 mod end_to_end;
+mod explore;
 mod failure_summary;
 mod features;
 mod layers;
@@ -62,8 +63,8 @@ cargo xtask ansible                       run Ansible's modules against a cluste
 cargo xtask compare [--write]             compare responses with a real Docker Swarm; fails on unexplained differences
 cargo xtask bench [--quick] [--rows 1,2]  measure speed and size, and compare them with Docker Swarm
 cargo xtask bench --help                  list the benchmark options
-cargo xtask soak [--minutes N]            run mixed operations and faults for two hours to detect leaks
-cargo xtask soak --embedded               run faster rounds with simulated containers
+cargo xtask explore [OPTION…]             find faults with generated scenarios on real engines; see --help
+cargo xtask soak [OPTION…]                run such scenarios on one swarm for two hours, to detect leaks
 cargo xtask upgrade [REVISION]            upgrade a swarm from an earlier release, node by node
 cargo xtask package                       build a Debian package and an archive for this host
 cargo xtask dist [--target NAME]…         build and sign a release for Linux and macOS
@@ -92,7 +93,8 @@ fn main() -> ExitCode {
         "ansible" => end_to_end::ansible(),
         "compare" => end_to_end::compare(rest),
         "bench" => bench::command(rest),
-        "soak" => end_to_end::soak(rest),
+        "explore" => explore::command(rest),
+        "soak" => explore::soak(rest),
         "upgrade" => upgrade::command(rest),
         "docker" => docker::command(rest),
         "dist" => dist::command(rest),

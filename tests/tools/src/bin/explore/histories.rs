@@ -1,4 +1,4 @@
-//! Fills the managers' bounded histories before the soak test measures memory. The rounds would need hours to fill the
+//! Fills the managers' bounded histories before the soak test measures memory. The scenarios would need hours to fill the
 //! event history and the audit log, and their growth would look like a leak until then.
 //!
 //! The same writes take the Raft log through many snapshots, which fills its caches.
@@ -44,7 +44,7 @@ pub(crate) async fn fill(cluster: &Cluster) -> Outcome<()> {
 
 /// Adds events, and entries to the audit log's parts for changes and for commands.
 async fn add_entries(api: &ApiClient, client: usize, repetitions: usize) -> Outcome<()> {
-    // The name is long, so that the entries of the rounds do not take more memory than those that they replace.
+    // The name is long, so that the entries of the scenarios do not take more memory than those that they replace.
     let name = format!("{client:0>40}");
     let config = json!({ "Name": name, "Data": "eA==" }).to_string();
     let mut connection = api.connect().await?;
@@ -61,7 +61,7 @@ async fn add_entries(api: &ApiClient, client: usize, repetitions: usize) -> Outc
 async fn earlier_entries(cluster: &Cluster, until: &str) -> Outcome<[usize; 2]> {
     let path = format!("/events?since=1&until={until}&filters={}", percent_encode(r#"{"scope":{"swarm":true}}"#));
     let events = cluster.nodes[0].api().raw("GET", &path, "").await?;
-    // Reading the log takes much memory, so ask the manager that the first round restarts.
+    // Reading the log takes much memory, so do not ask the manager whose memory is tracked.
     let audit = cluster.nodes[2].api().get(&format!("/swarmlite/audit?until={until}&tail=100")).await?;
     let entries = audit.as_array().into_iter().flatten().filter(|entry| entry["Result"] == "ok");
     Ok([String::from_utf8_lossy(&events).lines().count(), entries.count()])

@@ -28,8 +28,6 @@ done
 const DESCRIPTOR_TOLERANCE: u64 = 24;
 /// The allowed increase in memory. The allocator retains a varying amount of freed memory.
 const MEMORY_TOLERANCE_PERCENT: u64 = 40;
-/// The allowed increase in tasks or containers. The count varies because the workload includes a cron job.
-const TASK_TOLERANCE: u64 = 2;
 /// The allowed increase in threads. Tokio's blocking pool keeps idle threads for a while.
 const THREAD_TOLERANCE: u64 = 16;
 /// The name of the directory with the saved logs of removed tasks.
@@ -54,9 +52,6 @@ impl ResourceUsage {
                 *counts.entry(format!("{name} {resource}")).or_default() += count.parse::<u64>().unwrap_or_default();
             }
             counts.insert(format!("{name} engine networks"), length(&host.api().get("/networks").await?));
-            // Count containers across all hosts, because the cron job's tasks run on varying nodes.
-            let containers = length(&host.api().get("/containers/json?all=1").await?);
-            *counts.entry("all containers".into()).or_default() += containers;
         }
         for node in &cluster.nodes {
             counts.insert(format!("{} data files", node.name()), count_files(&node.data_dir()));
@@ -122,7 +117,6 @@ fn allowed(resource: &str, before: u64) -> u64 {
         Some("KiB") => before + before * MEMORY_TOLERANCE_PERCENT / 100,
         Some("descriptors") => before + DESCRIPTOR_TOLERANCE,
         Some("threads") => before + THREAD_TOLERANCE,
-        Some("tasks" | "containers") => before + TASK_TOLERANCE,
         _ => before,
     }
 }

@@ -1,15 +1,15 @@
 //! Checks that a manager's memory usage is flat in the second half of the soak test.
 
+use crate::Outcome;
 use std::time::Duration;
-use swarmlite_tests::Outcome;
 
 const MAX_GROWTH_PERCENT: f64 = 5.0;
 /// Memory usage varies with log compaction, so each compared value is the median of this many rounds.
 const WINDOW_ROUNDS: usize = 5;
 
-/// Describes the memory growth from the middle of the test to its end. Fails if the growth exceeds
-/// [`MAX_GROWTH_PERCENT`]. `samples` has the elapsed time and the KiB in use after each round.
-pub(crate) fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
+/// Describes the memory growth from the middle of the test to its end. Fails if the growth exceeds 5%.
+/// `samples` has the elapsed time and the KiB in use after each round.
+pub fn check(samples: &[(Duration, u64)]) -> Outcome<String> {
     let middle = samples.last().map_or(Duration::ZERO, |(end, _)| *end / 2);
     let (first, second) = samples.split_at(samples.partition_point(|(at, _)| *at <= middle));
     let Some((before, after)) = final_mib(first).zip(final_mib(second)) else {

@@ -1,0 +1,185 @@
+//! Commands are true: they exit with 0 exactly if they reached their goal, and change nothing if they are refused.
+
+use crate::checks::progress::is_complete;
+use crate::features::Feature;
+use crate::finding::{Checked, fail_finally};
+use crate::scenario::Stack;
+use crate::shell::Output;
+use crate::snapshot::{Service, Snapshot, items, variable};
+use crate::swarm::Swarm;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use swarmlite_tests::Outcome;
+
+/// What holds when a command exits with 0.
+pub(crate) enum Goal {
+    /// The services have the releases of the file.
+    Submitted(Stack),
+    /// In addition, their tasks run. If the secret and the config are new, the tasks have them.
+    Deployed { stack: Stack, has_new_secret: bool },
+    /// The stack has no services. If `waits`, it has no running containers either.
+    Removed { stack: String, waits: bool },
+    /// A field of a service's or a node's spec has a value.
+    Spec { name: String, pointer: &'static str, value: Value },
+    /// An object of [`Snapshot::configuration`] has changed.
+    Changed(String),
+    /// A new operation of this kind has succeeded.
+    Operation { volume: String, kind: &'static str },
+    /// The command has printed a text. It has no reason to fail while the swarm is healthy.
+    Prints(String),
+    /// The effect depends on a history that the scenario does not track, so only the other promises apply.
+    Unknown,
+}
+
+/// Checks the exit code of a command against the state right after it.
+pub(crate) async fn check_exit(
+    goal: &Goal,
+    output: &Output,
+    (before, now): (&Snapshot, &Snapshot),
+    swarm: &Swarm,
+) -> Checked {
+    match (output.code, goal.check(output, (before, now), swarm).await) {
+        (Some(0), Err(reason)) => {
+            fail_finally("commands/false-success", format!("{reason}, but {}", output.describe()))
+        }
+        (Some(0), Ok(())) => Ok(()),
+        (_, Err(_)) if matches!(goal, Goal::Prints(_)) && swarm.fault.is_none() => {
+            fail_finally("commands/succeeds", output.describe())
+        }
+        (_, Ok(())) if matches!(goal, Goal::Operation { .. }) && swarm.fault.is_none() => {
+            fail_finally("commands/false-failure", format!("the operation succeeded, but {}", output.describe()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if a deployment that is still waiting has had nothing to wait for during a whole period.
+pub(crate) async fn check_timeout(
+    goal: &Goal,
+    output: &Output,
+    (earlier, now): (&Snapshot, &Snapshot),
+    swarm: &Swarm,
+) -> Checked {
+    let Goal::Deployed { stack, .. } = goal else { return Ok(()) };
+    let has_faulty_route = now.routes.iter().any(|route| items(&route["Problems"]).count() > 0);
+    let is_quiet = earlier.activity() == now.activity() && swarm.fault.is_none() && !has_faulty_route;
+    if output.code != Some(0) && is_quiet && goal.check(output, (earlier, now), swarm).await.is_ok() {
+        return fail_finally(
+            "commands/false-failure",
+            format!("{} had converged, but {}", stack.name, output.describe()),
+        );
+    }
+    Ok(())
+}
+
+/// Fails if the configuration has changed or a task was restarted.
+pub(crate) fn check_unchanged(check: &'static str, output: &Output, before: &Snapshot, after: &Snapshot) -> Checked {
+    match changes(before, after) {
+        changed if changed.is_empty() => Ok(()),
+        changed => fail_finally(check, format!("{changed:?} changed, although {}", output.describe())),
+    }
+}
+
+/// Returns the objects whose configuration differs, and the services that lost a running task. The history of a stack
+/// is only a record, and copies may expire at any time.
+pub(crate) fn changes(before: &Snapshot, after: &Snapshot) -> BTreeSet<String> {
+    let (old, new) = (before.configuration(), after.configuration());
+    let mut changed: BTreeSet<String> =
+        old.keys().chain(new.keys()).filter(|k| old.get(*k) != new.get(*k)).cloned().collect();
+    let restarted = before.services.iter().filter(|service| has_lost_task(service, before, after));
+    changed.extend(restarted.map(|service| format!("the tasks of {}", service.name)));
+    let expiring =
+        before.copies.iter().filter_map(|copy| copy["Name"].as_str()).filter(|name| before.expires_soon(name));
+    let ignored: Vec<&str> = expiring.chain(["swarmlite.stack."]).collect();
+    changed.retain(|object| !ignored.iter().any(|name| object.contains(name)));
+    changed
+}
+
+/// Returns whether a service that had no reason of its own to change has lost a running task.
+pub(crate) fn has_lost_task(service: &Service, before: &Snapshot, after: &Snapshot) -> bool {
+    let still_runs = |id: &str| after.services.iter().flat_map(Service::running).any(|task| task.id == id);
+    let is_steady = is_complete(before, service) && !service.is_autoscaled() && !service.is_job();
+    is_steady && !service.running().all(|task| still_runs(&task.id))
+}
+
+// === impl Goal ===
+
+impl Goal {
+    async fn check(&self, output: &Output, (before, now): (&Snapshot, &Snapshot), swarm: &Swarm) -> Outcome<()> {
+        let require = |holds: bool, reason: String| if holds { Ok(()) } else { Err(reason) };
+        match self {
+            Goal::Submitted(stack) => check_stack(stack, false, now),
+            Goal::Deployed { stack, has_new_secret } => {
+                check_stack(stack, true, now)?;
+                if *has_new_secret { check_secrets(stack, now, swarm).await } else { Ok(()) }
+            }
+            Goal::Removed { stack, waits } => {
+                let prefix = format!("{stack}_");
+                let mut containers = now.containers().filter(|found| found.is_running && !swarm.is_faulty(found.node));
+                require(now.services_of(stack).count() == 0, format!("{stack} has services"))?;
+                require(!waits || !containers.any(|found| found.name.starts_with(&prefix)), format!("{stack} runs"))
+            }
+            Goal::Spec { name, pointer, value } => {
+                let node = now.nodes.iter().find(|node| node.name == *name).map(|node| &node.json);
+                let found =
+                    now.service(name).map(|service| &service.json).or(node).and_then(|o| o["Spec"].pointer(pointer));
+                require(found == Some(value), format!("{pointer} of {name} is {found:?}"))
+            }
+            Goal::Changed(object) => {
+                let has_changed = before.configuration().get(object) != now.configuration().get(object);
+                require(has_changed, format!("{object} is unchanged"))
+            }
+            Goal::Operation { volume, kind } => {
+                let is_new = |found: &&Value| !before.operations.iter().any(|old| old["ID"] == found["ID"]);
+                let covers = |found: &Value| items(&found["Volumes"]).any(|covered| covered["Name"] == **volume);
+                let mut operations = now.operations.iter().filter(is_new).filter(|found| found["Trigger"] == "user");
+                let has_succeeded = operations.any(|o| o["Kind"] == *kind && o["Outcome"] == "succeeded" && covers(o));
+                require(has_succeeded, format!("no {kind} of {volume} succeeded"))
+            }
+            Goal::Prints(text) => {
+                let is_printed = output.text.contains(text) || swarm.fault.is_some();
+                require(output.code == Some(0) && is_printed, format!("`{text}` is missing"))
+            }
+            Goal::Unknown => Ok(()),
+        }
+    }
+}
+
+fn check_stack(stack: &Stack, must_run: bool, now: &Snapshot) -> Outcome<()> {
+    // A copy omits scheduled jobs.
+    for wanted in stack.services.iter().filter(|service| !service.has(Feature::CronJob)) {
+        let (name, release) = (format!("{}_{}", stack.name, wanted.name), wanted.release.to_string());
+        let service = now.service(&name).ok_or(format!("{name} does not exist"))?;
+        let is_rolled_back = !must_run && service.update_state().starts_with("rollback");
+        if variable(service.template(), "RELEASE") != release && !is_rolled_back {
+            return Err(format!("{name} does not have release {release}"));
+        }
+        // The wait ends when the canaries run, and a service may fall asleep at any time.
+        if !must_run || service.can_sleep() || (wanted.has(Feature::Canary) && service.is_updating()) {
+            continue;
+        }
+        if !is_complete(now, service) {
+            let tasks: Vec<String> = service.tasks.iter().map(|task| task.describe(service)).collect();
+            return Err(format!("{name} has not converged ({}, {tasks:?})", service.json["UpdateStatus"]));
+        }
+    }
+    Ok(())
+}
+
+async fn check_secrets(stack: &Stack, now: &Snapshot, swarm: &Swarm) -> Outcome<()> {
+    for wanted in stack.services.iter().filter(|service| !service.is_job() && swarm.fault.is_none()) {
+        let service = now.service(&format!("{}_{}", stack.name, wanted.name)).filter(|found| found.is_up_to_date());
+        let revision = |is_used: bool| if is_used { stack.secret_revision.to_string() } else { "-".into() };
+        let secret = revision(wanted.has(Feature::Secret) || wanted.has(Feature::SecretVariable));
+        let expected = format!(" {secret} {}", revision(wanted.has(Feature::Config)));
+        for (_, container) in service.into_iter().flat_map(|service| now.instances(service)) {
+            // Without a health check, a task counts as running before it listens.
+            if let Ok(identity) = container.request(swarm, "/").await
+                && !identity.ends_with(&expected)
+            {
+                return Err(format!("{} is `{identity}`, without the revisions{expected}", container.name));
+            }
+        }
+    }
+    Ok(())
+}

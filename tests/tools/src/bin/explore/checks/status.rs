@@ -1,0 +1,143 @@
+//! Status is true: the API agrees with the engines and with what clients experience, or else an alert names the problem.
+
+use crate::finding::{Checked, fail, fail_finally};
+use crate::snapshot::{Service, Snapshot, items, text, variable};
+use crate::swarm::Swarm;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use swarmlite_tests::Outcome;
+use swarmlite_tests::external_client::fetch_with_host;
+
+/// Compares the API with the engines.
+pub(crate) fn check_state(now: &Snapshot, swarm: &Swarm) -> Checked {
+    let tasks = || now.services.iter().flat_map(|service| service.tasks.iter().map(move |task| (service, task)));
+    for (index, node) in now.nodes.iter().enumerate() {
+        let is_reachable =
+            !swarm.managers.contains(&index) || node.json["ManagerStatus"]["Reachability"] == "reachable";
+        if !swarm.is_faulty(index) && !(node.is_ready && is_reachable) {
+            let (status, role) = (&node.json["Status"], &node.json["ManagerStatus"]);
+            return fail("status/nodes", format!("{} has no fault, but is {status} {role}", node.name));
+        }
+        if !node.is_ready || swarm.is_embedded || (swarm.is_faulty(index) && now.has_alert_for(&node.name)) {
+            continue;
+        }
+        let Some(engine) = &node.engine else {
+            return fail(
+                "status/nodes",
+                format!("{} is ready without an alert, but its engine does not run", node.name),
+            );
+        };
+        let running =
+            || engine.containers.iter().filter(|container| container.is_running && !container.task.is_empty());
+        for (service, task) in tasks().filter(|(_, task)| task.node == Some(index) && task.state == "running") {
+            if !running().any(|container| container.task == task.id) {
+                return fail("status/containers", format!("{}, but no container runs", task.describe(service)));
+            }
+        }
+        let is_listed = |id: &str| tasks().any(|(_, task)| task.id == id && !task.has_ended());
+        if let Some(container) = running().find(|container| !is_listed(&container.task)) {
+            return fail("status/containers", format!("{} runs on {}, but has no task", container.name, node.name));
+        }
+    }
+    for service in now.services.iter().filter(|service| !service.is_in_copy) {
+        // A task that waits says why. A slot without any task is visible only through an alert.
+        let present = service.running().count() + service.waiting().count();
+        let is_short =
+            service.replicas().is_some_and(|replicas| (present as u64) < replicas) && !service.tasks.is_empty();
+        if is_short && !now.has_alert_for(&service.name) {
+            return fail("status/alerts", format!("{} lacks a replica, but no alert names it", service.name));
+        }
+    }
+    Ok(())
+}
+
+/// Sends requests to the routes, the published ports and the containers.
+pub(crate) async fn check_traffic(now: &Snapshot, swarm: &Swarm) -> Checked {
+    for (service, host) in healthy_routes(now) {
+        for node in proxy_nodes(now, swarm) {
+            let response = visit(swarm, node, 80, Some(host)).await;
+            let is_reported = swarm.fault.is_some_and(|fault| now.has_alert_for(&swarm.name(fault.node)));
+            if response.is_ok() || !(is_reported || now.has_alert_for(&service.name)) {
+                check_responder(service, &format!("the route {host} on {}", swarm.name(node)), response)?;
+            }
+        }
+    }
+    // No status says that a port or a name works, so only a swarm without faults must serve them.
+    if swarm.fault.is_some() {
+        return Ok(());
+    }
+    for service in now.services.iter().filter(|service| !service.is_job()) {
+        for (node, port) in published_ports(now, service) {
+            let response = visit(swarm, node, port, None).await;
+            check_responder(service, &format!("port {port} of {}", swarm.name(node)), response)?;
+        }
+        for (task, container) in now.instances(service) {
+            let identity = container.request(swarm, "/").await?;
+            if !identity.starts_with(&format!("{} {} ", service.name, variable(&task.json["Spec"], "RELEASE"))) {
+                return fail_finally("status/release", format!("{}, but it is {identity}", task.describe(service)));
+            }
+            for peer in now.services_of(&service.stack).filter(|peer| !peer.is_job() && peer.running().count() > 0) {
+                let response = container.request(swarm, &format!("/ask/{}", peer.short_name())).await;
+                check_responder(peer, &format!("the name {} in {}", peer.short_name(), container.name), response)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_responder(service: &Service, address: &str, response: Outcome<String>) -> Checked {
+    match response {
+        Ok(identity) if identity.split(' ').next() == Some(&service.name) => Ok(()),
+        Ok(identity) => {
+            fail_finally("independence/names", format!("{address} leads to {identity}, not {}", service.name))
+        }
+        Err(error) => fail("status/traffic", format!("{address} does not reach {}: {error}", service.name)),
+    }
+}
+
+/// Returns the service and the host of each route.
+pub(crate) fn routes<'a>(
+    now: &'a Snapshot,
+    filter: impl Fn(&Value) -> bool + 'a,
+) -> impl Iterator<Item = (&'a Service, &'a str)> {
+    let routes = now.routes.iter().filter(move |route| items(&route["Problems"]).count() == 0 && filter(route));
+    routes.filter_map(|route| Some((now.service(text(&route["ServiceName"]))?, route["Hosts"][0].as_str()?)))
+}
+
+pub(crate) fn healthy_routes(now: &Snapshot) -> impl Iterator<Item = (&Service, &str)> {
+    routes(now, |route| route["HealthyBackends"].as_u64() > Some(0))
+}
+
+/// Returns the nodes that are shown to accept visitors.
+pub(crate) fn proxy_nodes<'a>(now: &'a Snapshot, swarm: &'a Swarm) -> impl Iterator<Item = usize> + 'a {
+    let has_proxy = |node: &usize| !swarm.is_embedded && (!swarm.proxy_on_managers || swarm.managers.contains(node));
+    (0..now.nodes.len()).filter(has_proxy).filter(|node| now.nodes[*node].is_available())
+}
+
+/// Returns the nodes and ports at which a service should respond.
+pub(crate) fn published_ports(now: &Snapshot, service: &Service) -> BTreeSet<(usize, u16)> {
+    let number = |port: &Value| u16::try_from(port["PublishedPort"].as_u64()?).ok();
+    let mut addresses = BTreeSet::new();
+    // A task serves only the ports that it was started with, which differ from the spec in a paused update.
+    for task in service.running().filter(|_| service.is_up_to_date()) {
+        let host_ports = items(&task.json["Status"]["PortStatus"]["Ports"]).filter_map(number);
+        addresses.extend(host_ports.filter_map(|port| Some((task.node?, port))));
+        let mesh = items(&service.json["Endpoint"]["Ports"]).filter(|port| port["PublishMode"] == "ingress");
+        addresses.extend(mesh.filter_map(number).flat_map(|port| (0..now.nodes.len()).map(move |node| (node, port))));
+    }
+    addresses
+}
+
+/// Sends a request from outside the swarm.
+pub(crate) fn visit(
+    swarm: &Swarm,
+    node: usize,
+    port: u16,
+    host: Option<&str>,
+) -> impl Future<Output = Outcome<String>> + use<> {
+    let cluster = &swarm.cluster;
+    let (outside, address) =
+        (cluster.network().namespace_path(cluster.nodes.len()), cluster.nodes[node].socket_addr(port));
+    let host = host.map(String::from);
+    async move { fetch_with_host(outside, address, host.as_deref(), "/").await }
+}

@@ -1,0 +1,381 @@
+//! Runs a scenario on a swarm, and applies the checks after each step.
+
+use crate::checks::commands::{self as outcomes, Goal};
+use crate::checks::data::Ledger;
+use crate::checks::independence::{self, Subject, Visitors};
+use crate::checks::{leaks, plans, progress, status};
+use crate::commands::{self, Command, Context, Users};
+use crate::features::Feature::*;
+use crate::features::{Feature, Features, Scope};
+use crate::finding::{Checked, Finding, fail};
+use crate::scenario::{Action, Scenario, Step, Timing, copy_name, original_name};
+use crate::shell::{COMMAND_TIMEOUT, Client, Output, RunningCommand, Shell};
+use crate::snapshot::{Snapshot, items, text};
+use crate::swarm::{Swarm, owner};
+use crate::{events, faults};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the swarm may take to become quiet and to pass the checks.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// How long nothing must change, if all work has finished.
+const QUIET_PERIOD: Duration = Duration::from_millis(700);
+/// How long nothing must change, if some work waits. It exceeds the delays that the Compose files set.
+const WAITING_PERIOD: Duration = Duration::from_secs(4);
+/// How often the state is sampled while a command waits.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of samples in which a deployment has to notice that it has converged.
+const SAMPLES: usize = 3;
+/// How long a command runs while a fault may keep it from ending.
+const FAULT_PATIENCE: Duration = Duration::from_secs(15);
+
+/// The result of a scenario.
+pub(crate) struct Report {
+    pub(crate) finding: Option<Finding>,
+    /// The number of steps that started.
+    pub(crate) steps: usize,
+    /// The features that met, by stack.
+    pub(crate) met: BTreeMap<String, Features>,
+    pub(crate) shell: Shell,
+}
+
+struct Run<'a> {
+    swarm: &'a mut Swarm,
+    report: Report,
+    users: Users,
+    ledger: Ledger,
+    traces: leaks::Traces,
+    /// The stacks that are exactly as their files describe them.
+    unchanged: BTreeSet<String>,
+    /// The volumes that a user deleted although the swarm expects their data.
+    deleted_volumes: BTreeSet<String>,
+}
+
+/// Runs a scenario, and removes all that it created unless it has a finding.
+pub(crate) async fn run(scenario: &Scenario, swarm: &mut Swarm, shell: Shell) -> Report {
+    let met = scenario.stacks.iter().map(|stack| (stack.name.clone(), scenario.settings.clone())).collect();
+    let mut run = Run {
+        swarm,
+        report: Report { finding: None, steps: 0, met, shell },
+        users: Users::new(&scenario.stacks),
+        ledger: Ledger::default(),
+        traces: leaks::Traces::default(),
+        unchanged: BTreeSet::new(),
+        deleted_volumes: BTreeSet::new(),
+    };
+    run.report.finding = run.all_steps(scenario).await.err();
+    run.report
+}
+
+// === impl Run ===
+
+impl Run<'_> {
+    async fn all_steps(&mut self, scenario: &Scenario) -> Checked {
+        self.swarm.configure(scenario, &mut self.report.shell).await?;
+        for step in &scenario.steps {
+            self.report.steps += 1;
+            self.step(step).await?;
+        }
+        // Restore the swarm, so that all data is read once more.
+        faults::heal(self.swarm, &mut self.report.shell).await?;
+        let mut now = self.settle().await?;
+        for (index, node) in now.nodes.iter().enumerate() {
+            let role = if index < scenario.size.managers { "manager" } else { "worker" };
+            if node.json["Spec"]["Availability"] != "active" || node.json["Spec"]["Role"] != role {
+                let update = format!("node update --availability active --role {role} {}", node.name);
+                self.report.shell.require(&self.swarm.cluster.nodes[0], &update).await?;
+            }
+        }
+        now = self.settle().await?;
+        let names = scenario.stacks.iter().rev().flat_map(|stack| [copy_name(&stack.name), stack.name.clone()]);
+        let names: Vec<String> = names.collect();
+        for name in &names {
+            if events::wake(name, &now, self.swarm, &mut self.report.shell).await? {
+                now = self.settle().await?;
+            }
+        }
+        leaks::remove_stacks(&names, &self.traces, self.swarm, &mut self.report.shell).await?;
+        self.swarm.unconfigure(scenario, &mut self.report.shell).await?;
+        self.swarm.check_logs()
+    }
+
+    async fn step(&mut self, step: &Step) -> Checked {
+        let (action, before) = (&step.action, self.snapshot().await?);
+        let is_calm = step.timing.is_none() && self.swarm.fault.is_none();
+        // A drain can move volumes at any later time.
+        let is_drained = before.nodes.iter().any(|node| node.json["Spec"]["Availability"] == "drain");
+        let subject = (is_calm && !is_drained && action.kind.scope() == Scope::StackStep).then(|| self.subject(action));
+        let visitors = subject.as_ref().map(|subject| Visitors::start(subject, &before, self.swarm));
+        let files = self.users.files.clone();
+        let after = match self.prepare(action, &before)? {
+            Some(command) => {
+                let (after, is_refused) = self.command(step, &command, &before, is_calm && !is_drained).await?;
+                if is_refused {
+                    self.users.files = files;
+                }
+                after
+            }
+            None if self.perform(action, &before).await? => self.settle().await?,
+            None => return Ok(()),
+        };
+        self.users.discard_failed_copies(&after);
+        if let Some((subject, visitors)) = subject.zip(visitors) {
+            independence::check(&subject, &before, &after)?;
+            visitors.stop().await?;
+        }
+        Ok(())
+    }
+
+    fn subject(&self, action: &Action) -> Subject {
+        let source = (action.kind == CopyWithData).then(|| original_name(&action.stack).to_owned());
+        let client = self.users.files.get(&action.stack).map(owner);
+        let stacks = source.into_iter().chain([action.stack.clone()]).collect();
+        Subject { stacks, is_administrator: !matches!(client, Some(Client::Limited(_))) }
+    }
+
+    fn prepare(&mut self, action: &Action, now: &Snapshot) -> Checked<Option<Command>> {
+        let command = self.users.prepare(Context { action, now, swarm: self.swarm }, &mut self.report.shell)?;
+        if command.is_some() && !commands::keeps_services(action.kind) {
+            self.unchanged.remove(&action.stack);
+        }
+        if command.is_some() && action.kind == RemoveWithVolumes {
+            self.ledger.forget(|_, stack| stack == action.stack);
+        }
+        Ok(command)
+    }
+
+    async fn perform(&mut self, action: &Action, now: &Snapshot) -> Checked<bool> {
+        let has_object = events::perform(action, now, (self.swarm, &mut self.report.shell, &mut self.ledger)).await?;
+        if has_object {
+            self.record(action.kind, &action.stack);
+        }
+        if has_object && [DeleteVolume, PruneEngine].contains(&action.kind) {
+            // The swarm expects the data of a volume that has a backup, or whose service wants to run.
+            let wanted =
+                now.services.iter().filter(|service| service.replicas() != Some(0) && service.running().count() == 0);
+            self.deleted_volumes.extend(wanted.flat_map(|service| (1..=3).flat_map(|slot| service.volumes(slot))));
+            let with_backup = now.volumes.iter().filter(|volume| !volume["Backup"]["Last"].is_null());
+            self.deleted_volumes.extend(with_backup.map(|volume| text(&volume["Name"]).to_owned()));
+        }
+        Ok(has_object)
+    }
+
+    /// Runs a command after its plan, and checks both. `is_alone` says that nothing else changes the swarm. Returns the
+    /// state afterwards, and whether the command was refused.
+    async fn command(
+        &mut self,
+        step: &Step,
+        command: &Command,
+        before: &Snapshot,
+        is_alone: bool,
+    ) -> Checked<(Snapshot, bool)> {
+        let action = &step.action;
+        let plan = self.plan(action, command, before, is_alone).await?;
+        // Do not spend the whole timeout on a deployment that cannot converge.
+        let cannot_converge =
+            plan.as_ref().is_some_and(|plan| plan.code == Some(2) && !plan.text.contains("would converge"));
+        let is_stuck = before.services_of(&action.stack).any(|service| !progress::is_complete(before, service));
+        let is_hopeless = cannot_converge || self.swarm.fault.is_some() || (is_stuck && action.kind == Deploy);
+        let is_hopeless = is_hopeless && action.kind != CopyWithData;
+        let running = self.start(action, command, if is_hopeless { "3s" } else { "30s" }).await?;
+        let output = match &step.timing {
+            None => self.finish_alone(running, command, before).await?,
+            Some(timing) => self.finish_disturbed(running, (action, command), timing, before).await?,
+        };
+        let is_refused = plan.as_ref().is_some_and(|plan| plan.code == Some(1)) && output.code != Some(0);
+        let is_refused =
+            is_refused || (output.code.is_some_and(|code| code != 0) && !command.waits && step.timing.is_none());
+        let after = self.settle().await?;
+        if !is_refused {
+            self.record(action.kind, &action.stack);
+            step.timing.iter().for_each(|timing| self.record(timing.feature(), &action.stack));
+        }
+        let was_unchanged = self.unchanged.contains(&action.stack);
+        if matches!(command.goal, Goal::Deployed { .. }) && output.code == Some(0) && step.timing.is_none() {
+            self.unchanged.insert(action.stack.clone());
+        }
+        if is_alone && is_refused {
+            outcomes::check_unchanged("commands/refusal", &output, before, &after)?;
+        } else if is_alone && was_unchanged && action.kind == Deploy && !is_stuck {
+            outcomes::check_unchanged("commands/repetition", &output, before, &after)?;
+        } else if let Some(plan) = plan.filter(|_| is_alone && !before.expires_soon(&action.stack)) {
+            plans::check(&plan, &output, before, &after)?;
+        }
+        Ok((after, is_refused))
+    }
+
+    async fn plan(
+        &mut self,
+        action: &Action,
+        command: &Command,
+        before: &Snapshot,
+        is_alone: bool,
+    ) -> Checked<Option<Output>> {
+        if !command.has_plan {
+            return Ok(None);
+        }
+        let args = format!("{} --plan", command.args.replace("--wait --timeout TIMEOUT", ""));
+        let manager = self.swarm.manager_for(command.client, action.variant).await?;
+        let plan = self.report.shell.query(command.client, manager, &args).await?;
+        self.ledger.read_warnings(&plan.text);
+        if is_alone {
+            outcomes::check_unchanged("plans/dry-run", &plan, before, &self.snapshot().await?)?;
+        }
+        Ok(Some(plan))
+    }
+
+    async fn start(&mut self, action: &Action, command: &Command, timeout: &str) -> Checked<RunningCommand> {
+        // A manager that is being demoted cannot report the result.
+        let choice = if action.kind == ChangeRole { 0 } else { action.variant };
+        let manager = self.swarm.manager_for(command.client, choice).await?;
+        Ok(self.report.shell.start(command.client, manager, &command.args.replace("TIMEOUT", timeout))?)
+    }
+
+    /// Waits for a command, and checks its exit code.
+    async fn finish_alone(&mut self, running: RunningCommand, command: &Command, before: &Snapshot) -> Checked<Output> {
+        let mut samples = VecDeque::new();
+        let output = {
+            let mut finished = std::pin::pin!(running.finish(self.patience()));
+            loop {
+                match tokio::time::timeout(SAMPLE_INTERVAL, &mut finished).await {
+                    Ok(output) => break output,
+                    Err(_) => samples.extend(Snapshot::take(self.swarm).await),
+                }
+            }
+        };
+        self.review(&output, true)?;
+        let now = self.snapshot().await?;
+        outcomes::check_exit(&command.goal, &output, (before, &now), self.swarm).await?;
+        if let Some(earlier) = samples.iter().rev().nth(SAMPLES - 1) {
+            outcomes::check_timeout(&command.goal, &output, (earlier, &now), self.swarm).await?;
+        }
+        Ok(output)
+    }
+
+    /// Interferes with a command, and waits for it. Its exit code then depends on a race.
+    async fn finish_disturbed(
+        &mut self,
+        running: RunningCommand,
+        (action, command): (&Action, &Command),
+        timing: &Timing,
+        before: &Snapshot,
+    ) -> Checked<Output> {
+        let rival = match timing {
+            Timing::Interrupted { after_ms } => {
+                self.report.shell.record(format!("# Kill that command after {after_ms} ms"));
+                let output = running.finish(Duration::from_millis(*after_ms)).await;
+                return self.review(&output, false).map(|()| output);
+            }
+            Timing::Twice => {
+                self.report.shell.record("# At the same time:".into());
+                Some(self.start(action, command, "10s").await?)
+            }
+            Timing::Concurrent { after_ms, action } => {
+                self.report.shell.record(format!("# {after_ms} ms after the start of that command:"));
+                sleep(Duration::from_millis(*after_ms)).await;
+                self.unchanged.clear();
+                match self.prepare(action, before)? {
+                    Some(rival) => {
+                        self.record(action.kind, &action.stack);
+                        Some(self.start(action, &rival, "10s").await?)
+                    }
+                    // These would judge the swarm by a state that the command has changed.
+                    None if [Idle, Visit, DeleteVolume, PruneEngine].contains(&action.kind) => None,
+                    None => self.perform(action, before).await.map(|_| None)?,
+                }
+            }
+        };
+        if let Some(rival) = rival {
+            let output = rival.finish(self.patience()).await;
+            self.review(&output, true)?;
+        }
+        let output = running.finish(self.patience()).await;
+        self.review(&output, true).map(|()| output)
+    }
+
+    fn patience(&self) -> Duration {
+        if self.swarm.fault.is_some() { FAULT_PATIENCE } else { COMMAND_TIMEOUT }
+    }
+
+    fn review(&mut self, output: &Output, must_end: bool) -> Checked {
+        self.report.shell.review(output)?;
+        self.ledger.read_warnings(&output.text);
+        if must_end && self.swarm.fault.is_none() { output.require_end() } else { Ok(()) }
+    }
+
+    /// Records that a feature has taken effect.
+    fn record(&mut self, feature: Feature, stack: &str) {
+        let deployed = self.users.files.get(stack).filter(|_| feature.scope() == Scope::StackStep);
+        for (name, met) in &mut self.report.met {
+            if name == original_name(stack) {
+                met.extend(deployed.into_iter().flat_map(|file| file.all_features()));
+            }
+            if name == original_name(stack) || [Scope::NodeStep, Scope::Fault].contains(&feature.scope()) {
+                met.insert(feature);
+            }
+        }
+    }
+
+    /// Reads the state. The managers may need a moment to elect a leader.
+    async fn snapshot(&mut self) -> Checked<Snapshot> {
+        let swarm = &*self.swarm;
+        let taken =
+            swarmlite_tests::wait::until_command("the swarm responds", SETTLE_TIMEOUT, || Snapshot::take(swarm));
+        let now = taken.await?;
+        self.traces.collect(&now);
+        self.swarm.managers =
+            (0..now.nodes.len()).filter(|n| now.nodes[*n].json["Spec"]["Role"] == "manager").collect();
+        Ok(now)
+    }
+
+    /// Waits until the swarm is quiet and passes the checks of its state. Returns that state.
+    async fn settle(&mut self) -> Checked<Snapshot> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let (mut activity, mut since) = (BTreeSet::new(), Instant::now());
+        loop {
+            self.swarm.check_logs()?;
+            let now = self.snapshot().await?;
+            let earlier = std::mem::replace(&mut activity, now.activity());
+            if earlier != activity {
+                since = Instant::now();
+            }
+            match self.check_state(&now, since.elapsed(), &earlier).await {
+                Ok(()) => return Ok(now),
+                Err(finding) if finding.is_final || Instant::now() >= deadline => {
+                    self.report.shell.remark(&describe(&now));
+                    return Err(finding);
+                }
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn check_state(&mut self, now: &Snapshot, quiet: Duration, earlier: &BTreeSet<String>) -> Checked {
+        status::check_state(now, self.swarm)?;
+        let is_finished = progress::check(now, self.swarm, &self.deleted_volumes)?;
+        if quiet < if is_finished { QUIET_PERIOD } else { WAITING_PERIOD } {
+            let changes: Vec<_> = now.activity().difference(earlier).cloned().collect();
+            return fail("commands/quiet", format!("the swarm keeps changing: {changes:?}"));
+        }
+        if !self.swarm.is_embedded {
+            status::check_traffic(now, self.swarm).await?;
+            self.ledger.check_and_write(now, self.swarm).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the state for the log of a finding.
+fn describe(now: &Snapshot) -> String {
+    let volumes = now.volumes.iter().map(|volume| {
+        let nodes: Vec<_> = items(&volume["Copies"]).map(|copy| text(&copy["Node"]["Hostname"])).collect();
+        format!("volume {} on {nodes:?}: {}", volume["Name"], volume["Operation"])
+    });
+    let containers =
+        now.containers().map(|c| format!("container {} on node {}: {}", c.name, c.node + 1, c.json["Status"]));
+    let lists = now.alerts.iter().chain(&now.routes).chain(&now.copies).map(ToString::to_string);
+    let lines: Vec<String> = now.activity().into_iter().chain(volumes).chain(containers).chain(lists).collect();
+    format!("state:\n        {}", lines.join("\n        "))
+}
