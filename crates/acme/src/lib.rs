@@ -52,60 +52,58 @@ type CertificateCache = BTreeMap<PayloadId, Certificate>;
 /// Orders and renews the certificates of all route hosts until the future is dropped. Only the leader may call this,
 /// and `store` must accept proposals only during that leader's Raft term.
 pub fn run<'a>(store: &'a dyn StoreClient, seams: &'a Env) -> BoxFuture<'a, ()> {
-    Box::pin(order_certificates(store, seams))
-}
-
-async fn order_certificates(store: &dyn StoreClient, seams: &Env) {
-    let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
-    let (mut cleanup, mut settings) = (RecordCleanup::default(), settings_version(&store.local()));
-    loop {
-        let began = Instant::now();
-        while changes.try_next().is_some() {}
-        let now = Timestamp::from_unix(seams.clock.unix_now());
-        // New settings or credentials may fix the orders that failed.
-        let latest = settings_version(&store.local());
-        if latest != settings {
-            let is_done = match retry_failed(&store.local(), now) {
-                Some(change) => store.propose(change).await.is_ok(),
-                None => true,
-            };
-            if is_done {
-                (settings, cleanup) = (latest, RecordCleanup::default());
+    Box::pin(async move {
+        let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
+        let (mut cleanup, mut settings) = (RecordCleanup::default(), settings_version(&store.local()));
+        loop {
+            let began = Instant::now();
+            while changes.try_next().is_some() {}
+            let now = Timestamp::from_unix(seams.clock.unix_now());
+            // New settings or credentials may fix the orders that failed.
+            let latest = settings_version(&store.local());
+            if latest != settings {
+                let is_done = match retry_failed(&store.local(), now) {
+                    Some(change) => store.propose(change).await.is_ok(),
+                    None => true,
+                };
+                if is_done {
+                    (settings, cleanup) = (latest, RecordCleanup::default());
+                }
             }
-        }
-        let state = store.local();
-        cache = certificates(&state, cache);
-        let existing: Vec<_> = cache.values().cloned().collect();
-        let orders = OrderDriver { store, seams, existing: &existing, dns_lock: Default::default() };
-        let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
-        // A renewal query asks the CA when to renew a certificate. The response may show that a stored order is still
-        // needed, so do not prune the orders while a query is pending.
-        if renewal_queries.is_empty()
-            && let Some(change) = prune(&state, &existing, now)
-        {
-            let _retried_next_pass = store.propose(change).await;
-        }
-        // Remove unused DNS-01 challenge records. No order is running now, so no order can start to use a record during
-        // its removal.
-        let idle_max = cleanup.run(&orders, now).await.unwrap_or(IDLE_INTERVAL_MAX);
-        let mut interval = PASS_INTERVAL;
-        if hosts.is_empty() && !renewal_queries.is_empty() {
-            for response in orders.fetch_renewal_info(renewal_queries).await {
-                let known = cache.values_mut().filter_map(|one| one.renewal.as_mut());
-                known.filter(|known| known.id == response.id).for_each(|known| known.clone_from(&response));
+            let state = store.local();
+            cache = certificates(&state, cache);
+            let existing: Vec<_> = cache.values().cloned().collect();
+            let orders = OrderDriver { store, seams, existing: &existing, dns_lock: Default::default() };
+            let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
+            // A renewal query asks the CA when to renew a certificate. The response may show that a stored order is
+            // still needed, so do not prune the orders while a query is pending.
+            if renewal_queries.is_empty()
+                && let Some(change) = prune(&state, &existing, now)
+            {
+                let _retried_next_pass = store.propose(change).await;
             }
-        } else if hosts.is_empty() {
-            let delay = next.map_or(idle_max, |next| next.since(now)).min(idle_max);
-            // Wait for a change or the deadline.
-            let _either = timeout_at(began + delay, changes.next_non_task_change()).await;
-        } else if store.current().await.is_err() || !orders.ensure_account(&hosts).await {
-            // Do not start an order that could not be persisted.
-            interval = WRITE_RETRY_DELAY;
-        } else {
-            futures::stream::iter(&hosts).for_each_concurrent(None, |host| orders.drive(host)).await;
+            // Remove unused DNS-01 challenge records. No order is running now, so no order can start to use a record
+            // during its removal.
+            let idle_max = cleanup.run(&orders, now).await.unwrap_or(IDLE_INTERVAL_MAX);
+            let mut interval = PASS_INTERVAL;
+            if hosts.is_empty() && !renewal_queries.is_empty() {
+                for response in orders.fetch_renewal_info(renewal_queries).await {
+                    let known = cache.values_mut().filter_map(|one| one.renewal.as_mut());
+                    known.filter(|known| known.id == response.id).for_each(|known| known.clone_from(&response));
+                }
+            } else if hosts.is_empty() {
+                let delay = next.map_or(idle_max, |next| next.since(now)).min(idle_max);
+                // Wait for a change or the deadline.
+                let _either = timeout_at(began + delay, changes.next_non_task_change()).await;
+            } else if store.current().await.is_err() || !orders.ensure_account(&hosts).await {
+                // Do not start an order that could not be persisted.
+                interval = WRITE_RETRY_DELAY;
+            } else {
+                futures::stream::iter(&hosts).for_each_concurrent(None, |host| orders.drive(host)).await;
+            }
+            tokio::time::sleep_until(began + interval).await;
         }
-        tokio::time::sleep_until(began + interval).await;
-    }
+    })
 }
 
 /// Returns a value for detecting changes to the settings for DNS-01 and external account binding (EAB). The value also

@@ -206,73 +206,67 @@ impl Agent {
         networks: Arc<NodeNetworks>,
         tasks: &Tasks,
     ) -> BoxFuture<'_, Result<Agent, StateFileError>> {
-        Box::pin(Self::load_and_spawn(config, env, engine, connector, networks, tasks))
-    }
-
-    async fn load_and_spawn(
-        config: AgentConfig,
-        env: Env,
-        engine: Arc<dyn Engine>,
-        connector: Arc<dyn ManagerConnector>,
-        networks: Arc<NodeNetworks>,
-        tasks: &Tasks,
-    ) -> Result<Agent, StateFileError> {
-        let saved = state_file::read(&*env.disk, &config.state_file).await?;
-        let (disk, networks_file) = (env.disk.clone(), networks::file_path(&config.state_file));
-        let network_state = networks::read(&*disk, &networks_file, config.data_path).await;
-        if let Some(network_state) = &network_state {
-            networks.desired.send_replace(Some(Arc::clone(&network_state.desired)));
-        }
-        let network_state = network_state.unwrap_or_else(|| networks::ReceivedNetworks::empty(config.data_path));
-        let networks_rx = networks.desired.subscribe();
-        networks.standalone.follow_engine(networks.engine_lost.subscribe());
-        let (exec_limiter, plugins) = (exec::new_limiter(), plugin::PluginLocks::default());
-        let (engine_unavailable, networks) = (watch::Sender::new(false), attach::EngineNetworks::new(networks));
-        let engine_losses = AtomicU64::new(0);
-        let images = images::PulledImages::read(&*disk, &config.state_file).await;
-        let group = tasks.child();
-        let context = AgentContext {
-            keepers: keepers::Keepers::new(Arc::clone(&engine), config.node_id.clone()),
-            config,
-            env,
-            engine,
-            engine_unavailable,
-            engine_losses,
-            disk_full: watch::Sender::new(false),
-            fullest_disk: Mutex::default(),
-            start_faults: start_faults::StartFaults::default(),
-            images,
-            saved_logs: logs::saved::SavedLogs::new(group.clone()),
-            connector,
-            exec_limiter,
-            transfer_limiter: exec::new_limiter(),
-            volume_calls: volumes::VolumeCalls::new(group.clone()),
-            plugins,
-            networks,
-        };
-        let context = Arc::new(context);
-        let view = Arc::new(Mutex::new(Vec::new()));
-        let (network_state, network_state_rx) = watch::channel(network_state);
-        let parts = worker::WorkerInit { saved, network_state, view: Arc::clone(&view) };
-        let (worker, handle) = worker::Worker::new(Arc::clone(&context), parts, group.clone());
-        let (info, info_rx) = watch::channel(SessionInfo::default());
-        let own_handle = handle.clone();
-        group.spawn("agent worker", worker.run());
-        let own_context = Arc::clone(&context);
-        group.spawn("agent volume keepers", async move { own_context.keepers.maintain().await });
-        group.spawn_graceful("agent networks", networks::persist(disk, networks_file, network_state_rx, group.clone()));
-        group.spawn(
-            "agent attachable networks",
-            attachable::maintain_attachable_networks(Arc::clone(&context), handle.clone()),
-        );
-        group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
-        group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
-        group.spawn("agent disk space", disk::watch(Arc::clone(&context)));
-        group.spawn("agent saved logs", logs::saved::expire(Arc::clone(&context)));
-        group.spawn("agent start faults", start_faults::maintain(Arc::clone(&context)));
-        group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
-        group.spawn_graceful("agent session", session::run(context, handle, info, group.clone()));
-        Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })
+        Box::pin(async move {
+            let saved = state_file::read(&*env.disk, &config.state_file).await?;
+            let (disk, networks_file) = (env.disk.clone(), networks::file_path(&config.state_file));
+            let network_state = networks::read(&*disk, &networks_file, config.data_path).await;
+            if let Some(network_state) = &network_state {
+                networks.desired.send_replace(Some(Arc::clone(&network_state.desired)));
+            }
+            let network_state = network_state.unwrap_or_else(|| networks::ReceivedNetworks::empty(config.data_path));
+            let networks_rx = networks.desired.subscribe();
+            networks.standalone.follow_engine(networks.engine_lost.subscribe());
+            let (exec_limiter, plugins) = (exec::new_limiter(), plugin::PluginLocks::default());
+            let (engine_unavailable, networks) = (watch::Sender::new(false), attach::EngineNetworks::new(networks));
+            let engine_losses = AtomicU64::new(0);
+            let images = images::PulledImages::read(&*disk, &config.state_file).await;
+            let group = tasks.child();
+            let context = AgentContext {
+                keepers: keepers::Keepers::new(Arc::clone(&engine), config.node_id.clone()),
+                config,
+                env,
+                engine,
+                engine_unavailable,
+                engine_losses,
+                disk_full: watch::Sender::new(false),
+                fullest_disk: Mutex::default(),
+                start_faults: start_faults::StartFaults::default(),
+                images,
+                saved_logs: logs::saved::SavedLogs::new(group.clone()),
+                connector,
+                exec_limiter,
+                transfer_limiter: exec::new_limiter(),
+                volume_calls: volumes::VolumeCalls::new(group.clone()),
+                plugins,
+                networks,
+            };
+            let context = Arc::new(context);
+            let view = Arc::new(Mutex::new(Vec::new()));
+            let (network_state, network_state_rx) = watch::channel(network_state);
+            let parts = worker::WorkerInit { saved, network_state, view: Arc::clone(&view) };
+            let (worker, handle) = worker::Worker::new(Arc::clone(&context), parts, group.clone());
+            let (info, info_rx) = watch::channel(SessionInfo::default());
+            let own_handle = handle.clone();
+            group.spawn("agent worker", worker.run());
+            let own_context = Arc::clone(&context);
+            group.spawn("agent volume keepers", async move { own_context.keepers.maintain().await });
+            group.spawn_graceful(
+                "agent networks",
+                networks::persist(disk, networks_file, network_state_rx, group.clone()),
+            );
+            group.spawn(
+                "agent attachable networks",
+                attachable::maintain_attachable_networks(Arc::clone(&context), handle.clone()),
+            );
+            group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
+            group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
+            group.spawn("agent disk space", disk::watch(Arc::clone(&context)));
+            group.spawn("agent saved logs", logs::saved::expire(Arc::clone(&context)));
+            group.spawn("agent start faults", start_faults::maintain(Arc::clone(&context)));
+            group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
+            group.spawn_graceful("agent session", session::run(context, handle, info, group.clone()));
+            Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })
+        })
     }
 
     /// Subscribes to the cluster information from the manager session.

@@ -60,30 +60,28 @@ pub struct DashboardSession {
 
 /// Serves one browser connection until it ends or `tasks` stop.
 pub fn serve(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks: &Tasks) -> BoxFuture<'_, ()> {
-    Box::pin(serve_connection(stream, backend, tasks))
-}
-
-async fn serve_connection(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks: &Tasks) {
-    let connections = tasks.clone();
-    let service = service_fn(move |request| {
-        let (backend, tasks) = (Arc::clone(&backend), connections.clone());
-        async move { Ok::<_, Infallible>(pages::with_security_headers(handle(request, &*backend, &tasks).await)) }
-    });
-    let mut builder = hyper::server::conn::http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
-    let ended = tokio::select! {
-        biased;
-        ended = connection.as_mut() => ended,
-        () = tasks.stopped() => {
-            // Let an in-flight request finish, so that the user learns the outcome of a change.
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    Box::pin(async move {
+        let connections = tasks.clone();
+        let service = service_fn(move |request| {
+            let (backend, tasks) = (Arc::clone(&backend), connections.clone());
+            async move { Ok::<_, Infallible>(pages::with_security_headers(handle(request, &*backend, &tasks).await)) }
+        });
+        let mut builder = hyper::server::conn::http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+        let ended = tokio::select! {
+            biased;
+            ended = connection.as_mut() => ended,
+            () = tasks.stopped() => {
+                // Let an in-flight request finish, so that the user learns the outcome of a change.
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "a browser's connection ended");
         }
-    };
-    if let Err(error) = ended {
-        tracing::debug!(%error, "a browser's connection ended");
-    }
+    })
 }
 
 async fn handle(request: Request<Incoming>, backend: &dyn DashboardBackend, tasks: &Tasks) -> Response<Body> {

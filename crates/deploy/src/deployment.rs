@@ -151,58 +151,49 @@ type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 pub fn deploy<'a>(
     ctx: &'a dyn Context,
     stack_name: &'a str,
-    stack: Stack,
+    mut stack: Stack,
     options: Options,
     copy_flags: &'a CopyFlags,
     images: Option<&'a dyn LocalImages>,
 ) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
-    Box::pin(deploy_project(ctx, stack_name, stack, options, copy_flags, images))
-}
-
-async fn deploy_project(
-    ctx: &dyn Context,
-    stack_name: &str,
-    mut stack: Stack,
-    options: Options,
-    copy_flags: &CopyFlags,
-    images: Option<&dyn LocalImages>,
-) -> Result<Outcome, CommandError> {
-    if !options.plan {
-        secrets::reject_commands(&stack)?;
-    }
-    let mut copy = CopyDeployment::find(ctx, stack_name, copy_flags).await?;
-    if let Some(copy) = &mut copy {
-        copy.adapt(ctx, &mut stack).await?;
-    }
-    for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
-        let why = match find_network(ctx, name).await? {
-            Some(network) if network.scope == "swarm" => continue,
-            Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
-            None => match crate::grant::hidden_object_advice(ctx, "network", name).await {
-                Some(advice) => format!("could not be found: {advice}"),
-                None => format!("could not be found: create it with `swarmlite network create -d overlay {name}`"),
-            },
-        };
-        return Err(CommandError::text(format!("network \"{name}\" is declared as external, but {why}")));
-    }
-    if let Some(images) = images {
-        images.build(&mut stack).await?;
-    }
-    if let Some(copy) = &mut copy {
-        copy.refresh_after_build(ctx, copy_flags).await?;
-    }
-    let new = Deployment::new(ctx, stack_name, options).await?;
-    let named = names(stack.services.iter().map(|service| &service.spec));
-    let mut to_remove: BTreeSet<String> =
-        new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect_set();
-    if !options.prune && !to_remove.is_empty() {
-        let left: Vec<String> = std::mem::take(&mut to_remove).into_iter().collect();
-        ctx.warn(&format!(
-            "Note: these services are no longer in the Compose file and were kept (use --prune to remove them): {}",
-            left.join(", ")
-        ));
-    }
-    Deployment { to_remove, images, copy, ..new }.run(stack).await
+    Box::pin(async move {
+        if !options.plan {
+            secrets::reject_commands(&stack)?;
+        }
+        let mut copy = CopyDeployment::find(ctx, stack_name, copy_flags).await?;
+        if let Some(copy) = &mut copy {
+            copy.adapt(ctx, &mut stack).await?;
+        }
+        for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
+            let why = match find_network(ctx, name).await? {
+                Some(network) if network.scope == "swarm" => continue,
+                Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
+                None => match crate::grant::hidden_object_advice(ctx, "network", name).await {
+                    Some(advice) => format!("could not be found: {advice}"),
+                    None => format!("could not be found: create it with `swarmlite network create -d overlay {name}`"),
+                },
+            };
+            return Err(CommandError::text(format!("network \"{name}\" is declared as external, but {why}")));
+        }
+        if let Some(images) = images {
+            images.build(&mut stack).await?;
+        }
+        if let Some(copy) = &mut copy {
+            copy.refresh_after_build(ctx, copy_flags).await?;
+        }
+        let new = Deployment::new(ctx, stack_name, options).await?;
+        let named = names(stack.services.iter().map(|service| &service.spec));
+        let mut to_remove: BTreeSet<String> =
+            new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect_set();
+        if !options.prune && !to_remove.is_empty() {
+            let left: Vec<String> = std::mem::take(&mut to_remove).into_iter().collect();
+            ctx.warn(&format!(
+                "Note: these services are no longer in the Compose file and were kept (use --prune to remove them): {}",
+                left.join(", ")
+            ));
+        }
+        Deployment { to_remove, images, copy, ..new }.run(stack).await
+    })
 }
 
 fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {

@@ -198,58 +198,55 @@ impl DataPath {
 
     /// Reconciles at startup and after each change. Once a minute, it also rereads the kernel's state and reconciles.
     pub fn run(self: &Arc<Self>) -> BoxFuture<'_, ()> {
-        Box::pin(self.follow_changes())
-    }
-
-    async fn follow_changes(self: &Arc<Self>) {
-        let mut desired = self.desired.clone();
-        let (mut resync_at, mut external_change) =
-            (Instant::now() + RESYNC_INTERVAL, self.fabric.wait_for_external_change());
-        loop {
-            desired.mark_unchanged();
-            let mut wake_at = resync_at;
-            let result = seams::must_finish("data path", self.reconcile()).await;
-            if let Err(error) = &result {
-                tracing::warn!(%error, "failed to configure this node's networks; retrying");
-                wake_at = resync_at.min(Instant::now() + RETRY_DELAY);
+        Box::pin(async move {
+            let mut desired = self.desired.clone();
+            let (mut resync_at, mut external_change) =
+                (Instant::now() + RESYNC_INTERVAL, self.fabric.wait_for_external_change());
+            loop {
+                desired.mark_unchanged();
+                let mut wake_at = resync_at;
+                let result = seams::must_finish("data path", self.reconcile()).await;
+                if let Err(error) = &result {
+                    tracing::warn!(%error, "failed to configure this node's networks; retrying");
+                    wake_at = resync_at.min(Instant::now() + RETRY_DELAY);
+                }
+                self.last_error.send_replace(result.err());
+                let is_behind_nat = self.local.lock().is_some();
+                // The first two branches trigger a reread of the kernel's state. Poll them first, so that the constant
+                // changes of a busy swarm cannot starve them.
+                tokio::select! {
+                    biased;
+                    () = &mut external_change => {}
+                    () = tokio::time::sleep_until(wake_at) => {}
+                    changed = desired.changed() => if changed.is_err() { return } else { continue },
+                    () = self.retry.notified() => continue,
+                    () = tokio::time::sleep(ADDRESS_CHECK_INTERVAL), if is_behind_nat => continue,
+                }
+                (resync_at, external_change) =
+                    (Instant::now() + RESYNC_INTERVAL, self.fabric.wait_for_external_change());
+                self.networks.lock().await.observed = None;
             }
-            self.last_error.send_replace(result.err());
-            let is_behind_nat = self.local.lock().is_some();
-            // The first two branches trigger a reread of the kernel's state. Poll them first, so that the constant
-            // changes of a busy swarm cannot starve them.
-            tokio::select! {
-                biased;
-                () = &mut external_change => {}
-                () = tokio::time::sleep_until(wake_at) => {}
-                changed = desired.changed() => if changed.is_err() { return } else { continue },
-                () = self.retry.notified() => continue,
-                () = tokio::time::sleep(ADDRESS_CHECK_INTERVAL), if is_behind_nat => continue,
-            }
-            (resync_at, external_change) = (Instant::now() + RESYNC_INTERVAL, self.fabric.wait_for_external_change());
-            self.networks.lock().await.observed = None;
-        }
+        })
     }
 
     /// Reconciles the overlay networks, and then the load balancing rules. A failure does not stop the remaining steps.
     pub fn reconcile(self: &Arc<Self>) -> BoxFuture<'_, Result<(), FabricError>> {
-        Box::pin(self.reconcile_once())
-    }
-
-    async fn reconcile_once(self: &Arc<Self>) -> Result<(), FabricError> {
-        let mut networks = self.networks.lock().await;
-        let result = match self.observe(&mut networks.observed).await {
-            Ok(()) => self.converge(&mut networks, None).await,
-            Err(error) => {
-                *self.tunnel_stage.lock() = None;
-                Err(error)
+        Box::pin(async move {
+            let mut networks = self.networks.lock().await;
+            let result = match self.observe(&mut networks.observed).await {
+                Ok(()) => self.converge(&mut networks, None).await,
+                Err(error) => {
+                    *self.tunnel_stage.lock() = None;
+                    Err(error)
+                }
+            };
+            drop(networks);
+            let result = result.and(self.publish().await).and(self.update_all_vip_rules().await);
+            if let Some(desired) = self.networks.lock().await.pending_dns.take() {
+                self.dns.update(desired);
             }
-        };
-        drop(networks);
-        let result = result.and(self.publish().await).and(self.update_all_vip_rules().await);
-        if let Some(desired) = self.networks.lock().await.pending_dns.take() {
-            self.dns.update(desired);
-        }
-        result.and(self.check_keys())
+            result.and(self.check_keys())
+        })
     }
 
     /// Fails if a network has no key, which would otherwise block the encryption stage without a visible cause.
@@ -264,38 +261,36 @@ impl DataPath {
     /// rules. The request's other effects may be applied later, so that a failure to apply them never prevents the
     /// engine from stopping a container.
     pub fn handle(self: &Arc<Self>, request: DriverRequest) -> BoxFuture<'_, DriverResponse> {
-        Box::pin(self.respond(request))
-    }
-
-    async fn respond(self: &Arc<Self>, request: DriverRequest) -> DriverResponse {
-        if let DriverRequest::RequestAddress(pool, address_request) = request {
-            return self.request_address(pool, address_request).await;
-        }
-        self.edit_hosts_file(&request).await;
-        if !request.uses_state() {
-            return handle_request(DriverState::default(), request).1;
-        }
-        let joins = if let DriverRequest::Join(endpoint, _) = &request { Some(endpoint.clone()) } else { None };
-        let publishes_ports = matches!(request, DriverRequest::HostPorts(..));
-        let before = Arc::clone(&self.state.borrow());
-        if affects_only_state(&request, &before) {
-            return self.record(request).await?.0;
-        }
-        let joining = joins.as_deref().map(|endpoint| self.begin_join(endpoint));
-        let response = self.handle_kernel_request(request).await?;
-        drop(joining);
-        let now = Arc::clone(&self.state.borrow());
-        if !now.host_ports().eq(before.host_ports()) {
-            match self.publish().await {
-                Err(error) if publishes_ports => return Err(error.into()),
-                Err(_) => self.retry.notify_one(),
-                Ok(()) => {}
+        Box::pin(async move {
+            if let DriverRequest::RequestAddress(pool, address_request) = request {
+                return self.request_address(pool, address_request).await;
             }
-        }
-        if let Some(endpoint) = joins {
-            self.set_up_vips(&endpoint).await?;
-        }
-        Ok(response)
+            self.edit_hosts_file(&request).await;
+            if !request.uses_state() {
+                return handle_request(DriverState::default(), request).1;
+            }
+            let joins = if let DriverRequest::Join(endpoint, _) = &request { Some(endpoint.clone()) } else { None };
+            let publishes_ports = matches!(request, DriverRequest::HostPorts(..));
+            let before = Arc::clone(&self.state.borrow());
+            if affects_only_state(&request, &before) {
+                return self.record(request).await?.0;
+            }
+            let joining = joins.as_deref().map(|endpoint| self.begin_join(endpoint));
+            let response = self.handle_kernel_request(request).await?;
+            drop(joining);
+            let now = Arc::clone(&self.state.borrow());
+            if !now.host_ports().eq(before.host_ports()) {
+                match self.publish().await {
+                    Err(error) if publishes_ports => return Err(error.into()),
+                    Err(_) => self.retry.notify_one(),
+                    Ok(()) => {}
+                }
+            }
+            if let Some(endpoint) = joins {
+                self.set_up_vips(&endpoint).await?;
+            }
+            Ok(response)
+        })
     }
 
     /// Repairs a container's own address in its `/etc/hosts`. Some engines write it in IPv4-mapped form.

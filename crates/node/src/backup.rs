@@ -125,48 +125,41 @@ pub fn restore<'a>(
     config: &'a NodeConfig,
     context: &'a NodeContext,
 ) -> BoxFuture<'a, Result<Restored, RestoreError>> {
-    Box::pin(restore_into_empty_dir(file, key, config, context))
-}
-
-async fn restore_into_empty_dir(
-    file: &Bytes,
-    key: &BackupKey,
-    config: &NodeConfig,
-    context: &NodeContext,
-) -> Result<Restored, RestoreError> {
-    let backup = Backup::decrypt(file, key)?;
-    let layout = Layout::new(&config.data_dir);
-    ensure_empty(&layout, &context.env).await?;
-    let (listen_addr, advertise_addr) = addr::listen_and_advertise(
-        &config.listen_addr,
-        &config.advertise_addr,
-        AddressFamily::Ipv4,
-        &*context.interfaces,
-    )?;
-    let member = Membership {
-        format: MEMBERSHIP_FORMAT,
-        cluster_id: backup.header.cluster_id.clone(),
-        node_id: context.env.rand.id25().parse().expect("id25 returns a valid ID"),
-        raft_id: join::new_raft_id(&*context.env.rand),
-        listen_addr,
-        advertise_addr,
-        gossip_port: config.gossip_port,
-        data_path_port: config.data_path_port,
-        data_path_addr: None,
-        advertise_interface: None,
-        interface_addr: None,
-        former_addr: None,
-        managers: Vec::new(),
-        gossip_keys: Vec::new(),
-        raft_ticks: Default::default(),
-    };
-    let restored = write_data_dir(backup, &layout, context, member).await;
-    if let Err(failed) = &restored
-        && let Err(e) = layout.wipe(&*context.env.disk).await
-    {
-        return Err(RestoreError::Cleanup { restore: failed.to_string(), cleanup: e.to_string() });
-    }
-    restored
+    Box::pin(async move {
+        let backup = Backup::decrypt(file, key)?;
+        let layout = Layout::new(&config.data_dir);
+        ensure_empty(&layout, &context.env).await?;
+        let (listen_addr, advertise_addr) = addr::listen_and_advertise(
+            &config.listen_addr,
+            &config.advertise_addr,
+            AddressFamily::Ipv4,
+            &*context.interfaces,
+        )?;
+        let member = Membership {
+            format: MEMBERSHIP_FORMAT,
+            cluster_id: backup.header.cluster_id.clone(),
+            node_id: context.env.rand.id25().parse().expect("id25 returns a valid ID"),
+            raft_id: join::new_raft_id(&*context.env.rand),
+            listen_addr,
+            advertise_addr,
+            gossip_port: config.gossip_port,
+            data_path_port: config.data_path_port,
+            data_path_addr: None,
+            advertise_interface: None,
+            interface_addr: None,
+            former_addr: None,
+            managers: Vec::new(),
+            gossip_keys: Vec::new(),
+            raft_ticks: Default::default(),
+        };
+        let restored = write_data_dir(backup, &layout, context, member).await;
+        if let Err(failed) = &restored
+            && let Err(e) = layout.wipe(&*context.env.disk).await
+        {
+            return Err(RestoreError::Cleanup { restore: failed.to_string(), cleanup: e.to_string() });
+        }
+        restored
+    })
 }
 
 /// Runs [`restore`] on this host, locking the data directory as a daemon does.

@@ -113,126 +113,122 @@ pub fn run_with_socket<'a>(
     ready: Box<dyn FnOnce() + Send + 'a>,
     stop: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<(), DaemonError>> {
-    Box::pin(serve(inherited, config, ready, stop))
-}
-
-async fn serve(
-    inherited: Option<UnixListener>,
-    config: DaemonConfig,
-    ready: impl FnOnce(),
-    stop: impl Future<Output = ()>,
-) -> Result<(), DaemonError> {
-    let _lock = lock(&config.data_dir)?;
-    let env = seams::real::env();
-    let health = HealthPort::default();
-    if let Some(addr) = config.health_addr {
-        health.open(addr, &*env.net).await.map_err(|source| DaemonError::HealthAddr { addr, source })?;
-    }
-    let (engine, engine_api) = open_engine(&config, &env).await?;
-    let tasks = Tasks::new();
-    // Open the TCP ports before the Unix socket, so that a failure to open a port leaves no socket file behind.
-    let port = match &config.access.tcp {
-        Some(tcp) => Some(bind_tcp(tcp, &env).await?),
-        None => None,
-    };
-    let dashboard = match &config.access.dashboard {
-        Some(tcp) => Some(DashboardPort::open(tcp, &env).await?),
-        None => None,
-    };
-    let group = config.access.socket_group.as_deref();
-    let own_socket = inherited.is_none().then(|| config.socket.clone());
-    let served_socket = inherited.as_ref().map_or_else(|| std::path::absolute(&config.socket).ok(), socket_path);
-    let api_socket = served_socket.clone().filter(|_| can_mount_socket(&config.engine));
-    let listener = match inherited {
-        Some(inherited) => adopt_socket(inherited, group)?,
-        None => bind_socket(&config.socket, group).await?,
-    };
-    if let Some(path) = api_socket.clone() {
-        tasks.spawn("API socket mounts", socket_mounts::refresh(engine.clone(), path));
-    }
-    // Networking starts before the node, because the node's containers may need networks immediately. Networking stops
-    // only after the node has stopped.
-    let mut dirs = vec![config.data_dir.clone()];
-    let networks = match &config.engine {
-        EngineChoice::Docker { host, data_path, proxy, .. } => {
-            let dir = &proxy.options.dir;
-            let layout = Layout::new(dir);
-            for (socket, process) in
-                [(layout.networks_socket(), FaultFile::DATA_PATH), (layout.proxy_socket(), FaultFile::PROXY)]
-            {
-                tasks.spawn("process watchdog", kill_when_hung(socket, FaultFile::open(dir, process)));
-            }
-            dirs.extend((*dir != config.data_dir).then(|| dir.clone()));
-            let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
-            proxy::supervise(&networks, proxy.clone(), &tasks);
-            tasks.spawn(
-                "watch the engine's firewall rules",
-                crate::member::host_facts::watch_engine_rules(networks.clone()),
-            );
-            networks
+    Box::pin(async move {
+        let _lock = lock(&config.data_dir)?;
+        let env = seams::real::env();
+        let health = HealthPort::default();
+        if let Some(addr) = config.health_addr {
+            health.open(addr, &*env.net).await.map_err(|source| DaemonError::HealthAddr { addr, source })?;
         }
-        EngineChoice::Embedded => Arc::default(),
-    };
-    tasks.spawn("faults", publish_faults(dirs, env.clone(), networks.last_fault.clone()));
-    let remove_own_socket = || own_socket.as_deref().into_iter().for_each(remove_socket);
-    let context = NodeContext {
-        env,
-        engine,
-        engine_api,
-        networks,
-        interfaces: Arc::new(HostInterfaces::subscribe()),
-        raft_logs: Arc::new(ReservingLogOpener { reserve_bytes: config.raft_reserve_bytes }),
-        threads: ManagerThreads::real(),
-        restic: Some(Arc::new(restic::Restic::new(Layout::new(&config.data_dir).backup_cache()))),
-    };
-    let node_config = NodeConfig {
-        listen_addr: config.listen_addr,
-        advertise_addr: config.advertise_addr,
-        gossip_port: config.gossip_port,
-        data_path_port: config.data_path_port,
-        hostname: config.hostname,
-        api_socket,
-        ..NodeConfig::new(config.data_dir)
-    };
-    let node = Node::open(node_config, context).await.inspect_err(|_| remove_own_socket())?;
-    health.set_node(&node);
-    let api_tasks = tasks.child();
-    let api = node.serve_api(Box::new(listener), &api_tasks);
-    if let Some((listener, gate)) = port {
-        let (api, listening) = (api.for_another_listener(), api_tasks.child());
-        api_tasks.spawn_graceful("gated api", async move { api.serve_authenticated(listener, gate, listening).await });
-    }
-    if let Some(dashboard) = dashboard {
-        api_tasks.spawn(
-            "dashboard",
-            dashboard.serve(node.clone(), api.for_another_listener(), api_tasks.child().isolated()),
-        );
-    }
-    if let Some(path) = served_socket {
-        api_tasks.spawn("grants", GrantFollower::new(&node, &api, &config.access, &path, &api_tasks).run());
-    }
-    ready();
-    let broken = tokio::select! {
-        biased;
-        () = stop => None,
-        reason = node.raft_broken() => Some(reason),
-    };
-    health.set_stopping();
-    match &broken {
-        None => tracing::info!("the daemon is stopping; containers keep running"),
-        Some(reason) => tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running"),
-    }
-    // The API closes before the manager stops, so that new requests queue on systemd's socket until the next daemon
-    // starts. Failed requests would be harmful: Traefik, for example, drops a service's routes when it cannot read the
-    // service from the API.
-    api_tasks.shutdown(API_DRAIN_TIMEOUT).await;
-    node.shutdown().await;
-    if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
-        tracing::warn!("some of the daemon's background tasks did not stop in time");
-    }
-    remove_own_socket();
-    health.close().await;
-    broken.map_or(Ok(()), |reason| Err(DaemonError::Raft(reason)))
+        let (engine, engine_api) = open_engine(&config, &env).await?;
+        let tasks = Tasks::new();
+        // Open the TCP ports before the Unix socket, so that a failure to open a port leaves no socket file behind.
+        let port = match &config.access.tcp {
+            Some(tcp) => Some(bind_tcp(tcp, &env).await?),
+            None => None,
+        };
+        let dashboard = match &config.access.dashboard {
+            Some(tcp) => Some(DashboardPort::open(tcp, &env).await?),
+            None => None,
+        };
+        let group = config.access.socket_group.as_deref();
+        let own_socket = inherited.is_none().then(|| config.socket.clone());
+        let served_socket = inherited.as_ref().map_or_else(|| std::path::absolute(&config.socket).ok(), socket_path);
+        let api_socket = served_socket.clone().filter(|_| can_mount_socket(&config.engine));
+        let listener = match inherited {
+            Some(inherited) => adopt_socket(inherited, group)?,
+            None => bind_socket(&config.socket, group).await?,
+        };
+        if let Some(path) = api_socket.clone() {
+            tasks.spawn("API socket mounts", socket_mounts::refresh(engine.clone(), path));
+        }
+        // Networking starts before the node, because the node's containers may need networks immediately. Networking
+        // stops only after the node has stopped.
+        let mut dirs = vec![config.data_dir.clone()];
+        let networks = match &config.engine {
+            EngineChoice::Docker { host, data_path, proxy, .. } => {
+                let dir = &proxy.options.dir;
+                let layout = Layout::new(dir);
+                for (socket, process) in
+                    [(layout.networks_socket(), FaultFile::DATA_PATH), (layout.proxy_socket(), FaultFile::PROXY)]
+                {
+                    tasks.spawn("process watchdog", kill_when_hung(socket, FaultFile::open(dir, process)));
+                }
+                dirs.extend((*dir != config.data_dir).then(|| dir.clone()));
+                let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
+                proxy::supervise(&networks, proxy.clone(), &tasks);
+                tasks.spawn(
+                    "watch the engine's firewall rules",
+                    crate::member::host_facts::watch_engine_rules(networks.clone()),
+                );
+                networks
+            }
+            EngineChoice::Embedded => Arc::default(),
+        };
+        tasks.spawn("faults", publish_faults(dirs, env.clone(), networks.last_fault.clone()));
+        let remove_own_socket = || own_socket.as_deref().into_iter().for_each(remove_socket);
+        let context = NodeContext {
+            env,
+            engine,
+            engine_api,
+            networks,
+            interfaces: Arc::new(HostInterfaces::subscribe()),
+            raft_logs: Arc::new(ReservingLogOpener { reserve_bytes: config.raft_reserve_bytes }),
+            threads: ManagerThreads::real(),
+            restic: Some(Arc::new(restic::Restic::new(Layout::new(&config.data_dir).backup_cache()))),
+        };
+        let node_config = NodeConfig {
+            listen_addr: config.listen_addr,
+            advertise_addr: config.advertise_addr,
+            gossip_port: config.gossip_port,
+            data_path_port: config.data_path_port,
+            hostname: config.hostname,
+            api_socket,
+            ..NodeConfig::new(config.data_dir)
+        };
+        let node = Node::open(node_config, context).await.inspect_err(|_| remove_own_socket())?;
+        health.set_node(&node);
+        let api_tasks = tasks.child();
+        let api = node.serve_api(Box::new(listener), &api_tasks);
+        if let Some((listener, gate)) = port {
+            let (api, listening) = (api.for_another_listener(), api_tasks.child());
+            api_tasks
+                .spawn_graceful("gated api", async move { api.serve_authenticated(listener, gate, listening).await });
+        }
+        if let Some(dashboard) = dashboard {
+            api_tasks.spawn(
+                "dashboard",
+                dashboard.serve(node.clone(), api.for_another_listener(), api_tasks.child().isolated()),
+            );
+        }
+        if let Some(path) = served_socket {
+            api_tasks.spawn("grants", GrantFollower::new(&node, &api, &config.access, &path, &api_tasks).run());
+        }
+        ready();
+        let broken = tokio::select! {
+            biased;
+            () = stop => None,
+            reason = node.raft_broken() => Some(reason),
+        };
+        health.set_stopping();
+        match &broken {
+            None => tracing::info!("the daemon is stopping; containers keep running"),
+            Some(reason) => {
+                tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running");
+            }
+        }
+        // The API closes before the manager stops, so that new requests queue on systemd's socket until the next daemon
+        // starts. Failed requests would be harmful: Traefik, for example, drops a service's routes when it cannot read
+        // the service from the API.
+        api_tasks.shutdown(API_DRAIN_TIMEOUT).await;
+        node.shutdown().await;
+        if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
+            tracing::warn!("some of the daemon's background tasks did not stop in time");
+        }
+        remove_own_socket();
+        health.close().await;
+        broken.map_or(Ok(()), |reason| Err(DaemonError::Raft(reason)))
+    })
 }
 
 /// Stops the containers of all tasks on this host, and waits until each has exited or used its stop grace period. The

@@ -135,34 +135,32 @@ impl Node {
     /// # Errors
     /// Fails if the data on disk is unusable, or a port is in use.
     pub fn open(config: NodeConfig, context: NodeContext) -> BoxFuture<'static, Result<Node, OpenError>> {
-        Box::pin(Self::load(config, context))
-    }
-
-    async fn load(config: NodeConfig, context: NodeContext) -> Result<Node, OpenError> {
-        let layout = Layout::new(&config.data_dir);
-        let node = Node {
-            inner: Arc::new(Inner {
-                config,
-                context,
-                layout,
-                tasks: Tasks::new(),
-                changing: tokio::sync::Mutex::new(()),
-                restarting: tokio::sync::Mutex::new(()),
-                state: RwLock::new(State::Inactive),
-                api_counts: Arc::default(),
-                deployments: api::DeploymentLimit::default(),
-                joining: Mutex::default(),
-                unfinished_join: Mutex::default(),
-            }),
-        };
-        // `init` and `join` fail if the engine is in Docker's own swarm mode. Only warn here, because an existing
-        // member must keep running its tasks after an upgrade or a restart.
-        if join::engine_is_in_swarm_mode(node.context()).await {
-            tracing::warn!("{}", docker_api::errors::ENGINE_IN_SWARM_MODE);
-        }
-        node.resume().await?;
-        node.inner.tasks.spawn("follow addresses", node.clone().follow_addresses());
-        Ok(node)
+        Box::pin(async move {
+            let layout = Layout::new(&config.data_dir);
+            let node = Node {
+                inner: Arc::new(Inner {
+                    config,
+                    context,
+                    layout,
+                    tasks: Tasks::new(),
+                    changing: tokio::sync::Mutex::new(()),
+                    restarting: tokio::sync::Mutex::new(()),
+                    state: RwLock::new(State::Inactive),
+                    api_counts: Arc::default(),
+                    deployments: api::DeploymentLimit::default(),
+                    joining: Mutex::default(),
+                    unfinished_join: Mutex::default(),
+                }),
+            };
+            // `init` and `join` fail if the engine is in Docker's own swarm mode. Only warn here, because an existing
+            // member must keep running its tasks after an upgrade or a restart.
+            if join::engine_is_in_swarm_mode(node.context()).await {
+                tracing::warn!("{}", docker_api::errors::ENGINE_IN_SWARM_MODE);
+            }
+            node.resume().await?;
+            node.inner.tasks.spawn("follow addresses", node.clone().follow_addresses());
+            Ok(node)
+        })
     }
 
     async fn resume(&self) -> Result<(), OpenError> {

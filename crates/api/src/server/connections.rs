@@ -82,28 +82,26 @@ impl Api {
     /// Serves all connections of a listener with administrator access, until `tasks` is stopped. The listener must
     /// restrict access itself, as a Unix socket does with its file mode.
     pub fn serve(&self, listener: Box<dyn Listener>, tasks: Tasks) -> BoxFuture<'_, ()> {
-        Box::pin(self.accept_all(listener, tasks))
-    }
-
-    async fn accept_all(&self, listener: Box<dyn Listener>, tasks: Tasks) {
-        // Excess connections wait in the kernel's accept queue.
-        loop {
-            let accept = async || {
-                let permit = self.0.connections.clone().acquire_owned().await.map_err(io::Error::other)?;
-                Ok::<_, io::Error>((listener.accept_with_user().await?, permit))
-            };
-            let ((stream, user), permit) = tokio::select! {
-                biased;
-                () = tasks.stopped() => return,
-                accepted = accept_with_retry("an API connection", accept) => accepted,
-            };
-            let api = self.clone();
-            let serve = async move {
-                api.run_local(stream, user).await;
-                drop(permit);
-            };
-            self.deps().tasks.spawn_graceful("api connection", serve);
-        }
+        Box::pin(async move {
+            // Excess connections wait in the kernel's accept queue.
+            loop {
+                let accept = async || {
+                    let permit = self.0.connections.clone().acquire_owned().await.map_err(io::Error::other)?;
+                    Ok::<_, io::Error>((listener.accept_with_user().await?, permit))
+                };
+                let ((stream, user), permit) = tokio::select! {
+                    biased;
+                    () = tasks.stopped() => return,
+                    accepted = accept_with_retry("an API connection", accept) => accepted,
+                };
+                let api = self.clone();
+                let serve = async move {
+                    api.run_local(stream, user).await;
+                    drop(permit);
+                };
+                self.deps().tasks.spawn_graceful("api connection", serve);
+            }
+        })
     }
 
     /// Serves connections until `tasks` is stopped. `authenticator` authenticates each client and determines its access

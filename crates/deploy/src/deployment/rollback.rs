@@ -25,26 +25,22 @@ pub fn rollback<'a>(
     stack: &'a str,
     request: &'a StackRollbackRequest,
 ) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
-    Box::pin(roll_back_stack(ctx, stack, request))
-}
-
-async fn roll_back_stack(
-    ctx: &dyn Context,
-    stack: &str,
-    request: &StackRollbackRequest,
-) -> Result<Outcome, CommandError> {
-    let record = DeploymentRecord::read(ctx, stack).await?.unwrap_or_default();
-    let at = position(stack, &record.versions, request.version)?;
-    let target = &record.versions[at];
-    let options = Options { plan: request.plan, prune: false, resolve_image: ResolveImage::Never };
-    let new = Deployment::new(ctx, stack, options).await?;
-    LiveStack::read(ctx, &new.existing).await?.check_rollback(ctx, stack, &record, target, request.force)?;
-    check_references(ctx, stack, target).await?;
-    let mut to_remove = &added_later(&record.versions[..=at]) - &names(&target.specs.services);
-    to_remove.retain(|name| new.existing.contains_key(name));
-    // The recorded services of a copy are already isolated.
-    let copy = CopyDeployment::find(ctx, stack, &CopyFlags::default()).await?;
-    Deployment { to_remove, restores: Some(target.stamp.number), copy, ..new }.run(target.specs.clone().into()).await
+    Box::pin(async move {
+        let record = DeploymentRecord::read(ctx, stack).await?.unwrap_or_default();
+        let at = position(stack, &record.versions, request.version)?;
+        let target = &record.versions[at];
+        let options = Options { plan: request.plan, prune: false, resolve_image: ResolveImage::Never };
+        let new = Deployment::new(ctx, stack, options).await?;
+        LiveStack::read(ctx, &new.existing).await?.check_rollback(ctx, stack, &record, target, request.force)?;
+        check_references(ctx, stack, target).await?;
+        let mut to_remove = &added_later(&record.versions[..=at]) - &names(&target.specs.services);
+        to_remove.retain(|name| new.existing.contains_key(name));
+        // The recorded services of a copy are already isolated.
+        let copy = CopyDeployment::find(ctx, stack, &CopyFlags::default()).await?;
+        Deployment { to_remove, restores: Some(target.stamp.number), copy, ..new }
+            .run(target.specs.clone().into())
+            .await
+    })
 }
 
 /// Returns the services that were added after the last of `versions`. A service that a deployment merely found does not

@@ -132,38 +132,30 @@ impl DataPathLauncher {
         allocator: Arc<dyn AddressAllocator>,
         tasks: &Tasks,
     ) -> BoxFuture<'_, Result<DataPathConnection, String>> {
-        Box::pin(self.open_session(desired, is_synced, allocator, tasks))
-    }
-
-    async fn open_session(
-        self,
-        desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
-        is_synced: watch::Receiver<bool>,
-        allocator: Arc<dyn AddressAllocator>,
-        tasks: &Tasks,
-    ) -> Result<DataPathConnection, String> {
-        let handshake = self.connect_or_start(false, false).await?;
-        let (state, last_error) = (watch::Sender::default(), watch::Sender::new(None));
-        let encryption = watch::Sender::new(handshake.1.encryption.unwrap_or_default());
-        let (check_sender, checks) = mpsc::channel(MAX_QUEUED_CHECKS);
-        let connection = DataPathConnection {
-            state: state.subscribe(),
-            last_error: last_error.subscribe(),
-            encryption: encryption.subscribe(),
-            paths: PathChecker(check_sender),
-        };
-        let client = DataPathClient {
-            launcher: self,
-            desired,
-            is_synced,
-            allocator,
-            state,
-            last_error,
-            encryption,
-            tasks: tasks.clone(),
-        };
-        tasks.spawn("data path client", client.run(handshake, checks));
-        Ok(connection)
+        Box::pin(async move {
+            let handshake = self.connect_or_start(false, false).await?;
+            let (state, last_error) = (watch::Sender::default(), watch::Sender::new(None));
+            let encryption = watch::Sender::new(handshake.1.encryption.unwrap_or_default());
+            let (check_sender, checks) = mpsc::channel(MAX_QUEUED_CHECKS);
+            let connection = DataPathConnection {
+                state: state.subscribe(),
+                last_error: last_error.subscribe(),
+                encryption: encryption.subscribe(),
+                paths: PathChecker(check_sender),
+            };
+            let client = DataPathClient {
+                launcher: self,
+                desired,
+                is_synced,
+                allocator,
+                state,
+                last_error,
+                encryption,
+                tasks: tasks.clone(),
+            };
+            tasks.spawn("data path client", client.run(handshake, checks));
+            Ok(connection)
+        })
     }
 
     /// Keeps DNS available while the data path is replaced. A failure does not prevent the upgrade.

@@ -17,7 +17,6 @@ use network::{DataPath, DesiredNetworks, Fabric, FabricError};
 use seams::{Env, Tasks};
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
-use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -225,76 +224,70 @@ pub fn run_data_path<'a>(
     ready: Box<dyn FnOnce() + Send + 'a>,
     stop: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<DataPathExit, DaemonError>> {
-    Box::pin(run_process(options, ready, stop))
-}
-
-async fn run_process(
-    options: DataPathOptions,
-    ready: impl FnOnce(),
-    stop: impl Future<Output = ()>,
-) -> Result<DataPathExit, DaemonError> {
-    let layout = Layout::new(&options.dir);
-    let Some(_lock) = acquire_lock(&layout).await? else {
-        tracing::info!(dir = %options.dir.display(), "another data path process is running; this one is exiting");
+    Box::pin(async move {
+        let layout = Layout::new(&options.dir);
+        let Some(_lock) = acquire_lock(&layout).await? else {
+            tracing::info!(dir = %options.dir.display(), "another data path process is running; this one is exiting");
+            ready();
+            return Ok(DataPathExit::Done);
+        };
+        let (env, tasks, daemons) = (seams::real::env(), Tasks::new(), Arc::<DaemonSessions>::default());
+        // Only root may connect, because a client can change the host's networks.
+        let listener = bind_socket(&layout.networks_socket(), Some("0")).await?;
+        let (driver, driver_tasks) = (listen(&options.driver_socket).await, Tasks::new());
+        // Leave the kernel state alone if the driver socket could not be bound. Another process may be the engine's
+        // driver, and would then own that state.
+        let backend = match &driver {
+            Ok(_) => open_on_kernel(&layout, &env, &daemons, &tasks).await,
+            Err(reason) => Err(reason.clone()),
+        };
+        let mut follow = DataPathStatus { is_supervised: options.is_supervised, ..DataPathStatus::default() };
+        match &backend {
+            Ok(data_path) => {
+                (follow.state, follow.last_error) = (data_path.state(), data_path.last_error());
+                follow.encryption = data_path.applied_encryption();
+                let data_path = Arc::clone(data_path);
+                follow.check_paths = Arc::new(move |peers| {
+                    let data_path = Arc::clone(&data_path);
+                    Box::pin(async move { data_path.check_paths(&peers).await })
+                });
+            }
+            Err(reason) => follow.unavailable = Some(reason.clone()),
+        }
+        let is_driver = driver.is_ok();
+        if let Ok(driver) = driver {
+            driver_tasks.spawn("network driver", driver_server::serve(driver, backend.clone(), driver_tasks.clone()));
+        }
+        let state = follow.state.clone();
+        tasks.spawn("daemons", Arc::clone(&daemons).serve(listener.into(), follow, tasks.clone()));
         ready();
-        return Ok(DataPathExit::Done);
-    };
-    let (env, tasks, daemons) = (seams::real::env(), Tasks::new(), Arc::<DaemonSessions>::default());
-    // Only root may connect, because a client can change the host's networks.
-    let listener = bind_socket(&layout.networks_socket(), Some("0")).await?;
-    let (driver, driver_tasks) = (listen(&options.driver_socket).await, Tasks::new());
-    // Leave the kernel state alone if the driver socket could not be bound. Another process may be the engine's driver,
-    // and would then own that state.
-    let backend = match &driver {
-        Ok(_) => open_on_kernel(&layout, &env, &daemons, &tasks).await,
-        Err(reason) => Err(reason.clone()),
-    };
-    let mut follow = DataPathStatus { is_supervised: options.is_supervised, ..DataPathStatus::default() };
-    match &backend {
-        Ok(data_path) => {
-            (follow.state, follow.last_error) = (data_path.state(), data_path.last_error());
-            follow.encryption = data_path.applied_encryption();
-            let data_path = Arc::clone(data_path);
-            follow.check_paths = Arc::new(move |peers| {
-                let data_path = Arc::clone(&data_path);
-                Box::pin(async move { data_path.check_paths(&peers).await })
-            });
+        let (is_replaced, reason) = tokio::select! {
+            biased;
+            () = stop => (false, "it was asked to stop"),
+            is_replaced = daemons.wait_until_unneeded(state) => {
+                (is_replaced, if is_replaced { "it is being replaced" } else { "no daemon or swarm network needs it" })
+            }
+        };
+        tracing::info!(reason, "the data path process is stopping");
+        // Drains the engine's requests while the daemons are still connected, because a request may be waiting for a
+        // daemon to supply an IP address.
+        if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
+            tracing::warn!("the network driver is stopping before it has answered all of Docker Engine's requests");
         }
-        Err(reason) => follow.unavailable = Some(reason.clone()),
-    }
-    let is_driver = driver.is_ok();
-    if let Ok(driver) = driver {
-        driver_tasks.spawn("network driver", driver_server::serve(driver, backend.clone(), driver_tasks.clone()));
-    }
-    let state = follow.state.clone();
-    tasks.spawn("daemons", Arc::clone(&daemons).serve(listener.into(), follow, tasks.clone()));
-    ready();
-    let (is_replaced, reason) = tokio::select! {
-        biased;
-        () = stop => (false, "it was asked to stop"),
-        is_replaced = daemons.wait_until_unneeded(state) => {
-            (is_replaced, if is_replaced { "it is being replaced" } else { "no daemon or swarm network needs it" })
+        if let Ok(data_path) = &backend
+            && let Err(error) = data_path.reconcile().await
+        {
+            tracing::warn!(%error, "the data path process is exiting with network changes left for its next start");
         }
-    };
-    tracing::info!(reason, "the data path process is stopping");
-    // Drains the engine's requests while the daemons are still connected, because a request may be waiting for a daemon
-    // to supply an IP address.
-    if !driver_tasks.shutdown(REQUEST_DRAIN_TIMEOUT).await {
-        tracing::warn!("the network driver is stopping before it has answered all of Docker Engine's requests");
-    }
-    if let Ok(data_path) = &backend
-        && let Err(error) = data_path.reconcile().await
-    {
-        tracing::warn!(%error, "the data path process is exiting with network changes left for its next start");
-    }
-    if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
-        tracing::warn!("some of the data path's background tasks did not stop in time");
-    }
-    if is_driver {
-        remove_socket(&options.driver_socket);
-    }
-    remove_socket(&layout.networks_socket());
-    Ok(if is_replaced { DataPathExit::Replaced } else { DataPathExit::Done })
+        if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
+            tracing::warn!("some of the data path's background tasks did not stop in time");
+        }
+        if is_driver {
+            remove_socket(&options.driver_socket);
+        }
+        remove_socket(&layout.networks_socket());
+        Ok(if is_replaced { DataPathExit::Replaced } else { DataPathExit::Done })
+    })
 }
 
 /// Stops the data path process that uses `dir` and reverts its changes to the host. Call it once the daemons that used

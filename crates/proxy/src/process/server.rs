@@ -93,62 +93,60 @@ impl ProxyProcess {
     pub fn serve(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, io::Result<()>> {
         // An async function is compiled in the crate that polls it, so boxing here keeps the request path in this
         // crate, where the compiler can inline the functions that it calls.
-        Box::pin(self.serve_until(stop))
-    }
-
-    async fn serve_until(self, stop: impl Future<Output = ()>) -> io::Result<()> {
-        let ProxyProcess { name, https_port, ports, control, former, config } = self;
-        let env = seams::real::env();
-        let (net, threads) = (Arc::new(IngressNet), ThreadPerCore::start("proxy")?);
-        let proxy = Proxy::new(net, https_port, threads, env.clock, &*env.rand)?;
-        proxy.configure(config.clone());
-        let ports: io::Result<Vec<TcpPort>> = ports.into_iter().map(|port| ports::from_fd(port.into())).collect();
-        let (config, daemon_count, exit) = (Mutex::new(config), AtomicUsize::new(0), watch::Sender::new(None));
-        let ports = parking_lot::Mutex::new(ports?);
-        let (config_changed, next) = (Notify::new(), parking_lot::Mutex::default());
-        let reporter = Mutex::new(());
-        let state =
-            Arc::new(ProxyState { proxy, ports, name, config, config_changed, next, daemon_count, reporter, exit });
-        let (entry_points, daemons, others) = (Tasks::new(), Tasks::new(), Tasks::new());
-        for (port, with_tls) in state.ports.lock().iter().zip([false, true]) {
-            let number = ports::number(port)?;
-            let (state, entry_point) =
-                (Arc::clone(&state), EntryPoint { listener: Box::new(port.clone()), port: number, with_tls });
-            entry_points.spawn("route port", async move { state.proxy.serve(entry_point).await });
-        }
-        let control = UnixListener::from_std(control)?;
-        daemons.spawn("daemons", Arc::clone(&state).listen(control, daemons.clone()));
-        let former = former.map(UnixStream::from_std).transpose()?;
-        let forwarding =
-            former.map(|former| others.spawn("update previous proxy", Arc::clone(&state).update_former(former)));
-        tracing::info!(https_port, "the proxy is serving HTTP routes");
-        let mut exit = state.exit.subscribe();
-        let is_taken_over = tokio::select! {
-            biased;
-            () = stop => false,
-            end = exit.wait_for(Option::is_some) => end.is_ok_and(|end| *end == Some(ProxyExit::TakenOver)),
-        };
-        let cause = if is_taken_over {
-            "a new proxy process has taken over"
-        } else {
-            "it is no longer needed or was asked to stop"
-        };
-        tracing::info!(is_taken_over, "the HTTP proxy is stopping: {cause}");
-        // The control socket's file stays until the next proxy replaces it.
-        entry_points.stop();
-        daemons.shutdown(CONTROL_TIMEOUT).await;
-        // From now on, new connections go to the next proxy or are refused immediately.
-        state.ports.lock().clear();
-        entry_points.shutdown(CONTROL_TIMEOUT).await;
-        others.spawn("follow next proxy", Arc::clone(&state).follow_next(others.clone()));
-        let limit = if is_taken_over { TAKEOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
-        // The previous proxy, which this process replaced, may still be draining. After a takeover, this process relays
-        // container updates from the next proxy to the previous proxy. So wait for the previous proxy to exit, even if
-        // this process has no connections left.
-        let forwarded = timeout(limit, OptionFuture::from(forwarding.filter(|_| is_taken_over)));
-        let ((), _elapsed) = tokio::join!(state.proxy.stop(limit), forwarded);
-        others.stop();
-        Ok(())
+        Box::pin(async move {
+            let ProxyProcess { name, https_port, ports, control, former, config } = self;
+            let env = seams::real::env();
+            let (net, threads) = (Arc::new(IngressNet), ThreadPerCore::start("proxy")?);
+            let proxy = Proxy::new(net, https_port, threads, env.clock, &*env.rand)?;
+            proxy.configure(config.clone());
+            let ports: io::Result<Vec<TcpPort>> = ports.into_iter().map(|port| ports::from_fd(port.into())).collect();
+            let (config, daemon_count, exit) = (Mutex::new(config), AtomicUsize::new(0), watch::Sender::new(None));
+            let ports = parking_lot::Mutex::new(ports?);
+            let (config_changed, next) = (Notify::new(), parking_lot::Mutex::default());
+            let reporter = Mutex::new(());
+            let state =
+                Arc::new(ProxyState { proxy, ports, name, config, config_changed, next, daemon_count, reporter, exit });
+            let (entry_points, daemons, others) = (Tasks::new(), Tasks::new(), Tasks::new());
+            for (port, with_tls) in state.ports.lock().iter().zip([false, true]) {
+                let number = ports::number(port)?;
+                let (state, entry_point) =
+                    (Arc::clone(&state), EntryPoint { listener: Box::new(port.clone()), port: number, with_tls });
+                entry_points.spawn("route port", async move { state.proxy.serve(entry_point).await });
+            }
+            let control = UnixListener::from_std(control)?;
+            daemons.spawn("daemons", Arc::clone(&state).listen(control, daemons.clone()));
+            let former = former.map(UnixStream::from_std).transpose()?;
+            let forwarding =
+                former.map(|former| others.spawn("update previous proxy", Arc::clone(&state).update_former(former)));
+            tracing::info!(https_port, "the proxy is serving HTTP routes");
+            let mut exit = state.exit.subscribe();
+            let is_taken_over = tokio::select! {
+                biased;
+                () = stop => false,
+                end = exit.wait_for(Option::is_some) => end.is_ok_and(|end| *end == Some(ProxyExit::TakenOver)),
+            };
+            let cause = if is_taken_over {
+                "a new proxy process has taken over"
+            } else {
+                "it is no longer needed or was asked to stop"
+            };
+            tracing::info!(is_taken_over, "the HTTP proxy is stopping: {cause}");
+            // The control socket's file stays until the next proxy replaces it.
+            entry_points.stop();
+            daemons.shutdown(CONTROL_TIMEOUT).await;
+            // From now on, new connections go to the next proxy or are refused immediately.
+            state.ports.lock().clear();
+            entry_points.shutdown(CONTROL_TIMEOUT).await;
+            others.spawn("follow next proxy", Arc::clone(&state).follow_next(others.clone()));
+            let limit = if is_taken_over { TAKEOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
+            // The previous proxy, which this process replaced, may still be draining. After a takeover, this process
+            // relays container updates from the next proxy to the previous proxy. So wait for the previous proxy to
+            // exit, even if this process has no connections left.
+            let forwarded = timeout(limit, OptionFuture::from(forwarding.filter(|_| is_taken_over)));
+            let ((), _elapsed) = tokio::join!(state.proxy.stop(limit), forwarded);
+            others.stop();
+            Ok(())
+        })
     }
 }
 

@@ -52,43 +52,41 @@ pub struct BoundProxy {
 /// # Errors
 /// Fails if the ports or the control socket cannot be bound.
 pub fn open_proxy(options: &ProxyOptions) -> BoxFuture<'_, Result<Option<BoundProxy>, DaemonError>> {
-    Box::pin(bind_or_take_over(options))
-}
-
-async fn bind_or_take_over(options: &ProxyOptions) -> Result<Option<BoundProxy>, DaemonError> {
-    let layout = Layout::new(&options.dir);
-    let socket = layout.proxy_socket();
-    let _lock = acquire_lock(&layout).await?;
-    let failed = |source| DaemonError::Socket { path: socket.clone(), source };
-    let (before, config, former) = match handshake(&socket).await {
-        Ok((_, Welcome { name })) if name == options.name() => {
-            tracing::info!(
-                socket = %socket.display(),
-                "an HTTP proxy of the same build is already running; this one is exiting"
-            );
-            return Ok(None);
-        }
-        Ok((mut former, _)) => {
-            let (ports, config) = take_over(&mut former).await.map_err(failed)?;
-            // The old proxy may briefly keep accepting connections. Remove its socket file, or `bind_socket` would
-            // report that the socket is in use.
-            remove_socket(&socket);
-            (ports, config, Some(former.into_std().map_err(failed)?))
-        }
-        Err(_) => (Vec::new(), Config::default(), None),
-    };
-    // Only root may connect, because a client of the control socket can change the routes.
-    let control: UnixListener = bind_socket(&socket, Some("0")).await?.into();
-    let port = |number| {
-        let known = before.iter().find(|port| ports::number(port).is_ok_and(|known| known == number));
-        let opened = known.map_or_else(|| ports::duplicate(&ports::open(number)?), ports::duplicate);
-        opened.map_err(|source| DaemonError::RoutePort { port: number, source })
-    };
-    let ports: Result<Vec<_>, _> = [options.http_port, options.https_port].into_iter().map(port).collect();
-    let ports = ports.inspect_err(|_| remove_socket(&socket))?;
-    let (name, control) = (options.name(), control.into_std().map_err(failed)?);
-    let process = ProxyProcess { name, https_port: options.https_port, ports, control, former, config };
-    Ok(Some(BoundProxy { process, socket }))
+    Box::pin(async move {
+        let layout = Layout::new(&options.dir);
+        let socket = layout.proxy_socket();
+        let _lock = acquire_lock(&layout).await?;
+        let failed = |source| DaemonError::Socket { path: socket.clone(), source };
+        let (before, config, former) = match handshake(&socket).await {
+            Ok((_, Welcome { name })) if name == options.name() => {
+                tracing::info!(
+                    socket = %socket.display(),
+                    "an HTTP proxy of the same build is already running; this one is exiting"
+                );
+                return Ok(None);
+            }
+            Ok((mut former, _)) => {
+                let (ports, config) = take_over(&mut former).await.map_err(failed)?;
+                // The old proxy may briefly keep accepting connections. Remove its socket file, or `bind_socket` would
+                // report that the socket is in use.
+                remove_socket(&socket);
+                (ports, config, Some(former.into_std().map_err(failed)?))
+            }
+            Err(_) => (Vec::new(), Config::default(), None),
+        };
+        // Only root may connect, because a client of the control socket can change the routes.
+        let control: UnixListener = bind_socket(&socket, Some("0")).await?.into();
+        let port = |number| {
+            let known = before.iter().find(|port| ports::number(port).is_ok_and(|known| known == number));
+            let opened = known.map_or_else(|| ports::duplicate(&ports::open(number)?), ports::duplicate);
+            opened.map_err(|source| DaemonError::RoutePort { port: number, source })
+        };
+        let ports: Result<Vec<_>, _> = [options.http_port, options.https_port].into_iter().map(port).collect();
+        let ports = ports.inspect_err(|_| remove_socket(&socket))?;
+        let (name, control) = (options.name(), control.into_std().map_err(failed)?);
+        let process = ProxyProcess { name, https_port: options.https_port, ports, control, former, config };
+        Ok(Some(BoundProxy { process, socket }))
+    })
 }
 
 // === impl BoundProxy ===
