@@ -7,7 +7,12 @@ use rmp::encode::{self, ByteBuf};
 use serde::ser::{self, Serialize, Serializer};
 
 /// The output. Writing to memory cannot fail, so the results of `rmp` are ignored.
-pub(crate) struct Writer(ByteBuf);
+pub(crate) struct Writer {
+    buffer: ByteBuf,
+    /// The number of discarded bytes, if the writer only counts. This mode is not a separate type, because each type's
+    /// serializer would then be compiled twice.
+    discarded: Option<usize>,
+}
 
 /// An array or map whose entries are being written.
 pub(crate) struct Collection<'a> {
@@ -28,11 +33,20 @@ enum Kind {
 
 impl Writer {
     pub(crate) fn new(buffer: Vec<u8>) -> Writer {
-        Writer(ByteBuf::from_vec(buffer))
+        Writer { buffer: ByteBuf::from_vec(buffer), discarded: None }
+    }
+
+    /// Creates a writer of which only [`Writer::written`] is meaningful.
+    pub(crate) fn counting() -> Writer {
+        Writer { buffer: ByteBuf::from_vec(Vec::with_capacity(128)), discarded: Some(0) }
+    }
+
+    pub(crate) fn written(&self) -> usize {
+        self.discarded.unwrap_or(0) + self.buffer.as_slice().len()
     }
 
     pub(crate) fn into_bytes(self) -> Vec<u8> {
-        self.0.into_vec()
+        self.buffer.into_vec()
     }
 
     #[inline(never)]
@@ -40,11 +54,24 @@ impl Writer {
         value.serialize(self)
     }
 
+    /// Writes the content of a string or of binary data. A counting writer empties its buffer instead. Every field name
+    /// is a string, so the buffer stays small, and no other write has to check the mode.
+    fn content(&mut self, content: &[u8]) {
+        let buffer = self.buffer.as_mut_vec();
+        match &mut self.discarded {
+            None => buffer.extend_from_slice(content),
+            Some(discarded) => {
+                *discarded += buffer.len() + content.len();
+                buffer.clear();
+            }
+        }
+    }
+
     fn header(&mut self, kind: Kind, length: usize) -> Result<(), Error> {
         let length = checked(length)?;
         let _ = match kind {
-            Kind::Array => encode::write_array_len(&mut self.0, length),
-            Kind::Map => encode::write_map_len(&mut self.0, length),
+            Kind::Array => encode::write_array_len(&mut self.buffer, length),
+            Kind::Map => encode::write_map_len(&mut self.buffer, length),
         };
         Ok(())
     }
@@ -52,7 +79,7 @@ impl Writer {
     fn collection(&mut self, kind: Kind, length: Option<usize>) -> Result<Collection<'_>, Error> {
         let header_at = match length {
             Some(length) => self.header(kind, length).map(|()| None)?,
-            None => Some(self.0.as_slice().len()),
+            None => Some(self.buffer.as_slice().len()),
         };
         Ok(Collection { writer: self, kind, header_at, length: 0 })
     }
@@ -93,27 +120,27 @@ impl<'a> Serializer for &'a mut Writer {
     widened!(serialize_u64: serialize_u8(u8), serialize_u16(u16), serialize_u32(u32));
 
     fn serialize_bool(self, value: bool) -> Result<(), Error> {
-        let _ = encode::write_bool(&mut self.0, value);
+        let _ = encode::write_bool(&mut self.buffer, value);
         Ok(())
     }
 
     fn serialize_i64(self, value: i64) -> Result<(), Error> {
-        let _ = encode::write_sint(&mut self.0, value);
+        let _ = encode::write_sint(&mut self.buffer, value);
         Ok(())
     }
 
     fn serialize_u64(self, value: u64) -> Result<(), Error> {
-        let _ = encode::write_uint(&mut self.0, value);
+        let _ = encode::write_uint(&mut self.buffer, value);
         Ok(())
     }
 
     fn serialize_f32(self, value: f32) -> Result<(), Error> {
-        let _ = encode::write_f32(&mut self.0, value);
+        let _ = encode::write_f32(&mut self.buffer, value);
         Ok(())
     }
 
     fn serialize_f64(self, value: f64) -> Result<(), Error> {
-        let _ = encode::write_f64(&mut self.0, value);
+        let _ = encode::write_f64(&mut self.buffer, value);
         Ok(())
     }
 
@@ -122,14 +149,14 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn serialize_str(self, value: &str) -> Result<(), Error> {
-        checked(value.len())?;
-        let _ = encode::write_str(&mut self.0, value);
+        let _ = encode::write_str_len(&mut self.buffer, checked(value.len())?);
+        self.content(value.as_bytes());
         Ok(())
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), Error> {
-        checked(value.len())?;
-        let _ = encode::write_bin(&mut self.0, value);
+        let _ = encode::write_bin_len(&mut self.buffer, checked(value.len())?);
+        self.content(value);
         Ok(())
     }
 
@@ -142,7 +169,7 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn serialize_unit(self) -> Result<(), Error> {
-        let _ = encode::write_nil(&mut self.0);
+        let _ = encode::write_nil(&mut self.buffer);
         Ok(())
     }
 
@@ -226,9 +253,13 @@ impl Collection<'_> {
 
     fn finish(self) -> Result<(), Error> {
         let Some(at) = self.header_at else { return Ok(()) };
-        let entries = self.writer.0.as_mut_vec().split_off(at);
+        if self.writer.discarded.is_some() {
+            // The header's position does not affect the count.
+            return self.writer.header(self.kind, self.length);
+        }
+        let entries = self.writer.buffer.as_mut_vec().split_off(at);
         self.writer.header(self.kind, self.length)?;
-        self.writer.0.as_mut_vec().extend(entries);
+        self.writer.buffer.as_mut_vec().extend(entries);
         Ok(())
     }
 }

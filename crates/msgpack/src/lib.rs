@@ -42,6 +42,16 @@ pub fn encode_into<T: Serialize + ?Sized>(buffer: Vec<u8>, value: &T) -> Result<
     Ok(writer.into_bytes())
 }
 
+/// Returns the length of the result of [`encode`], without keeping the bytes.
+///
+/// # Errors
+/// As for [`encode`].
+pub fn encoded_len<T: Serialize + ?Sized>(value: &T) -> Result<usize, Error> {
+    let mut writer = encoder::Writer::counting();
+    writer.value(value)?;
+    Ok(writer.written())
+}
+
 /// Decodes the value at the start of `bytes`.
 ///
 /// # Errors

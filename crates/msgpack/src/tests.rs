@@ -66,6 +66,7 @@ fn values() -> impl Strategy<Value = Value> {
 fn assert_compatible(value: &Value) {
     let bytes = rmp_serde::to_vec_named(value).unwrap();
     assert!(encode(value).unwrap() == bytes);
+    assert_eq!(encoded_len(value), Ok(bytes.len()));
     assert!(decode::<Value>(&bytes).unwrap() == *value);
     decode::<IgnoredAny>(&bytes).unwrap();
 }
@@ -114,6 +115,20 @@ fn collection_of_unknown_length_gets_its_header() {
     }
     let value = ("before", Filtered(40), "after");
     assert_eq!(encode(&value).unwrap(), rmp_serde::to_vec_named(&value).unwrap());
+}
+
+#[test]
+fn count_includes_the_header_of_a_collection_of_unknown_length() {
+    struct Names(usize);
+    impl Serialize for Names {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_seq((0..self.0).filter(|n| n % 2 == 0).map(|n| n.to_string()))
+        }
+    }
+    for limit in [0, 1, 30, 32] {
+        let value = (u64::MAX, Names(limit), 7u8);
+        assert_eq!(encoded_len(&value), Ok(encode(&value).unwrap().len()), "{limit}");
+    }
 }
 
 #[test]

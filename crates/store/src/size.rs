@@ -34,5 +34,5 @@ pub(crate) fn total_after_change(bytes: u64, old: Option<&Object>, new: Option<&
 }
 
 fn encoded_len(value: &impl Serialize) -> u64 {
-    model::persisted::encode(value).expect("objects are plain data, which always encodes").len() as u64
+    model::persisted::encoded_len(value).expect("objects are plain data, which always encodes") as u64
 }
