@@ -119,15 +119,15 @@ pub fn essential_thread(name: &'static str, work: impl FnOnce()) -> impl FnOnce(
 }
 
 /// Shows the polls of a task to the watchdog.
-pub(crate) fn watched<F: Future + ?Sized>(
+pub(crate) fn watched<F: Future + Unpin>(
     name: &'static str,
     is_essential: bool,
-    mut task: Pin<Box<F>>,
+    mut task: F,
 ) -> impl Future<Output = F::Output> {
     poll_fn(move |context| {
         let _essential = is_essential.then(|| Essential(name));
         let _polling = HANDLER.get().map(|_| Polling::start(name));
-        task.as_mut().poll(context)
+        Pin::new(&mut task).poll(context)
     })
 }
 

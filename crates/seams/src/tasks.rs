@@ -2,7 +2,7 @@
 
 use crate::supervision::watched;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -43,18 +43,7 @@ impl Tasks {
     /// Spawns a task that is dropped at its next await point when the group stops. Use [`Tasks::spawn_graceful`] for a
     /// task that must clean up.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        self.spawn_cancelable(name, Box::pin(task))
-    }
-
-    fn spawn_cancelable(&self, name: &'static str, task: BoxedTask) -> JoinHandle<()> {
-        let stop = self.stop.clone();
-        self.spawn_graceful(name, async move {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => {}
-                () = task => {}
-            }
-        })
+        self.spawn_boxed(name, Box::pin(task), Some(self.stop.clone()))
     }
 
     /// Spawns a task that runs to completion. The task must watch [`Tasks::stopped`] itself.
@@ -63,13 +52,17 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        self.spawn_boxed(name, Box::pin(task))
+        self.spawn_boxed(name, Box::pin(task), None)
     }
 
     #[allow(clippy::disallowed_methods)] // the only place that spawns tasks
-    fn spawn_boxed(&self, name: &'static str, task: BoxedTask) -> JoinHandle<()> {
+    fn spawn_boxed(&self, name: &'static str, task: BoxedTask, stop: Option<CancellationToken>) -> JoinHandle<()> {
         tracing::trace!(task = name, "task started");
-        tokio::spawn(self.tracker.track_future(watched(name, !self.is_isolated, task)))
+        let is_essential = !self.is_isolated;
+        tokio::spawn(self.tracker.track_future(async move {
+            let task = pin!(run_until(task, stop));
+            watched(name, is_essential, task).await;
+        }))
     }
 
     /// Resolves when the group is signaled to stop.
@@ -92,6 +85,16 @@ impl Tasks {
     pub async fn shutdown(&self, timeout: Duration) -> bool {
         self.stop();
         tokio::time::timeout(timeout, self.tracker.wait()).await.is_ok()
+    }
+}
+
+/// Runs a task to completion, or until `stop` is signaled.
+async fn run_until(task: BoxedTask, stop: Option<CancellationToken>) {
+    let Some(stop) = stop else { return task.await };
+    tokio::select! {
+        biased;
+        () = stop.cancelled() => {}
+        () = task => {}
     }
 }
 
