@@ -119,7 +119,7 @@ impl BasicAuthenticator {
         #[allow(clippy::disallowed_methods)]
         // `spawn_blocking` is allowed here: `password::verify` is pure, so the deterministic simulator need not control
         // it.
-        let verified = tokio::task::spawn_blocking(move || {
+        let verified = seams::spawn_blocking(move || {
             let is_valid = password::verify(&password, &hash);
             drop(permit);
             is_valid

@@ -100,7 +100,7 @@ async fn download(ctx: &Context, args: &CpArgs, container: &str, path: String) -
     let has_root = last_name(resolved).is_some();
     let (chunks, receiver) = mpsc::channel(BACKLOG);
     let extract = move || extract::extract(ChunkReader(receiver, Bytes::new()), has_root, &placement);
-    let extracted = tokio::task::spawn_blocking(extract);
+    let extracted = seams::spawn_blocking(extract);
     // After Ctrl-C, the thread still has to remove its incomplete file.
     let fed = until_interrupted(feed(archive, chunks).map(Ok)).await;
     let extracted = extracted.await.map_err(io::Error::other).flatten();
@@ -148,7 +148,7 @@ async fn upload(ctx: &Context, args: &CpArgs, container: &str, mut path: String)
     let (chunks, receiver) = mpsc::channel(BACKLOG);
     let (report, mut local_error) = tokio::sync::oneshot::channel();
     let name = placement.name.clone();
-    tokio::task::spawn_blocking(move || {
+    let _detached = seams::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks.clone()));
         let packed = match source {
             Some(source) => pack::pack(&source, Path::new(&name.unwrap_or_default()), &mut out),
