@@ -89,10 +89,10 @@ impl Feature {
     pub(crate) fn prerequisite(self) -> Option<Feature> {
         match self {
             VolumeName | BackupSchedule | BackupLive | BackupCommand => Some(NamedVolume),
-            CopyWithData | Backup | Move | DeleteVolume => Some(NamedVolume),
-            Restore | Drill => Some(Backup),
+            CopyWithData | Backup | Restore | Drill | Move | DeleteVolume => Some(NamedVolume),
             NewSecret | UpdateSecret | SignalOnUpdate => Some(Secret),
-            Sleep | Visit => Some(Route),
+            Sleep => Some(Route),
+            Visit => Some(Sleep),
             Hang | SlowStart => Some(HealthCheck),
             Relocate => Some(Constraint),
             _ => None,
@@ -126,6 +126,17 @@ impl Feature {
         let backups = [BackupSchedule, BackupLive, BackupCommand];
         let processes = [Exec, Crash, Hang, SlowStart, OddOutput, PowerCut, Reboot, HelperCrash, StoppedEngine];
         [&traffic[..], &data, &backups, &processes].iter().any(|group| group.contains(&self))
+    }
+
+    /// Returns the step that gives this one something to work on.
+    pub(crate) fn preparation(self) -> Option<Feature> {
+        match self {
+            Restore | Drill => Some(Backup),
+            RollBackService | RollBackStack => Some(NewRelease),
+            DeleteVolume => Some(RemoveStack),
+            Visit => Some(Idle),
+            _ => None,
+        }
     }
 
     /// Returns the steps that users typically take next. Most faults need such a sequence.

@@ -85,43 +85,39 @@ impl Generator {
     }
 
     fn steps(&mut self, stacks: &[Stack]) -> Vec<Step> {
-        let mut steps: Vec<Step> = Vec::new();
-        for stack in stacks {
-            steps.push(Step { action: self.action(Deploy, stack, &stack.name), timing: None });
-        }
+        let deploy = |stack: &Stack| Step { action: self.action(Deploy, stack, &stack.name), timing: None };
+        let mut steps: Vec<Step> = stacks.iter().map(deploy).collect();
         let mut kinds = self.enabled_in(&[Scope::StackStep, Scope::NodeStep, Scope::Fault]);
         kinds.retain(|kind| ![Activate, Heal].contains(kind));
-        let mut previous = steps[0].action.clone();
-        let (mut names, mut is_faulty): (Vec<_>, _) = (stacks.iter().map(|stack| stack.name.clone()).collect(), false);
-        for _ in 0..STEPS {
+        // Each kind is drawn once before any is drawn again.
+        let (mut deck, mut is_faulty) = (Vec::new(), false);
+        while steps.len() < stacks.len() + STEPS {
+            if deck.is_empty() {
+                deck.clone_from(&kinds);
+            }
+            let previous = steps[steps.len() - 1].action.clone();
             let follow_ups: Vec<_> = previous.kind.follow_ups().iter().filter(|k| self.enabled.contains(k)).collect();
             let follows_up = !follow_ups.is_empty() && self.random.chance(65);
             let kind = match () {
                 () if follows_up => **self.random.pick(&follow_ups),
                 () if is_faulty && self.random.chance(40) => Heal,
-                () => *self.random.pick(&kinds),
+                () => deck.swap_remove(self.random.below(deck.len())),
             };
-            let stays = follows_up || self.random.chance(40);
-            let mut name = if stays { previous.stack.clone() } else { self.random.pick(&names).clone() };
-            if [Copy, CopyWithData, ExpiringCopy].contains(&kind) {
-                name = copy_name(&name);
-                names.push(name.clone());
-            } else if [Backup, Restore, Drill].contains(&kind) {
-                name = original_name(&name).into();
-            }
+            let stays = follows_up || self.random.chance(30);
+            let name = name_for(kind, if stays { &previous.stack } else { &self.random.pick(&steps).action.stack });
             let stack = stacks.iter().find(|stack| stack.name == original_name(&name)).unwrap_or(&stacks[0]);
             let mut action = self.action(kind, stack, &name);
             if follows_up {
                 action.service = previous.service;
             }
+            if let Some(kind) = kind.preparation().filter(|_| !follows_up) {
+                steps.push(Step { action: Action { kind, ..action.clone() }, timing: None });
+            }
             let timing = self.timing(&action, stack, &kinds);
-            let concurrent = timing.iter().filter_map(|timing| match timing {
-                Timing::Concurrent { action, .. } => Some(action.kind),
-                _ => None,
-            });
-            is_faulty =
-                (is_faulty && kind != Heal) || concurrent.chain([kind]).any(|kind| kind.scope() == Scope::Fault);
-            previous = action.clone();
+            let starts_fault = |action: &Action| action.kind.scope() == Scope::Fault;
+            is_faulty = (is_faulty && kind != Heal)
+                || starts_fault(&action)
+                || matches!(&timing, Some(Timing::Concurrent { action, .. }) if starts_fault(action));
             steps.push(Step { action, timing });
         }
         steps
@@ -153,11 +149,18 @@ impl Generator {
             Interrupted => Timing::Interrupted { after_ms },
             _ => {
                 let kind = *self.random.pick(kinds);
-                let is_copy = [Copy, CopyWithData, ExpiringCopy].contains(&kind);
-                let name = if is_copy { copy_name(&action.stack) } else { action.stack.clone() };
-                Timing::Concurrent { after_ms, action: self.action(kind, stack, &name) }
+                Timing::Concurrent { after_ms, action: self.action(kind, stack, &name_for(kind, &action.stack)) }
             }
         })
+    }
+}
+
+/// Returns whether a step applies to a stack or to its copy. Copies have no backups.
+fn name_for(kind: Feature, stack: &str) -> String {
+    match kind {
+        Copy | CopyWithData | ExpiringCopy => copy_name(stack),
+        Backup | Restore | Drill => original_name(stack).into(),
+        _ => stack.into(),
     }
 }
 

@@ -57,7 +57,11 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
         let stops =
             |row: &&Vec<&str>| row.get(1).is_some_and(|step| ["restart", "move", "stop", "remove"].contains(step));
         let is_announced = steps.iter().filter(stops).any(|row| is_in(row.get(2), service))
-            || table(&plan.text, "VOLUME ").iter().flatten().any(|word| word.trim_end_matches(',') == name);
+            || table(&plan.text, "VOLUME ").iter().flatten().any(|word| word.trim_end_matches(',') == name)
+            || plan
+                .text
+                .lines()
+                .any(|line| line.starts_with("Warning:") && line.contains(" stops ") && line.contains(name));
         // Whether a copy has to give way depends on which task the scheduler places first.
         if has_stopped != is_announced && waiting.is_empty() && is_complete(after, service) && !service.is_in_copy {
             let outcome = if has_stopped { "was stopped" } else { "was not stopped" };
