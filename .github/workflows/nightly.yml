@@ -1,4 +1,4 @@
-# Runs the default and extended test tiers with a random seed, which the last lines of the output name.
+# Runs the default and extended test tiers, and the generated scenarios, each with a new seed that its output names.
 name: Nightly
 
 on:
@@ -23,4 +23,19 @@ jobs:
         with:
           name: logs
           path: target/xtask/*.log
+          retention-days: 14
+
+  explore:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - run: .github/scripts/in-debian cargo xtask explore --minutes 60
+      - if: failure()
+        uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: findings
+          path: target/explore
           retention-days: 14
