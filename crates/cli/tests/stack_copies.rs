@@ -129,6 +129,10 @@ async fn copy_starts_with_a_backup_and_expires() {
     assert_eq!(swarm.stdout("stack ls --format {{.Name}}").await, "shop\n");
     assert_eq!(swarm.stdout("volume ls -q").await, "shop_rows\n");
 
+    swarm.fails(&format!("{DEPLOY} --plan pr"), SHOP, "the copy has expired").await;
+    let plan = swarm.run(&format!("{DEPLOY} --plan --ttl 1h pr"), SHOP).await;
+    assert!(plan.code == Some(2) && plan.stdout.contains("service pr_db: new: replicated, replicas 1"), "{plan:?}");
+    assert!(plan.stdout.contains("The swarm would converge"), "{plan:?}");
     swarm.fails(&format!("{DEPLOY} pr"), SHOP, "the copy has expired").await;
     assert_eq!(swarm.stdout("network ls -q --filter name=pr_").await, "");
     swarm.ok("stack rm --volumes pr", "").await;
@@ -149,6 +153,10 @@ async fn copy_has_its_own_hosts_and_stays_a_copy() {
     assert!(run.stdout.ends_with(urls), "{run:?}");
     assert_eq!(swarm.stdout("service ls --format {{.Name}}").await, "pr_web\n");
 
+    swarm.ok(&format!("{DEPLOY} --plan --ttl 1d pr"), SITE).await;
+    let plan = swarm.run(&format!("{DEPLOY} --plan --ttl 1s --share /srv pr"), SITE).await;
+    let expected = "stack copy pr: shares /srv, time limit 24h0m0s -> 1s\n";
+    assert!(plan.code == Some(2) && plan.stdout.contains(expected), "{plan:?}");
     let plan = swarm.run(&format!("{DEPLOY} --plan --cron pr"), SITE).await;
     assert!(plan.code == Some(2) && plan.stdout.contains("service pr_mail: new"), "{plan:?}");
     let run = swarm.ok(&format!("{DEPLOY} --detach --cron pr"), SITE).await;

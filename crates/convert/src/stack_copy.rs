@@ -3,7 +3,7 @@
 use crate::time;
 use crate::volume::volume_backup;
 use compact::Collect;
-use docker_api::StackCopyRequest;
+use docker_api::{GoDuration, StackCopyRequest};
 use features::stack_copies::CopyRequest;
 use model::{CopiedData, CopiedVolume, CopyPhase, StackCopy, VolumeName};
 
@@ -32,6 +32,7 @@ pub fn stack_copy(stack: &str, copy: &StackCopy) -> docker_api::StackCopy {
         drill: copy.is_drill,
         phase: phase.to_owned(),
         created_at: time(copy.created_at),
+        ttl: copy.ttl.map(GoDuration::from),
         expires_at: copy.expires_at.map(time),
         volumes: copy.volumes.iter().map(|(name, volume)| copied_volume(copy, name, volume)).collect(),
         shared: copy.shared.iter().cloned().collect(),

@@ -120,6 +120,12 @@ pub fn comparable<const N: usize>(services: [&ServiceSpec; N]) -> [Option<model:
     })
 }
 
+/// Describes a new service as a plan does, but without a swarm. Returns `None` if the service is invalid.
+pub fn summarize_service(service: &ServiceSpec) -> Option<String> {
+    let [converted] = comparable([service]);
+    converted.as_ref().map(diagnostics::dry_run::service_summary)
+}
+
 // === impl DryRun ===
 
 impl<'a> DryRun<'a> {

@@ -290,11 +290,40 @@ impl CopyDeployment {
         )))
     }
 
-    /// Returns whether this deployment allows an existing copy more than before.
-    pub(crate) fn allows_more(&self) -> bool {
-        self.existing.as_ref().is_some_and(|old| {
-            old.cron != self.request.cron || self.request.shared.iter().any(|name| !old.shared.contains(name))
-        })
+    /// Returns whether the swarm may reject a service until [`Self::prepare`] has run: the copy has expired, or this
+    /// deployment allows it more than before.
+    pub(crate) async fn needs_new_record(&self, ctx: &dyn Context) -> Result<bool, ClientError> {
+        if let Some(old) = &self.existing {
+            return Ok(old.cron != self.request.cron || self.newly_shared(old).next().is_some());
+        }
+        match ctx.client().get::<StackCopy>(&path(&self.name), &[("expired", "1".to_owned())]).await {
+            Err(ClientError::Daemon { status: 404, .. }) => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
+    fn newly_shared<'a>(&'a self, old: &'a StackCopy) -> impl Iterator<Item = &'a String> {
+        self.request.shared.iter().filter(move |name| !old.shared.contains(*name))
+    }
+
+    /// Returns the line of a plan for the copy's record, or `None` if the deployment only extends the copy's time.
+    pub(crate) fn record_change(&self) -> Option<String> {
+        let name = &self.name;
+        let Some(old) = &self.existing else { return Some(format!("stack copy {name}: new")) };
+        let mut changes = Vec::from_iter(self.newly_shared(old).map(|shared| format!("shares {shared}")));
+        if old.cron != self.request.cron {
+            changes.push("runs scheduled jobs".to_owned());
+        }
+        match (old.ttl, self.request.ttl) {
+            (Some(before), Some(ttl)) if before != ttl => changes.push(format!("time limit {before} -> {ttl}")),
+            // Release 0.3.0 reports only the time of the expiry.
+            (None, Some(ttl)) if old.expires_at.is_none() => changes.push(format!("time limit none -> {ttl}")),
+            _ => {}
+        }
+        if old.phase == "deploying" || old.volumes.iter().any(|volume| volume.state == "failed") {
+            changes.push("incomplete deployment resumed".to_owned());
+        }
+        (!changes.is_empty()).then(|| format!("stack copy {name}: {}", changes.join(", ")))
     }
 
     /// Describes the copy's data and lifetime for a plan.
@@ -362,5 +391,35 @@ impl FileSource for WithHost<'_> {
         }
         self.is_used.set(true);
         self.host.clone().or_else(|| self.files.variable(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn record_change(existing: Value, request: Value) -> String {
+        let (existing, request) = (serde_json::from_value(existing).unwrap(), serde_json::from_value(request).unwrap());
+        let copy = CopyDeployment { name: "pr".into(), domain: String::new(), request, existing };
+        copy.record_change().unwrap_or_default().replace("stack copy pr: ", "")
+    }
+
+    #[test]
+    fn plan_lists_the_changes_of_the_record() {
+        let (second, expiry) = (1_000_000_000, "2030-01-02T03:04:05Z");
+        for (existing, request, expected) in [
+            (Value::Null, json!({"TTL": second}), "new"),
+            (json!({"TTL": second, "ExpiresAt": expiry}), json!({}), ""),
+            (json!({"TTL": second, "ExpiresAt": expiry}), json!({"TTL": second}), ""),
+            (json!({"TTL": second, "ExpiresAt": expiry}), json!({"TTL": 2 * second}), "time limit 1s -> 2s"),
+            (json!({"ExpiresAt": expiry}), json!({"TTL": second}), ""),
+            (json!({}), json!({"TTL": second}), "time limit none -> 1s"),
+            (json!({"Shared": ["a"]}), json!({"Shared": ["a", "b"], "Cron": true}), "shares b, runs scheduled jobs"),
+            (json!({"Phase": "deploying"}), json!({}), "incomplete deployment resumed"),
+            (json!({"Volumes": [{"State": "failed"}]}), json!({}), "incomplete deployment resumed"),
+        ] {
+            assert_eq!(record_change(existing, request), expected);
+        }
     }
 }

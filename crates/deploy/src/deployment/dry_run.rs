@@ -1,11 +1,11 @@
 //! `stack deploy --plan`, which merges the dry runs of a deployment's steps into one plan.
 
 use super::{DeploySteps, Deployment, ResolvedService, is_equivalent, names, new_objects, ports, remove_references};
-use crate::copy::CopyDeployment;
 use crate::error::CommandError;
 use crate::report::merge;
 use crate::update::ServiceUpdate;
 use crate::{plan, references, secrets};
+use convert::validate::summarize_service;
 use docker_api::{DryRunReport, ValidateRequest};
 use stack::{DEPENDS_ON_LABEL, Stack};
 use std::collections::BTreeSet;
@@ -19,6 +19,11 @@ impl Deployment<'_> {
         changes: &ValidateRequest,
     ) -> Result<DryRunReport, CommandError> {
         let (mut merged, mut notes) = (DryRunReport::default(), Vec::new());
+        let mut needs_new_record = false;
+        if let Some(copy) = &self.copy {
+            needs_new_record = copy.needs_new_record(self.ctx).await?;
+            merged.objects.extend(copy.record_change());
+        }
         let new = new_objects(&steps.new_networks, &steps.files);
         merged.objects.extend(steps.new_networks.iter().map(|network| format!("network {}: new", network.name)));
         for (kind, object, existing) in steps.files {
@@ -71,10 +76,14 @@ impl Deployment<'_> {
                     merged.objects.extend(self.renew_registry_auth(existing, &auth).await?);
                     continue;
                 }
-                // A dry run would check the service against the copy's stored settings.
-                existing if self.copy.as_ref().is_some_and(CopyDeployment::allows_more) => {
-                    let change = if existing.is_some() { "changed" } else { "new" };
-                    let object = format!("service {}: {change} (no details with a new --share or --cron)", spec.name);
+                // The dry run of one service sees the copy's stored record. Only the validation and the plan of all
+                // changes see the new one.
+                existing if needs_new_record => {
+                    let change = match existing {
+                        Some(_) => "changed (no details with a new --share or --cron)".to_owned(),
+                        None => summarize_service(&spec).map_or("new".to_owned(), |summary| format!("new: {summary}")),
+                    };
+                    let object = format!("service {}: {change}", spec.name);
                     DryRunReport { objects: vec![object], ..DryRunReport::default() }
                 }
                 None => plan::request(self.ctx, "/services/create", &[], &spec, &auth).await?,
