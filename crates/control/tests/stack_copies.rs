@@ -153,7 +153,10 @@ async fn fresh_backup_stops_a_source_with_a_backup_command_and_live_files_are_re
         prepare(&swarm, &request("shop")).await;
         create(&swarm, spec("pr_db", 1, &["rows"])).await;
         start(&swarm, is_fresh).await.unwrap();
+        let stopped = || stack_copies::stopped_services(&swarm.snapshot(), &record(&swarm).unwrap());
+        assert_eq!(stopped().iter().any(|service| service.as_str() == "shop_db"), !is_live, "{label} {is_fresh}");
         until(&swarm, || running(&swarm, "pr_db") == 1).await;
+        assert!(stopped().is_empty(), "{label} {is_fresh}");
         assert_eq!(record(&swarm).unwrap().volumes[&name("pr_rows")].is_live, is_live, "{label} {is_fresh}");
         assert_eq!(swarm.state().calls.contains(&"backup-stopped"), !is_live, "{label} {is_fresh}");
     }

@@ -7,7 +7,7 @@ use crate::transport::reply::{Reply, json};
 use crate::transport::request::{Request, WriteFn};
 use convert::rejection::propose_failure;
 use diagnostics::dry_run::{DryRunOptions, simulate};
-use docker_api::Failure;
+use docker_api::{DryRunReport, Failure};
 use features::access::Purpose;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -68,10 +68,20 @@ pub(crate) async fn respond_with(
     changes: Vec<Transaction>,
     options: DryRunOptions,
 ) -> Result<Reply, Failure> {
+    Ok(json(&predict(api, before, changes, options).await?))
+}
+
+/// Returns the predicted effect of `changes`.
+pub(crate) async fn predict(
+    api: &Api,
+    before: Snapshot,
+    changes: Vec<Transaction>,
+    options: DryRunOptions,
+) -> Result<DryRunReport, Failure> {
     let now = api.now();
     let state = before.clone();
     let found = api.compute(move || simulate(&state, &changes, now, &options)).await?;
     let found = found.map_err(|conflict| propose_failure(conflict.into()))?;
     let moves = plan::measure_all(api, &before, &found.volume_moves).await;
-    Ok(json(&convert::dry_run_report(found, moves)))
+    Ok(convert::dry_run_report(found, moves))
 }

@@ -8,7 +8,7 @@ use convert::rejection::propose_failure;
 use docker_api::{Failure, StackCopyRequest, StackCopyStart};
 use features::audit::Subject;
 use features::stack_copies::{self, CopyError};
-use model::{AccessRole, Grant, Timestamp};
+use model::{AccessRole, Grant, StackCopy, Timestamp};
 use std::sync::Arc;
 use store::{Change, Object, Snapshot, Store, Transaction};
 
@@ -88,8 +88,13 @@ async fn change(
 }
 
 fn stored_copy(transaction: &Transaction, stack: &str) -> Option<docker_api::StackCopy> {
+    stored_record(transaction, stack).map(|copy| convert::stack_copy(stack, copy))
+}
+
+/// Returns the record of the copy `stack` that the transaction stores.
+pub(super) fn stored_record<'a>(transaction: &'a Transaction, stack: &str) -> Option<&'a StackCopy> {
     transaction.changes.iter().find_map(|change| match change {
-        Change::Put(Object::Cluster(cluster)) => Some(convert::stack_copy(stack, cluster.stack_copies.get(stack)?)),
+        Change::Put(Object::Cluster(cluster)) => cluster.stack_copies.get(stack),
         _ => None,
     })
 }

@@ -5,6 +5,7 @@ use super::{
     volume,
 };
 use crate::support::TestResponse;
+use docker_api::DryRunReport;
 use model::{BackupInfo, Cluster, CopiedVolume, STACK_LABEL, StackCopy, Timestamp, Volume, VolumeName};
 use serde_json::{Value, json};
 use store::{Object, StoreClient as _, Transaction};
@@ -108,6 +109,30 @@ async fn preview_key_plans_deploys_and_removes_a_copy() {
     }
     assert_eq!(user.get(&path).await.ok(200).json()["Volumes"][0]["From"], "shop_data");
     assert_eq!(user.delete(&path).await.ok(200).json()["Phase"], "removing");
+}
+
+// Promise: copy-access
+#[tokio::test]
+async fn plan_names_the_visible_services_that_a_fresh_backup_stops() {
+    async fn warning(user: &User<'_>, is_fresh: bool) -> String {
+        let services = [member("web", own_volume("shop-pr-1_data"))];
+        let changes = json!({"CopyName": COPY, "Copy": {"DataFrom": "shop", "Fresh": is_fresh}, "Services": services});
+        let plan: DryRunReport =
+            serde_json::from_value(user.post("/swarmlite/plan", &changes).await.ok(200).json()).unwrap();
+        plan.warnings.into_iter().filter(|warning| warning.contains(" briefly stops ")).collect()
+    }
+    let (team, ..) = Team::with_stacks().await;
+    let (root, ci, linked) = (team.root(), team.user("ci"), format!("{OTHER}_report"));
+    record_backup(&team, "shop_data").await;
+    assert_eq!(warning(&ci, false).await, "");
+    assert!(warning(&ci, true).await.contains("stops the tasks of shop_web;"));
+
+    root.create(&linked, merged(volume("shop_data"), label(STACK_LABEL, OTHER))).await.ok(201);
+    team.start(&linked, 3).await;
+    let all = warning(&root, true).await;
+    assert!(all.contains("shop_web") && all.contains(&linked), "{all}");
+    let visible = warning(&ci, true).await;
+    assert!(visible.contains("shop_web and of services that you cannot see") && !visible.contains(OTHER), "{visible}");
 }
 
 // Promise: copy-access

@@ -3,7 +3,10 @@
 
 use super::pass::{Pass, Step, is_connecting, shortened, store_copy};
 use super::{mounts, search};
-use crate::volume_operations::{RestoreOptions, Started, start_backup_for_copy, start_restore_with};
+use crate::volume_operations::{
+    RestoreOptions, Started, start_backup_for_copy, start_restore_with, stopped_by_backup_for_copy,
+};
+use compact::Collect;
 use control::backup_settings::ServiceBackup;
 use control::change::stack_copy::{is_in_stack, require_new_volume};
 use control::eligibility::is_down;
@@ -11,9 +14,9 @@ use control::volume_moves::OperationError;
 use control::volume_moves::group::{current_copies, locate, users};
 use model::{
     BackupInfo, BackupMethod, CopiedData, CopiedVolume, CopyPhase, NodeId, OperationKind, OperationOutcome,
-    OperationTrigger, StackCopy, VolumeName,
+    OperationTrigger, ServiceName, StackCopy, VolumeName,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 /// Decides the next step for a copy that is not being removed.
@@ -41,6 +44,13 @@ pub(super) fn next_step(pass: &Pass<'_>) -> Step {
         }
     }
     pass.wait(&obstacle.unwrap_or_default(), None)
+}
+
+/// Returns the services whose tasks stop for the backups that the volumes of `copy` wait for.
+pub fn stopped_services(snapshot: &Snapshot, copy: &StackCopy) -> BTreeSet<ServiceName> {
+    let waiting = copy.volumes.values().filter(|volume| matches!(volume.data, CopiedData::AwaitingBackup(_)));
+    let origins = waiting.filter_map(|volume| volume.from.as_ref());
+    origins.flat_map(|from| stopped_by_backup_for_copy(snapshot, from)).collect_set()
 }
 
 /// Advances the volumes whose operation has ended.

@@ -16,6 +16,7 @@ mod search;
 mod timer;
 mod tracking;
 
+pub use fill::stopped_services;
 pub use pass::{Inputs, SearchScope, Step};
 pub use removal::record_sweep;
 pub use request::{CopyError, CopyRequest, is_expired, prepare, remove, start};

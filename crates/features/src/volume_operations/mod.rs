@@ -30,11 +30,11 @@ pub use backup_choice::{backup_name, choose_backups, make_times_distinct};
 pub use records::RESTORED_WITHOUT_SERVICE;
 pub use remove::{Removal, start_remove};
 pub use revert::start_revert;
-pub(crate) use start::start_backup_for_copy;
 pub use start::{
     RestoreOptions, Started, estimate_downtime, start_backup, start_move, start_restore, start_restore_from,
     start_restore_with, start_state_backup, state_key,
 };
+pub(crate) use start::{start_backup_for_copy, stopped_by_backup_for_copy};
 
 pub(crate) use arrival::arriving_specs;
 pub use automatic::{CLOCK_JUMP_MIN, Scan, apply_move};

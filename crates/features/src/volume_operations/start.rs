@@ -12,7 +12,8 @@ use control::volume_moves::group::{Group, current_copies, hosts, locate, unfinis
 use control::volume_moves::{Targets, require_reachable, require_upgraded_managers};
 use model::{
     BackupMethod, Feature, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger,
-    OperationVolume, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
+    OperationVolume, ServiceName, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId,
+    VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,8 +126,7 @@ pub fn start_backup(
     create(snapshot, plan_backup(snapshot, name, id, now)?, now)
 }
 
-/// Like [`start_backup`], for a stack copy. The copy starts on the files and not on the dump that a backup command
-/// writes, so the tasks are stopped instead of running that command.
+/// Like [`start_backup`], for a stack copy.
 pub(crate) fn start_backup_for_copy(
     snapshot: &Snapshot,
     name: &VolumeName,
@@ -134,10 +134,40 @@ pub(crate) fn start_backup_for_copy(
     now: Timestamp,
 ) -> Result<Started, OperationError> {
     let mut operation = VolumeOperation { trigger: OperationTrigger::Copy, ..plan_backup(snapshot, name, id, now)? };
-    if let OperationKind::Backup(method @ BackupMethod::Command { .. }) = &mut operation.kind {
-        *method = BackupMethod::Stop;
+    if matches!(&operation.kind, OperationKind::Backup(method) if stops_for_copy(method)) {
+        operation.kind = OperationKind::Backup(BackupMethod::Stop);
     }
     create(snapshot, operation, now)
+}
+
+/// Returns the services whose tasks [`start_backup_for_copy`] stops, even if it first has to wait for another
+/// operation. A backup does not stop a job, but waits for it.
+pub(crate) fn stopped_by_backup_for_copy(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<ServiceName> {
+    let Ok((source, group)) = backup_source(snapshot, name) else { return BTreeSet::new() };
+    if !settings::method(&group).is_ok_and(|method| stops_for_copy(&method)) {
+        return BTreeSet::new();
+    }
+    let tasks = group.volumes.iter().flat_map(|volume| snapshot.tasks_mounting(volume));
+    tasks
+        .filter(|task| task.node_id.as_ref() == Some(&source.node) && task.job_iteration.is_none())
+        .filter(|task| task.should_run() && !task.status.state.is_terminal())
+        .map(|task| task.service_name.clone())
+        .collect_set()
+}
+
+/// A stack copy starts on the files and not on the dump that a backup command writes, so its backup stops the tasks
+/// instead of running that command.
+fn stops_for_copy(method: &BackupMethod) -> bool {
+    matches!(method, BackupMethod::Stop | BackupMethod::Command { .. })
+}
+
+/// Returns the copy of the volume that a backup reads, and its group.
+fn backup_source<'a>(snapshot: &'a Snapshot, name: &VolumeName) -> Result<(VolumeCopy, Group<'a>), OperationError> {
+    let volume = locate(snapshot, name);
+    let remedy = "backups are stored by volume name, so give each service's volume its own name";
+    let source = only_copy(snapshot, &volume, &relevant_copies(snapshot, &volume), remedy)?;
+    let group = Group::of(snapshot, name, Some(&source.node))?;
+    Ok((source.clone(), group))
 }
 
 pub(super) fn plan_backup(
@@ -146,16 +176,13 @@ pub(super) fn plan_backup(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<VolumeOperation, OperationError> {
-    let volume = locate(snapshot, name);
-    let remedy = "backups are stored by volume name, so give each service's volume its own name";
-    let source = only_copy(snapshot, &volume, &relevant_copies(snapshot, &volume), remedy)?;
-    let group = Group::of(snapshot, name, Some(&source.node))?;
+    let (source, group) = backup_source(snapshot, name)?;
     require_idle(snapshot, &group.volumes)?;
     credentials(snapshot).map_err(Invalid)?;
-    require_reachable(snapshot, &source.node, host(source))
+    require_reachable(snapshot, &source.node, host(&source))
         .map_err(|reason| Conflict(format!("cannot back up volume {name}: {reason}")))?;
     let kind = OperationKind::Backup(settings::method(&group).map_err(Invalid)?);
-    Ok(VolumeOperation { source: Some(source.node.clone()), ..new_operation(id, kind, &group.volumes, now) })
+    Ok(VolumeOperation { source: Some(source.node), ..new_operation(id, kind, &group.volumes, now) })
 }
 
 /// Starts to restore a volume, and the volumes that are linked to it, from the newest backup at or before `at`. Without
