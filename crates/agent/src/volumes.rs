@@ -15,8 +15,8 @@ use engine::staging::{self, StagingOutcome};
 use engine::{Engine, NewBackup, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::{
-    BackupPass, CopyPass, RegistryAuth, TaskState, TransferProgress, VolumeCall, VolumeFailure, VolumeName,
-    VolumeRequest, VolumeResponse, VolumeUsage, persisted,
+    BackupPass, CopyPass, RegistryAuth, STACK_LABEL, TaskState, TransferProgress, VolumeCall, VolumeFailure,
+    VolumeName, VolumeRequest, VolumeResponse, VolumeUsage, persisted,
 };
 use seams::Tasks;
 use std::collections::BTreeMap;
@@ -111,13 +111,16 @@ pub(crate) async fn serve(
 fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
     use VolumeRequest as R;
     match request {
-        R::Progress { .. } | R::CheckTasks { .. } | R::Pull { .. } | R::RunCommand { .. } => Vec::new(),
+        R::Progress { .. } | R::CheckTasks { .. } | R::Pull { .. } | R::RunCommand { .. } | R::ListOfStack { .. } => {
+            Vec::new()
+        }
         R::Inspect { volumes, .. } => volumes.iter().collect(),
         R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
         R::Activate { volume, staging } => vec![volume, &staging.name],
         R::Receive { staging, .. } | R::Restore { staging, .. } => vec![&staging.name],
         R::Send { volume, .. }
         | R::Remove { volume }
+        | R::RemoveOfStack { volume, .. }
         | R::Backup { volume, .. }
         | R::ListBackups { volume, .. }
         | R::ExpireBackups { volume, .. } => vec![volume],
@@ -185,6 +188,11 @@ async fn execute(
             staging::discard(engine, &volume, &staging, directory_id.as_deref(), work).await.map(staging_response)
         }
         VolumeRequest::Remove { volume } => remove(node, &volume).await.map(done),
+        VolumeRequest::ListOfStack { stack } => {
+            let found = engine.volumes_with_label(STACK_LABEL, &stack).await?.into_iter();
+            Ok(VolumeResponse::OfStack(found.map(|(name, state)| (name, state.unsupported.is_none())).collect_map()))
+        }
+        VolumeRequest::RemoveOfStack { stack, volume } => remove_of_stack(node, &stack, &volume).await.map(done),
         VolumeRequest::RunCommand { task, command } => command::run(node, &task, command).await.map(done),
         VolumeRequest::Backup { volume, repository, swarm, pass, time, create_repository } => {
             if pass == BackupPass::Stopped {
@@ -290,6 +298,18 @@ async fn remove(node: &RequestContext, volume: &VolumeName) -> Result<(), Volume
     node.context.volume_calls.sizes.forget(volume);
     node.context.keepers.release(volume).await;
     engine.volume_remove(volume).await
+}
+
+/// Removes a volume only if the stack created it and its data is on this node alone.
+async fn remove_of_stack(node: &RequestContext, stack: &str, volume: &VolumeName) -> Result<(), VolumeFailure> {
+    let Some(state) = node.context.engine.volume(volume).await? else { return Ok(()) };
+    if state.labels.get(STACK_LABEL).is_none_or(|owner| owner != stack) || state.unsupported.is_some() {
+        return Err(VolumeFailure::permanent(format!(
+            "it lacks the label of stack {stack}, or has a driver or driver options; to delete it anyway, run `docker \
+             volume rm` on the node"
+        )));
+    }
+    remove(node, volume).await
 }
 
 fn check_removable(node: &RequestContext, volume: &VolumeName, user: &VolumeUser) -> Result<(), VolumeFailure> {

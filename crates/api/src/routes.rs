@@ -10,7 +10,7 @@ use crate::extensions::drills;
 use crate::extensions::pushed_images;
 use crate::extensions::stack_copies;
 use crate::extensions::stats;
-use crate::extensions::volumes::{operations, records};
+use crate::extensions::volumes::{operations, records, unrecorded};
 use crate::extensions::{access, access_log, route_dns, route_list};
 use crate::extensions::{alerts, bulk, stack_deploy, stack_history};
 use crate::handlers::logs::LogTarget;
@@ -233,6 +233,8 @@ pub static TABLE: &[ApiRoute] = &[
     })),
     // The history comes from a config, so it has the audience of configs.
     read("GET", "/swarmlite/stacks/{id}/history", Plan, |api, r, id| Box::pin(stack_history::list(api, r, id))),
+    read("GET", "/swarmlite/stacks/{id}/volumes", Admin, |api, r, id| Box::pin(unrecorded::list(api, r, id))),
+    write("DELETE", "/swarmlite/stacks/{id}/volumes", Admin, |api, r, id| Box::pin(unrecorded::remove(api, r, id))),
     read("GET", "/swarmlite/stack-copies", View, |api, r, _| Box::pin(stack_copies::list(api, r))),
     read("GET", "/swarmlite/stack-copies/{id}", View, |api, r, id| Box::pin(stack_copies::inspect(api, r, id))),
     write("POST", "/swarmlite/stack-copies/{id}/prepare", Deploy, |api, r, id| {

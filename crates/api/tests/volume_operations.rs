@@ -267,6 +267,26 @@ async fn labels_come_from_the_current_copy() {
     fails(&world.get("/swarmlite/volumes/rows/labels").await, 502, "node host1: the node is not ready");
 }
 
+#[tokio::test(start_paused = true)]
+async fn volumes_of_a_stack_are_deleted_only_if_nothing_else_uses_them() {
+    let world = swarm().await;
+    let volumes = ["cache", "rows"].map(|name| (name.parse().expect("a name"), true));
+    respond(&world, 1, VolumeResponse::OfStack(volumes.into()));
+    change_node(&world, 2, |node| node.description.as_mut().expect("a description").reads_format = 4).await;
+    let list = world.get("/swarmlite/stacks/shop/volumes").await.ok(200).json();
+    assert_eq!(list["Volumes"][0]["KeepReason"], "");
+    assert_eq!(list["Volumes"][1]["KeepReason"], "service db also mounts it, and is not in the stack");
+    // host2 is too old, and host3 does not respond.
+    assert_eq!(list["Unsearched"].as_array().map(Vec::len), Some(2), "{list}");
+
+    world.swarm.volume_requests.lock().clear();
+    let path = |name: &str| format!("/swarmlite/stacks/shop/volumes?name={name}&node={}", node_id(1));
+    fails(&world.call("DELETE", &path("rows"), None).await, 409, "service db mounts it");
+    world.call("DELETE", &path("cache"), None).await.ok(200);
+    let removal = VolumeRequest::RemoveOfStack { stack: "shop".into(), volume: "cache".parse().expect("a name") };
+    assert_eq!(*world.swarm.volume_requests.lock(), [(node_id(1), removal)]);
+}
+
 #[tokio::test]
 async fn move_has_no_outcome_until_its_tasks_run() {
     let world = swarm().await;

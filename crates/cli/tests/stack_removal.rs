@@ -1,10 +1,13 @@
-//! Tests of `stack rm --volumes` and of removing stack copies, with the real binary against a fake daemon.
+//! Tests of `stack rm --volumes` and of removing stack copies, with the real binary against a fake or a real daemon.
 
+use crate::stack_copies::Swarm;
 use crate::support::{FakeDaemon, Reply, with_input};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 const LABEL: &str = "com.docker.stack.namespace";
 const COPY: &str = "GET /swarmlite/stack-copies/a";
+const SEARCH: &str = "GET /swarmlite/stacks/a/volumes";
 
 /// Returns a service of `stack`. Each mount names a volume, and whether the stack defines it.
 fn service(stack: &str, name: &str, mounts: &[(&str, bool)]) -> Value {
@@ -53,7 +56,7 @@ async fn only_the_stacks_own_volumes_are_deleted_after_confirmation() {
         assert_eq!(deleted(&daemon), expected, "{run:?}");
         assert_eq!(run.code == Some(0), !expected.is_empty(), "{run:?}");
         assert!(run.stdout.contains("Backups are kept.\n  a_rows\nAre you sure"), "{run:?}");
-        for note in ["a_external: it is external", "a_shared: service a_b_db", "their data: a_{{.Node.ID}}."] {
+        for note in ["a_external: it is external", "a_shared: service a_b_db", "any unpinned volumes of stack a"] {
             assert!(run.stderr.contains(note), "{note}: {run:?}");
         }
     }
@@ -70,6 +73,80 @@ async fn volumes_of_a_removed_stack_need_its_label_on_their_node() {
     let run = daemon.run(&["stack", "rm", "--volumes", "--force", "a"]).await;
     assert_eq!(deleted(&daemon), ["a_rows"]);
     assert!(run.code == Some(1) && run.stderr.contains("a_lost: it is unknown"), "{run:?}");
+}
+
+#[tokio::test]
+async fn volumes_without_a_record_are_deleted_or_named() {
+    let node = |name: &str| json!({"ID": name, "Hostname": name});
+    let volume = |name: &str, reason: &str| json!({"Name": name, "Node": node("h1"), "KeepReason": reason});
+    let before = json!({"Volumes": [volume("a_cache", ""), volume("a_old", "it is external")]});
+    let after = json!({
+        "Volumes": [volume("a_cache", ""), volume("a_late", ""), volume("a_old", "")],
+        "Unsearched": [{"Node": node("h2"), "Error": "the node is not ready"}],
+    });
+    for (flags, expected) in [(vec![], vec!["a_cache"]), (vec!["--force"], vec!["a_cache", "a_late"])] {
+        let daemon = daemon(&[], &[])
+            .on(SEARCH, Reply::json(before.clone()))
+            .on(SEARCH, Reply::json(after.clone()))
+            .on("DELETE /swarmlite/stacks/a/volumes", Reply::json(json!({})));
+        let args = [vec!["stack", "rm", "--volumes", "a"], flags.clone()].concat();
+        let run = with_input(&daemon, &args, if flags.is_empty() { "y\n" } else { "" }.as_bytes()).await;
+        let expected: Vec<String> = expected.iter().map(|name| format!("volumes?name={name}&node=h1")).collect();
+        assert_eq!((deleted(&daemon), run.code), (expected, Some(0)), "{run:?}");
+        assert_eq!(run.stdout.contains("Backups are kept.\n  a_cache\nAre you sure"), flags.is_empty(), "{run:?}");
+        assert_eq!(run.stderr.contains("Keeping volume a_late on node h1"), flags.is_empty(), "{run:?}");
+        for note in ["Keeping volume a_old: it is external", "stack a on node h2: the node is not ready"] {
+            assert!(run.stderr.contains(note), "{note}: {run:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn unpinned_volumes_are_found_on_the_node_by_their_label() {
+    const OWN: &str = "services:
+  job: {image: app, volumes: ['slot:/slot'], deploy: {mode: replicated-job}}
+  each:
+    image: app
+    volumes: ['cache:/cache', 'shared:/shared', 'remote:/remote']
+    deploy: {mode: global, update_config: {monitor: 10ms}}
+volumes:
+  slot: {name: 'a_slot-{{.Task.Slot}}'}
+  cache: {}
+  shared: {name: 'shared-{{.Node.ID}}'}
+  remote: {driver_opts: {type: nfs, device: ':/remote'}}
+";
+    const OTHER: &str = "services:
+  each:
+    image: app
+    volumes: ['cache:/cache', 'shared:/shared']
+    deploy: {mode: global, update_config: {monitor: 10ms}}
+volumes:
+  cache: {}
+  shared: {name: 'shared-{{.Task.Slot}}'}
+";
+    let swarm = Swarm::start("127.67.55.1").await;
+    let node = swarm.stdout("node ls -q").await.trim().to_owned();
+    swarm.ok("stack deploy --resolve-image never --detach -c - a", OWN).await;
+    // The engine creates a volume with the first container that mounts it.
+    let started = async {
+        let has_started = |line: &&str| line.starts_with("Running") || line.starts_with("Complete");
+        while swarm.stdout("stack ps --format {{.CurrentState}} a").await.lines().filter(has_started).count() < 2 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), started).await.expect("the tasks start");
+    swarm.ok("stack deploy --resolve-image never --wait -c - a_b", OTHER).await;
+
+    let run = swarm.ok("stack rm --volumes --force a", "").await;
+    let deleted = run.stdout.lines().filter_map(|line| line.strip_prefix("Deleted volume ")?.split(' ').next());
+    assert_eq!(deleted.collect::<Vec<_>>(), ["a_cache", format!("a_slot-{node}").as_str()], "{run:?}");
+    for note in [format!("shared-{node}: service a_b_each"), "a_remote: it has a driver".to_owned()] {
+        assert!(run.stderr.contains(&note), "{note}: {run:?}");
+    }
+
+    swarm.ok("stack rm --detach=false a_b", "").await;
+    let run = swarm.ok("stack rm --volumes --force a_b", "").await;
+    assert!(run.stdout.starts_with("Deleted volume a_b_cache ") && run.stdout.lines().count() == 1, "{run:?}");
 }
 
 #[tokio::test]

@@ -330,6 +330,7 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::Restore { .. } => "restore",
         VolumeRequest::ExpireBackups { verify: true, .. } => "verify-and-expire",
         VolumeRequest::ExpireBackups { .. } => "expire",
+        VolumeRequest::ListOfStack { .. } | VolumeRequest::RemoveOfStack { .. } => "of-stack",
     }
 }
 

@@ -132,8 +132,9 @@ pub use unsupported::{
 };
 pub use validation::{ValidateRequest, ValidateResponse, ValidationError};
 pub use volume::{
-    BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, SwarmVolume, VolumeBackup, VolumeCopy, VolumeMovePlan,
-    VolumeMoveRequest, VolumeNode, VolumeOperation, VolumeRestoreRequest, VolumeRevertRequest,
+    BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, StackVolume, StackVolumeList, SwarmVolume,
+    UnsearchedNode, VolumeBackup, VolumeCopy, VolumeMovePlan, VolumeMoveRequest, VolumeNode, VolumeOperation,
+    VolumeRestoreRequest, VolumeRevertRequest,
 };
 pub use watch::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 pub use wire::{ObjectVersion, TlsInfo};

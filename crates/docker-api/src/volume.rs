@@ -15,6 +15,8 @@
 //! | `POST /swarmlite/volumes/{name}/revert` | admin | [`VolumeRevertRequest`] | [`VolumeOperation`] |
 //! | `GET /swarmlite/volumes/{name}/backups` | admin | | array of [`VolumeBackup`], oldest first |
 //! | `GET /swarmlite/volumes/{name}/labels` | admin | | object with the labels that all current copies have |
+//! | `GET /swarmlite/stacks/{name}/volumes` | admin | | [`StackVolumeList`] |
+//! | `DELETE /swarmlite/stacks/{name}/volumes` | admin | `?name=VOLUME&node=NODE` | empty, once it is deleted |
 //! | `GET /swarmlite/volume-operations` | viewer | `?volume=NAME` | array of [`VolumeOperation`], newest first |
 //! | `GET /swarmlite/volume-operations/{id}` | viewer | | [`VolumeOperation`] |
 //! | `POST /swarmlite/volume-operations/{id}/cancel` | admin | | [`VolumeOperation`] |
@@ -88,6 +90,32 @@ bodies! {
         "State" state: String;
         /// `active`, `pause` or `drain`. Empty for a removed node.
         "Availability" availability: String;
+    }
+
+    /// The volumes that have a stack's label on the nodes, with or without a record.
+    pub struct StackVolumeList {
+        /// One entry for each volume and node.
+        "Volumes" volumes: Vec<StackVolume>;
+        /// The nodes that could not list their volumes.
+        "Unsearched" unsearched: Vec<UnsearchedNode>;
+    }
+
+    /// A volume that has a stack's label on one node.
+    pub struct StackVolume {
+        /// The volume's name.
+        "Name" name: String;
+        /// The node.
+        "Node" node: VolumeNode;
+        /// Why the volume must stay even after the stack's services are gone, or empty.
+        "KeepReason" keep_reason: String;
+    }
+
+    /// A node that could not list its volumes.
+    pub struct UnsearchedNode {
+        /// The node.
+        "Node" node: VolumeNode;
+        /// The cause.
+        "Error" error: String;
     }
 
     /// The schedule and the results of the backups of a volume.

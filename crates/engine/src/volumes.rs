@@ -97,6 +97,9 @@ pub struct VolumeWork {
 pub trait Volumes: Send + Sync + 'static {
     /// Returns a volume's properties, or `None` if it does not exist.
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure>;
+    /// Lists the volumes whose label `key` has this value.
+    async fn volumes_with_label(&self, key: &str, value: &str)
+    -> Result<Vec<(VolumeName, VolumeState)>, VolumeFailure>;
     /// Creates an empty local volume. Succeeds without a change if it exists.
     async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure>;
     /// Removes a volume that no container mounts, and its keepers. Succeeds if it does not exist.

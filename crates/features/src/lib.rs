@@ -17,4 +17,5 @@ pub mod drills;
 pub mod image_access;
 pub mod route_dns;
 pub mod stack_copies;
+pub mod stack_volumes;
 pub mod volume_operations;

@@ -76,6 +76,7 @@ features! {
     NewerProtectedFields: 5, "the newer stored fields that protect data";
     CopyNames: 5, "keeping the names of a stack copy inside the copy";
     ProxyProbes: 5, "probes of the proxy nodes";
+    StackVolumes: 5, "finding the volumes of a stack by their label";
 }
 
 /// The error for a request that needs a feature that a node lacks.

@@ -175,6 +175,20 @@ pub enum VolumeRequest {
         #[serde(default)]
         verify: bool,
     },
+    /// Lists the volumes that have a stack's label. Returns [`VolumeResponse::OfStack`]. Needs
+    /// [`crate::Feature::StackVolumes`].
+    ListOfStack {
+        /// The stack.
+        stack: String,
+    },
+    /// Like [`VolumeRequest::Remove`], but fails unless the volume has the stack's label and is plain (see
+    /// [`VolumeResponse::OfStack`]). Needs [`crate::Feature::StackVolumes`].
+    RemoveOfStack {
+        /// The stack.
+        stack: String,
+        /// The volume.
+        volume: VolumeName,
+    },
 }
 
 /// The kind of a copy pass. A move copies a volume in several passes.
@@ -263,6 +277,8 @@ pub enum VolumeResponse {
     BackedUp(BackupInfo),
     /// A volume's backups, oldest first.
     Backups(Vec<BackupInfo>),
+    /// The volumes of a stack, and whether each is *plain*: of the `local` driver, without options.
+    OfStack(BTreeMap<VolumeName, bool>),
 }
 
 /// The size and the properties of a volume on one node.

@@ -10,7 +10,7 @@ mod directories;
 mod keeper;
 mod threads;
 
-use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
+use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, label_filters, observe};
 use crate::volumes::{FreeSpace, check_volume_name, no_such_volume, unsupported_reason};
 use crate::{
     DiskSpace, Engine as _, EngineError, NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState,
@@ -120,6 +120,10 @@ impl DockerEngine {
     }
 }
 
+fn state_of(volume: Volume) -> VolumeState {
+    VolumeState { unsupported: unsupported(&volume), labels: volume.labels.into_iter().collect_map() }
+}
+
 fn unsupported(volume: &Volume) -> Option<String> {
     unsupported_reason(&volume.name, &volume.driver, !volume.options.is_empty())
 }
@@ -142,9 +146,19 @@ fn restic(access: RepositoryAccess<'_>) -> Restic {
 #[async_trait]
 impl Volumes for DockerEngine {
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure> {
-        let state =
-            |v: Volume| VolumeState { unsupported: unsupported(&v), labels: v.labels.into_iter().collect_map() };
-        Ok(self.inspect_volume(name).await?.map(state))
+        Ok(self.inspect_volume(name).await?.map(state_of))
+    }
+
+    async fn volumes_with_label(
+        &self,
+        key: &str,
+        value: &str,
+    ) -> Result<Vec<(VolumeName, VolumeState)>, VolumeFailure> {
+        let client = self.client().await?;
+        let filters = label_filters(&format!("{key}={value}")).into_iter().collect();
+        let call = client.list_volumes(Some(query::ListVolumesOptionsBuilder::new().filters(&filters).build()));
+        let listed = self.call_with_timeout("list volumes", READ_TIMEOUT, call).await?.volumes.unwrap_or_default();
+        Ok(listed.into_iter().filter_map(|v| Some((v.name.parse::<VolumeName>().ok()?, state_of(v)))).collect())
     }
 
     async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure> {

@@ -213,6 +213,18 @@ impl Volumes for EmbeddedEngine {
         self.volume_call(|table| Ok(table.by_name.get(name.as_str()).map(|record| record.state.clone()))).await
     }
 
+    async fn volumes_with_label(
+        &self,
+        key: &str,
+        value: &str,
+    ) -> Result<Vec<(VolumeName, VolumeState)>, VolumeFailure> {
+        self.volume_call(|table| {
+            let found = table.by_name.iter().filter(|(_, v)| v.state.labels.get(key).is_some_and(|own| own == value));
+            Ok(found.filter_map(|(name, v)| Some((name.parse::<VolumeName>().ok()?, v.state.clone()))).collect())
+        })
+        .await
+    }
+
     async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure> {
         self.volume_call(|table| {
             table.create(name.as_str(), VolumeState { labels: labels.clone(), unsupported: None });

@@ -6,3 +6,4 @@ pub(crate) mod operations;
 pub(crate) mod plan;
 pub(crate) mod records;
 pub(crate) mod restore_plan;
+pub(crate) mod unrecorded;

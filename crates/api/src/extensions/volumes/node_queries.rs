@@ -126,7 +126,7 @@ async fn done_bytes(api: &Api, state: &Snapshot, operation: &VolumeOperation) ->
 }
 
 /// Runs the calls concurrently, and returns the results that arrive within `limit`.
-async fn collect_within<T>(limit: Duration, calls: Vec<impl Future<Output = Option<T>>>) -> Vec<T> {
+pub(super) async fn collect_within<T>(limit: Duration, calls: Vec<impl Future<Output = Option<T>>>) -> Vec<T> {
     let results = stream::iter(calls).buffer_unordered(CONCURRENT_CALLS_MAX).take_until(sleep(limit));
     results.collect::<Vec<_>>().await.into_iter().flatten().collect()
 }

@@ -1,6 +1,7 @@
 //! The `stack rm` command.
 
 mod copy;
+mod unrecorded;
 mod volumes;
 
 use super::{list_in_stack, stack_name};
@@ -72,7 +73,7 @@ pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
     validate(ctx, &objects).await?;
     for Removal { stack, volumes, copy, .. } in &removals {
         let of_copy = copy.iter().flat_map(|copy| &copy.volumes).map(|volume| volume.name.as_str());
-        let names = volumes.volumes.iter().map(|volume| volume.name.as_str()).chain(of_copy);
+        let names = volumes.names.iter().map(String::as_str).chain(of_copy);
         confirm(ctx, stack, names.collect(), args).await?;
     }
 
@@ -101,7 +102,7 @@ pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
 }
 
 async fn find<'a>(ctx: &Context, stack: &'a str, args: &RmArgs) -> Result<Removal<'a>, CliError> {
-    let volumes = volumes::StackVolumes { volumes: Vec::new(), is_complete: true };
+    let volumes = volumes::StackVolumes::default();
     let mut removal = Removal { stack, objects: Vec::new(), volumes, copy: None };
     if args.volumes {
         removal.copy = copy::find(ctx, stack).await?;
@@ -164,7 +165,7 @@ async fn finish(
     if let Some(found) = copy {
         return copy::remove(ctx, stack, found, args.timeout).await;
     }
-    if objects.is_empty() && volumes.volumes.is_empty() {
+    if objects.is_empty() && volumes.names.is_empty() {
         // As in Docker, this is not an error.
         ctx.note(format_args!("Nothing found in stack: {stack}"));
     } else if !args.detach || args.volumes {
@@ -182,8 +183,11 @@ async fn finish(
     if !args.volumes {
         copy::note_remaining_volumes(ctx, stack).await;
     }
-    volume::delete_all(ctx, &volumes.volumes).await?;
-    if volumes.is_complete { Ok(()) } else { Err(CliError::Silent(1)) }
+    volume::delete_all(ctx, &volumes.recorded).await?;
+    if volumes.may_search {
+        unrecorded::delete(ctx, stack, &volumes.kept, (!args.force).then_some(&volumes.names)).await?;
+    }
+    if volumes.has_unknown_owner { Err(CliError::Silent(1)) } else { Ok(()) }
 }
 
 /// Asks the user before volumes are deleted, and fails unless the answer is yes.

@@ -2,8 +2,10 @@
 //!
 //! A name proves nothing: `a_b_data` can belong to stack `a` or to stack `a_b`, or be external. A volume belongs to the
 //! stack if a mount of one of its services gives the volume the stack's label. If no mount names the volume, because
-//! the name is a template or the service was removed, the volume must have that label on its node.
+//! the name is a template or the service was removed, the volume must have that label on its node. So must every
+//! volume that the swarm has no record of.
 
+use super::unrecorded;
 use crate::client::{ClientError, escape};
 use crate::context::Context;
 use crate::error::CliError;
@@ -12,15 +14,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The service that a record lists for a volume that was restored before any service used it.
 const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
-/// The template values that give each node or task a separate volume.
-const UNPINNED_VALUES: [&str; 3] = [".Node.", ".Task.ID", ".Task.Name"];
 
 /// The volumes of a stack.
+#[derive(Default)]
 pub(super) struct StackVolumes {
-    /// The volumes to delete.
-    pub(super) volumes: Vec<SwarmVolume>,
-    /// False if a volume is kept because its owner could not be determined.
-    pub(super) is_complete: bool,
+    /// The records of the volumes to delete.
+    pub(super) recorded: Vec<SwarmVolume>,
+    /// The names of all volumes to delete, with or without a record.
+    pub(super) names: BTreeSet<String>,
+    /// The volumes that the user has been told will stay.
+    pub(super) kept: BTreeSet<String>,
+    /// Whether the user may search the nodes for volumes.
+    pub(super) may_search: bool,
+    /// True if a volume is kept because its owner could not be determined.
+    pub(super) has_unknown_owner: bool,
 }
 
 /// Returns the volumes that only the stack uses and that it created. Prints why its other volumes are kept.
@@ -40,47 +47,61 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
         volume.name.starts_with(&prefix) || !mounts_of(volume).is_empty() || writers(volume).any(is_own_service)
     };
     let related: Vec<&SwarmVolume> = records.iter().filter(is_related).collect();
-    if !own.is_empty() || !related.is_empty() {
-        require_unlimited_user(ctx, stack).await?;
+    if !is_administrator(ctx).await? {
+        // Such a user could remove the services, but not the volumes.
+        if !own.is_empty() || !related.is_empty() {
+            return Err(CliError::text(format!(
+                "cannot delete the volumes of stack {stack}: only an administrator can do that, unless the stack is a \
+                 copy; omit --volumes, or ask an administrator. Nothing was removed"
+            )));
+        }
+        unrecorded::note_unsearched(ctx, stack, "the nodes", "only an administrator can delete them");
+        return Ok(StackVolumes::default());
     }
 
-    let mut found = StackVolumes { volumes: Vec::new(), is_complete: true };
+    let mut found = StackVolumes { may_search: true, ..StackVolumes::default() };
+    let mut kept = BTreeSet::new();
+    let mut keep = |name: &str, reason: &str| {
+        if kept.insert(name.to_owned()) {
+            ctx.note(format_args!("Keeping volume {name}: {reason}"));
+        }
+    };
     for volume in related {
         let (name, mounts) = (&volume.name, mounts_of(volume));
-        let keep = |reason: &str| ctx.note(format_args!("Keeping volume {name}: {reason}"));
         let user = others.iter().find(|service| volume_mounts(service).any(|mount| mount.source == *name));
         let outsider =
             user.map(|service| service.spec.name.as_str()).or_else(|| writers(volume).find(|w| !is_own_service(w)));
         if let Some(outsider) = outsider {
             if !mounts.is_empty() || writers(volume).any(is_own_service) {
-                keep(&format!("service {outsider} has also used it, and is not in the stack"));
+                keep(name, &format!("service {outsider} has also used it, and is not in the stack"));
             }
         } else if mounts.iter().any(|mount| is_defined_by(mount, stack)) {
-            found.volumes.push(volume.clone());
+            found.recorded.push(volume.clone());
         } else if !mounts.is_empty() {
-            keep("it is external");
+            keep(name, "it is external");
         } else {
             let advice = "to delete it anyway, use `swarmlite volume rm`";
             match labels_on_node(ctx, name).await {
-                Ok(labels) if has_label(&labels, stack) => found.volumes.push(volume.clone()),
+                Ok(labels) if has_label(&labels, stack) => found.recorded.push(volume.clone()),
                 Ok(labels) if labels.contains_key(stack::STACK_LABEL) => {}
-                Ok(_) => keep(&format!("it lacks the stack's label, so it may be external; {advice}")),
+                Ok(_) => keep(name, &format!("it lacks the stack's label, so it may be external; {advice}")),
                 Err(error) => {
-                    found.is_complete = false;
-                    keep(&format!("it is unknown whether the stack created it ({error}); {advice}"));
+                    found.has_unknown_owner = true;
+                    keep(name, &format!("it is unknown whether the stack created it ({error}); {advice}"));
                 }
             }
         }
     }
-    found.volumes.iter().try_for_each(check_removable)?;
-    let unpinned = unpinned_volumes(&own, &records, stack);
-    if !unpinned.is_empty() {
-        ctx.note(format_args!(
-            "Note: these volumes are not pinned to a node or have not been used, so the swarm does not know which \
-             nodes have their data: {}. To delete that data, run `docker volume rm` on each node that has it.",
-            Vec::from_iter(unpinned).join(", ")
-        ));
+    found.recorded.iter().try_for_each(check_removable)?;
+    found.names.extend(found.recorded.iter().map(|volume| volume.name.clone()));
+
+    let mut labeled = unrecorded::search(ctx, stack).await?.unwrap_or_default().volumes;
+    labeled.retain(|volume| !found.names.contains(&volume.name));
+    for volume in labeled.iter().filter(|volume| !volume.keep_reason.is_empty()) {
+        keep(&volume.name, &volume.keep_reason);
     }
+    found.names.extend(labeled.into_iter().map(|volume| volume.name).filter(|name| !kept.contains(name)));
+    found.kept = kept;
     Ok(found)
 }
 
@@ -101,20 +122,12 @@ fn check_removable(volume: &SwarmVolume) -> Result<(), CliError> {
     )))
 }
 
-/// Fails if a grant limits the user to some stacks. Such a user could remove the services, but not the volumes.
-async fn require_unlimited_user(ctx: &Context, stack: &str) -> Result<(), CliError> {
-    let role = match ctx.client.get::<AccessGrant>("/swarmlite/whoami", &[]).await {
+async fn is_administrator(ctx: &Context) -> Result<bool, ClientError> {
+    match ctx.client.get::<AccessGrant>("/swarmlite/whoami", &[]).await {
         // Earlier releases have no grants.
-        Err(ClientError::Daemon { status: 404, .. }) => return Ok(()),
-        own => own?.role,
-    };
-    if role == "admin" {
-        return Ok(());
+        Err(ClientError::Daemon { status: 404, .. }) => Ok(true),
+        own => Ok(own?.role == "admin"),
     }
-    Err(CliError::text(format!(
-        "cannot delete the volumes of stack {stack}: only an administrator can do that, unless the stack is a copy; \
-         omit --volumes, or ask an administrator. Nothing was removed"
-    )))
 }
 
 async fn labels_on_node(ctx: &Context, volume: &str) -> Result<BTreeMap<String, String>, String> {
@@ -124,29 +137,6 @@ async fn labels_on_node(ctx: &Context, volume: &str) -> Result<BTreeMap<String, 
         Err(ClientError::Daemon { message, .. }) => Err(message),
         Err(error) => Err(error.to_string()),
     }
-}
-
-/// Returns the names, or the templates, of the stack's volumes that can have data on nodes that no record lists.
-fn unpinned_volumes<'a>(services: &[&'a Service], records: &[SwarmVolume], stack: &str) -> BTreeSet<&'a str> {
-    let mut names = BTreeSet::new();
-    for service in services.iter().copied() {
-        let mode = &service.spec.mode;
-        let is_global = mode.global.is_some() || mode.global_job.is_some();
-        let has_replicas = mode.replicated.as_ref().and_then(|mode| mode.replicas) > Some(1);
-        for mount in volume_mounts(service).filter(|mount| is_defined_by(mount, stack)) {
-            let source = mount.source.as_str();
-            let is_pinned = if source.contains("{{") {
-                let is_shared = has_replicas && !source.contains(".Task.Slot");
-                !is_shared && !UNPINNED_VALUES.iter().any(|value| source.contains(value))
-            } else {
-                !has_replicas && records.iter().any(|volume| volume.name == source)
-            };
-            if is_global || !is_pinned {
-                names.insert(source);
-            }
-        }
-    }
-    names
 }
 
 /// Returns the service's mounts of named volumes.
