@@ -10,7 +10,7 @@ use std::time::Duration;
 use swarmlite_tests::{Outcome, programs, wait};
 
 /// How long the swarm may take to clean up.
-pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Lists a host's rules, links, mounts and files, except the saved logs of removed tasks. `$1` is the data directory.
 const INVENTORY_SCRIPT: &str = "nft list ruleset; ip address; ip route show table all; ip neighbor show nud permanent
