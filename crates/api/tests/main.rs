@@ -21,6 +21,7 @@ mod exec;
 mod extensions;
 mod fields;
 mod http;
+mod hung_engine;
 mod import;
 mod lock;
 #[path = "support/log.rs"]

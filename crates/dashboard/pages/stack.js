@@ -54,9 +54,11 @@ export function stack(main, name) {
     copyNote.hidden = !copy;
   });
   const stopRedrawing = redrawOnChange(["network", "secret", "config"], panel, async () => {
-    const filter = api.filterQuery({ label: [`${api.STACK_LABEL}=${name}`] });
+    const label = [`${api.STACK_LABEL}=${name}`];
+    const filter = api.filterQuery({ label });
+    const inSwarm = api.filterQuery({ label, scope: ["swarm"] });
     const [networks, secrets, configs] = await Promise.all([
-      api.get(`/networks?${filter}`), api.get(`/secrets?${filter}`), may("readConfigs") ? api.get(`/configs?${filter}`) : [],
+      api.get(`/networks?${inSwarm}`), api.get(`/secrets?${filter}`), may("readConfigs") ? api.get(`/configs?${filter}`) : [],
     ]);
     /** @type {[string, string, any[]][]} */
     const kinds = [["Networks", "networks", networks], ["Secrets", "secrets", secrets], ["Configs", "secrets", configs]];

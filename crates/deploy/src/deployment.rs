@@ -10,7 +10,7 @@ use crate::compare::{is_equivalent, is_stable_spec};
 use crate::context::Context;
 use crate::copy::{CopyDeployment, CopyFlags};
 use crate::error::CommandError;
-use crate::lookup::{find_network, find_secret_or_config};
+use crate::lookup::{find_network, find_network_in_any_scope, find_secret_or_config};
 use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::resolve::RegistryTimeouts;
 use crate::update::ServiceUpdate;
@@ -26,6 +26,7 @@ use docker_api::{
 use futures::future::LocalBoxFuture;
 use model::familiar_name;
 use stack::{STACK_LABEL, Stack, StackService};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The engine's predefined networks, which exist on every node.
@@ -110,6 +111,8 @@ struct Deployment<'a> {
     /// The names of the services that were created or updated.
     changed: BTreeSet<String>,
     registry_timeouts: RegistryTimeouts,
+    /// Whether the search for rebuilt images has timed out. It is then skipped for the remaining services.
+    has_engine_timed_out: Cell<bool>,
 }
 
 /// A service that is ready to be sent, with its references resolved to IDs and its image pinned.
@@ -165,7 +168,7 @@ pub fn deploy<'a>(
             copy.adapt(ctx, &mut stack).await?;
         }
         for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
-            let why = match find_network(ctx, name).await? {
+            let why = match find_network_in_any_scope(ctx, name).await? {
                 Some(network) if network.scope == "swarm" => continue,
                 Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
                 None => match crate::grant::hidden_object_advice(ctx, "network", name).await {
@@ -299,6 +302,7 @@ impl<'a> Deployment<'a> {
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
             registry_timeouts: RegistryTimeouts::default(),
+            has_engine_timed_out: Cell::new(false),
         })
     }
 

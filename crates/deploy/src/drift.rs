@@ -6,6 +6,7 @@ use super::record::{DeployedSpecs, DeploymentRecord, RecordedVersion};
 use crate::context::Context;
 use crate::error::CommandError;
 use compact::Collect;
+use docker_api::client::filters_query;
 use docker_api::{GoTime, Network, Service, ServiceSpec};
 use model::familiar_name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,8 @@ impl LiveStack {
     ) -> Result<LiveStack, CommandError> {
         let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
         if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
-            let networks: Vec<Network> = ctx.client().get("/networks", &[]).await?;
+            let in_swarm = filters_query(&[("scope".to_owned(), "swarm".to_owned())]);
+            let networks: Vec<Network> = ctx.client().get("/networks", &in_swarm).await?;
             live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect_map();
         }
         for (name, service) in services {

@@ -3,7 +3,7 @@
 use crate::Api;
 use crate::engine_proxy::attachable::TASK_LABEL;
 use crate::engine_proxy::exec::{
-    find_remote_container, name_container_for_audit, unexpected_response, with_upgrade_advice,
+    find_remote_container, name_container_for_audit, try_locally, unexpected_response, with_upgrade_advice,
 };
 use crate::engine_proxy::proxy::engine_knows;
 use crate::swarm::exec::{ArchiveAction, ExecCall, ExecError, ExecInput, ExecResponse, ExecTunnel};
@@ -132,7 +132,8 @@ async fn is_local(api: &Api, target: &str) -> bool {
     let Ok(inspect) = http::Request::get(format!("/containers/{}/json", escape(target))).body(full("")) else {
         return false;
     };
-    engine_knows(&api.send_to_engine(inspect).await.map(|response| response.map(|_| full(""))))
+    let call = async { api.send_to_engine(inspect).await.map(|response| response.map(|_| full(""))) };
+    engine_knows(&try_locally(api, target, call).await)
 }
 
 /// Streams an archive. An error aborts the response, so that the client notices that the archive is incomplete.

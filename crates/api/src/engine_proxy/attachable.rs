@@ -70,14 +70,15 @@ impl Api {
     }
 
     /// Returns whether the engine has a local network with exactly this name and the swarm does not. The local network
-    /// then takes precedence over a swarm network with a matching ID prefix.
-    pub(crate) async fn is_local_network(&self, target: &str) -> bool {
+    /// then takes precedence over a swarm network with a matching ID prefix. Fails if that depends on an engine that is
+    /// unavailable.
+    pub(crate) async fn is_local_network(&self, target: &str) -> Result<bool, Failure> {
         let is_exact = |n: &Arc<Network>| n.id.as_str() == target || n.spec.name.as_str() == target;
         if self.grant().is_some() || self.known_networks().iter().any(is_exact) {
-            return false;
+            return Ok(false);
         }
-        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
-        engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL))
+        let engine_networks = self.engine_networks().await?;
+        Ok(engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL)))
     }
 
     /// Returns the swarm networks that this node knows. A manager knows all of them, and a worker knows only those that
@@ -128,7 +129,7 @@ impl Api {
             own.and_then(|own| own.description.clone()).is_some_and(|description| description.no_networks.is_none());
         if has_networks && self.0.dry_run.is_none() {
             let appeared = async {
-                while let Ok(None) = self.backing_network_id(id).await {
+                while let Ok(None) = self.unless_engine_hangs(self.backing_network_id(id)).await {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
@@ -157,7 +158,7 @@ impl Api {
     /// Returns whether `target`, a name or ID, matches at least one engine network and every match is a backing
     /// network. A backing network still exists for a short time after its swarm network has been removed.
     pub(crate) async fn is_backing_network_only(&self, target: &str) -> bool {
-        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        let engine_networks = self.engine_networks().await.unwrap_or_default();
         let mut matching = engine_networks.iter().filter(|n| n.name == target || n.id.starts_with(target)).peekable();
         matching.peek().is_some() && matching.all(|n| n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
@@ -194,7 +195,7 @@ impl Api {
         let mut requested = sent.task_template.networks.iter().chain(&sent.networks);
         let missing = requested.find(|network| failure == Failure::not_found("network", &network.target));
         let Some(name) = missing.map(|network| network.target.as_str()) else { return Err(failure) };
-        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        let engine_networks = self.engine_networks().await.unwrap_or_default();
         let is_local =
             |n: &NetworkState| (n.name == name || n.id == name) && !n.labels.contains_key(SWARM_NETWORK_LABEL);
         let Some(local) = engine_networks.iter().find(|n| is_local(n)) else { return Err(failure) };

@@ -105,7 +105,7 @@ impl Api {
         info
     }
 
-    async fn ping_engine(&self) -> Option<HeaderMap> {
+    pub(super) async fn ping_engine(&self) -> Option<HeaderMap> {
         let ping = Request::get("/_ping").body(crate::transport::reply::full("")).ok()?;
         Some(self.send_to_engine(ping).await.ok()?.headers().clone())
     }

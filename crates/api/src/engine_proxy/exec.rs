@@ -8,6 +8,7 @@ mod id;
 pub(super) mod tunnel;
 
 use crate::Api;
+use crate::engine_proxy::attachable::SHORT_ID_LEN;
 use crate::engine_proxy::proxy::{engine_knows, is_upgrade};
 use crate::swarm::exec::{ExecCall, ExecError, ExecRequest, ExecResponse};
 use crate::transport::reply::{Reply, empty, failure, full, json, json_bytes, json_with};
@@ -22,6 +23,7 @@ use hyper::upgrade::OnUpgrade;
 use id::ExecId;
 use model::{NodeId, STACK_LABEL, Task};
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use store::Snapshot;
 
@@ -172,7 +174,7 @@ pub(crate) async fn resize(api: &Api, mut request: Request, id: &str) -> Result<
 /// container, so that only the swarm's tasks are searched.
 async fn ask_engine(api: &Api, request: &mut Request, target: &str) -> Result<Reply, Failure> {
     match api.grant() {
-        None => api.proxy(request).await,
+        None => try_locally(api, target, api.proxy(request)).await,
         Some(_) => Ok(failure(&Failure::new(404, format_args!("No such container: {target:.128}")))),
     }
 }
@@ -222,6 +224,30 @@ pub(super) fn name_container_for_audit(api: &Api, target: &str, detail: &str) {
 }
 
 // --- container lookup ---
+
+/// Runs a call to the local engine for the container `target`. Waits for a hung engine, as Docker does, unless the
+/// container belongs to a task on another node.
+pub(super) async fn try_locally(
+    api: &Api,
+    target: &str,
+    call: impl Future<Output = Result<Reply, Failure>>,
+) -> Result<Reply, Failure> {
+    let mut call = pin!(call);
+    let completed = api.unless_engine_hangs(async { Ok(call.as_mut().await) }).await;
+    match completed {
+        Ok(result) => result,
+        Err(hang) if is_remote_task(api, target) => Err(hang),
+        Err(_) => call.await,
+    }
+}
+
+/// Returns whether `target` identifies a task's container on another node. A short ID prefix does not, because it can
+/// also be the name of a local container.
+fn is_remote_task(api: &Api, target: &str) -> bool {
+    let Ok(store) = api.store() else { return false };
+    let is_remote = |node: NodeId| Some(node) != api.deps().swarm.local().node_id;
+    target.len() >= SHORT_ID_LEN && find(&store.local(), target).ok().flatten().is_some_and(|(node, _)| is_remote(node))
+}
 
 /// Returns the node and ID of a task container. Returns `None` if there is no match or this node is not a manager.
 pub(super) async fn find_remote_container(api: &Api, target: &str) -> Result<Option<(NodeId, String)>, Failure> {

@@ -138,12 +138,12 @@ impl Api {
         sender.send_request(request).await.map_err(|e| unreachable(&e))
     }
 
-    /// Fetches a JSON object from the engine.
+    /// Fetches a JSON object from the engine, unless the engine hangs.
     pub(crate) async fn engine_json(&self, path: &str) -> Result<Map<String, Value>, Failure> {
         self.engine_json_with(path, &HeaderMap::new()).await
     }
 
-    /// Fetches a JSON object from the engine, with additional request headers.
+    /// Like [`Api::engine_json`], with additional request headers.
     pub(crate) async fn engine_json_with(
         &self,
         path: &str,
@@ -164,14 +164,14 @@ impl Api {
             }
             serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))
         };
-        tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| {
+        tokio::time::timeout(JSON_TIMEOUT, self.unless_engine_hangs(fetch)).await.unwrap_or_else(|_| {
             let message = format!("the container engine did not respond to {path} within {JSON_TIMEOUT:?}");
             Err(Failure::new(502, message))
         })
     }
 }
 
-/// Returns whether the engine knows the requested object. False if the engine is unreachable or has no API.
+/// Returns whether the engine knows the requested object. False if the engine is unreachable, hangs or has no API.
 pub(crate) fn engine_knows(result: &Result<Reply, Failure>) -> bool {
     match result {
         Ok(reply) => reply.status() != StatusCode::NOT_FOUND,

@@ -5,7 +5,7 @@
 //! previous sample's time and CPU counters.
 
 use crate::Api;
-use crate::engine_proxy::exec::{find_remote_container, unexpected_response};
+use crate::engine_proxy::exec::{find_remote_container, try_locally, unexpected_response};
 use crate::engine_proxy::proxy::engine_knows;
 use crate::swarm::exec::{ExecCall, ExecRequest, ExecResponse};
 use crate::transport::reply::{Reply, json, lines, with_permit};
@@ -31,7 +31,7 @@ struct RemoteContainer {
 /// `GET /containers/{id}/stats`: tries the local engine, then the node that runs the container.
 pub(crate) async fn stats(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
     let permit = request.stream_permit.take();
-    let local = api.proxy(&mut request).await;
+    let local = try_locally(api, target, api.proxy(&mut request)).await;
     if engine_knows(&local) {
         return Ok(with_permit(local?, permit));
     }

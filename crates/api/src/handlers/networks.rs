@@ -7,7 +7,7 @@ pub(crate) mod endpoints;
 mod members;
 mod status;
 
-use crate::engine_proxy::attachable::SWARM_NETWORK_LABEL;
+use crate::engine_proxy::attachable::{SHORT_ID_LEN, SWARM_NETWORK_LABEL};
 use crate::engine_proxy::proxy::{engine_knows, rewrite_json, rewrite_list};
 use crate::swarm::networks::NetworkView;
 use crate::transport::reply::{Reply, empty, json, json_with};
@@ -62,19 +62,23 @@ pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failu
             found.map(|t| shown(docker_api::Network { peers: peers(t), ..convert::network(&t.network) })).collect()
         }
     };
-    if api.grant().is_some() {
+    if api.grant().is_some() || !filters.any("scope", |scope| scope != "swarm") {
         return Ok(json(&swarm_networks));
     }
-    let from_engine = api.proxy(&mut request).await;
-    if !engine_knows(&from_engine) && (api.store().is_ok() || !swarm_networks.is_empty()) {
+    let merge = async {
+        let from_engine = api.proxy(&mut request).await?;
+        rewrite_list(from_engine, |list| {
+            list.retain(|n| n["Labels"].get(SWARM_NETWORK_LABEL).is_none());
+            list.splice(0..0, swarm_networks.iter().cloned());
+        })
+        .await
+    };
+    let merged = api.unless_engine_hangs(merge).await;
+    if !engine_knows(&merged) && (api.store().is_ok() || !swarm_networks.is_empty()) {
         // Without the engine's API, return only the swarm's networks.
         return Ok(json(&swarm_networks));
     }
-    rewrite_list(from_engine?, |list| {
-        list.retain(|n| n["Labels"].get(SWARM_NETWORK_LABEL).is_none());
-        list.splice(0..0, swarm_networks);
-    })
-    .await
+    merged
 }
 
 /// Validates the filters of `GET /networks`, with Docker's messages. This cannot be left to the engine, because the
@@ -122,7 +126,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
     let scope = request.query.get("scope").to_owned();
     let verbose = request.query.is_on("verbose");
     let has_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
-    if scope != "swarm" && api.is_local_network(target).await {
+    if scope != "swarm" && api.is_local_network(target).await.unwrap_or(false) {
         return api.proxy(&mut request).await;
     }
     let from_swarm = if api.store().is_ok() {
@@ -160,7 +164,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
             Err(failure)
         }
         Err(failure) => {
-            let response = api.proxy(&mut request).await;
+            let response = api.unless_engine_hangs(api.proxy(&mut request)).await;
             if engine_knows(&response) { response } else { Err(failure) }
         }
     }
@@ -181,7 +185,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     let sent: NetworkCreate = request.json().await?;
     api.name_requested_object(&sent.name, &sent.labels);
     let spec = convert::network_spec(sent)?;
-    let from_engine = api.deps().engine.networks().await.unwrap_or_default();
+    let from_engine = api.engine_networks().await.unwrap_or_default();
     if from_engine.iter().any(|n| n.name == spec.name.as_str() && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
         return Err(name_taken(Kind::Network, spec.name.as_str()));
     }
@@ -198,8 +202,11 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
 
 /// `DELETE /networks/{id}`
 pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
-    if api.is_local_network(target).await {
-        return api.proxy(&mut request).await;
+    match api.is_local_network(target).await {
+        Ok(true) => return api.proxy(&mut request).await,
+        // The name of a local network, such as `db`, can also be the start of a swarm network's ID.
+        Err(unavailable) if target.len() < SHORT_ID_LEN => return Err(unavailable),
+        Ok(false) | Err(_) => {}
     }
     let is_known = attachable::find(&api.known_networks(), target).is_some();
     // If this node does not know the network, check the latest state: another manager may have just created it.
@@ -213,7 +220,13 @@ pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Res
     if api.grant().is_some() || api.is_backing_network_only(target).await {
         return Err(Failure::not_found("network", target));
     }
-    api.proxy(&mut request).await
+    remove_in_engine(api, &mut request).await
+}
+
+/// Forwards a request that removes networks. A hung engine does not receive it, because it would carry it out later.
+async fn remove_in_engine(api: &Api, request: &mut Request) -> Result<Reply, Failure> {
+    api.check_engine().await?;
+    api.unless_engine_hangs(api.proxy(request)).await
 }
 
 /// `POST /networks/prune`: removes unused networks of the swarm and the local engine.
@@ -249,7 +262,7 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
     }
     // The engine's response is rewritten, so it must not be streamed.
     request.uri = with_query(&request.uri, &["stream"], &[("filters", filters.to_json().as_str())])?;
-    let from_engine = api.proxy(&mut request).await;
+    let from_engine = remove_in_engine(api, &mut request).await;
     if !engine_knows(&from_engine) {
         return Ok(json(&NetworkPruneResponse { networks_deleted: Some(removed.into_iter().collect()) }));
     }

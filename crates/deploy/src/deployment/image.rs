@@ -7,6 +7,10 @@ use docker_api::client::{ClientError, filters_query};
 use docker_api::{Service, ServiceSpec};
 use serde_json::Value;
 use stack::IMAGE_LABEL;
+use std::time::Duration;
+
+/// How long the manager's engine may take to tell whether an image was rebuilt.
+const REBUILD_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Deployment<'_> {
     /// Pins a service's image according to `--resolve-image`, and returns any warning.
@@ -108,9 +112,23 @@ impl Deployment<'_> {
             return Some(false);
         }
         // Limited users cannot inspect the engine's images.
-        if grant::is_limited(self.ctx).await {
+        if self.has_engine_timed_out.get() || grant::is_limited(self.ctx).await {
             return None;
         }
+        let checked = tokio::time::timeout(REBUILD_CHECK_TIMEOUT, self.runs_earlier_build(existing, image)).await;
+        checked.unwrap_or_else(|_| {
+            self.has_engine_timed_out.set(true);
+            self.ctx.warn(&format!(
+                "Note: cannot check whether images were rebuilt on the manager, because its container engine did not \
+                 respond within {REBUILD_CHECK_TIMEOUT:?}: to run a new build of the same tag, use `swarmlite service \
+                 update --force`"
+            ));
+            None
+        })
+    }
+
+    /// Asks the manager's engine whether a container of the service runs an earlier build of `image`.
+    async fn runs_earlier_build(&self, existing: &Service, image: &str) -> Option<bool> {
         let current: Value =
             self.ctx.client().get(&format!("/images/{image}/json"), &[("manifests", "1".into())]).await.ok()?;
         let filter = filters_query(&[("label".into(), format!("com.docker.swarm.service.id={}", existing.id))]);

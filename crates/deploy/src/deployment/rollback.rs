@@ -79,11 +79,12 @@ async fn check_references(ctx: &dyn Context, stack: &str, version: &RecordedVers
             used.extend(container.configs.iter().map(|config| ("config", config.config_name.as_str())));
         }
     }
+    let in_swarm = [("scope", "swarm".to_owned())];
     let mut missing = Vec::new();
     for (kind, name) in used {
         let exists = match kind {
             // The target may also be an ID.
-            "network" => match ctx.client().get::<Network>(&format!("/networks/{}", escape(name)), &[]).await {
+            "network" => match ctx.client().get::<Network>(&format!("/networks/{}", escape(name)), &in_swarm).await {
                 Ok(_) => true,
                 Err(ClientError::Daemon { status: 404, .. }) => false,
                 Err(error) => return Err(error.into()),

@@ -75,7 +75,9 @@ impl EngineEvents {
         let (mut lines, mut is_answered) = (Vec::new(), false);
         let read = async {
             let mut body = loop {
-                match self.open(since, Some(until)).await {
+                let open = async { Ok(self.open(since, Some(until)).await) };
+                let opened = self.api.unless_engine_hangs(open).await;
+                match opened.unwrap_or(Err(SubscribeError::Unreachable)) {
                     Ok(body) => break body,
                     Err(SubscribeError::Failed) => tokio::time::sleep(RETRY_DELAY).await,
                     Err(SubscribeError::Unreachable | SubscribeError::Rejected) => return,

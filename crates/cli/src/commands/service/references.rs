@@ -73,7 +73,8 @@ pub(crate) async fn resolve(
 
 /// Returns network names by ID, for display. The map is empty if the request fails.
 pub(super) async fn network_names(ctx: &Context) -> BTreeMap<String, String> {
-    let networks: Vec<Network> = ctx.client.get("/networks", &[]).await.unwrap_or_default();
+    let in_swarm = opts::filters_query(&[("scope".to_owned(), "swarm".to_owned())]);
+    let networks: Vec<Network> = ctx.client.get("/networks", &in_swarm).await.unwrap_or_default();
     networks.into_iter().map(|n| (n.id, n.name)).collect_map()
 }
 

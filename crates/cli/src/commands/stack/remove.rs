@@ -4,14 +4,14 @@ mod copy;
 mod unrecorded;
 mod volumes;
 
-use super::{list_in_stack, stack_name};
+use super::{list_in_stack, stack_name, with_stack};
 use crate::client::{ClientError, decode};
 use crate::commands::volume;
 use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
 use compact::{Collect, Sort};
-use docker_api::client::without_rpc_prefix;
+use docker_api::client::{filters_query, without_rpc_prefix};
 use docker_api::{
     GoDuration, Network, Node, SecretOrConfig, Service, StackCopy, Task, ValidateRequest, ValidateResponse,
     ValidationError,
@@ -119,7 +119,8 @@ async fn find<'a>(ctx: &Context, stack: &'a str, args: &RmArgs) -> Result<Remova
         let found: Vec<SecretOrConfig> = list_in_stack(ctx, &format!("/{kind}s"), stack).await?;
         found.into_iter().for_each(|object| add(kind, object.spec.name, object.id));
     }
-    let networks: Vec<Network> = list_in_stack(ctx, "/networks", stack).await?;
+    let in_swarm = filters_query(&with_stack(stack, &[("scope".to_owned(), "swarm".to_owned())]));
+    let networks: Vec<Network> = ctx.client.get("/networks", &in_swarm).await?;
     networks.into_iter().for_each(|network| add("network", network.name, network.id));
     Ok(removal)
 }
