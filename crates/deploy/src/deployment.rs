@@ -10,7 +10,7 @@ use crate::compare::{is_equivalent, is_stable_spec};
 use crate::context::Context;
 use crate::copy::{CopyDeployment, CopyFlags};
 use crate::error::CommandError;
-use crate::lookup::{find_network, find_network_in_any_scope, find_secret_or_config};
+use crate::lookup::{find_network, find_secret_or_config};
 use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::resolve::RegistryTimeouts;
 use crate::update::ServiceUpdate;
@@ -168,7 +168,7 @@ pub fn deploy<'a>(
             copy.adapt(ctx, &mut stack).await?;
         }
         for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
-            let why = match find_network_in_any_scope(ctx, name).await? {
+            let why = match find_network(ctx, name).await? {
                 Some(network) if network.scope == "swarm" => continue,
                 Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
                 None => match crate::grant::hidden_object_advice(ctx, "network", name).await {

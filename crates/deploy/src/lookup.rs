@@ -5,17 +5,9 @@ use docker_api::client::{ClientError, escape};
 use docker_api::{Network, SecretOrConfig};
 use serde::de::DeserializeOwned;
 
-/// Finds a swarm network by exact name. The daemon answers without its engine.
+/// Finds a network by exact name.
 pub(crate) async fn find_network(ctx: &dyn Context, name: &str) -> Result<Option<Network>, ClientError> {
-    find(ctx, "networks", name, &[("scope", "swarm".to_owned())], |network: &Network| &network.name).await
-}
-
-/// Finds a network by exact name, in the swarm or else in the daemon's engine.
-pub(crate) async fn find_network_in_any_scope(ctx: &dyn Context, name: &str) -> Result<Option<Network>, ClientError> {
-    if let Some(network) = find_network(ctx, name).await? {
-        return Ok(Some(network));
-    }
-    find(ctx, "networks", name, &[], |network: &Network| &network.name).await
+    find(ctx, "networks", name, |network: &Network| &network.name).await
 }
 
 /// Finds a `secret` or `config` by exact name.
@@ -24,17 +16,16 @@ pub(crate) async fn find_secret_or_config(
     kind: &str,
     name: &str,
 ) -> Result<Option<SecretOrConfig>, ClientError> {
-    find(ctx, &format!("{kind}s"), name, &[], |object: &SecretOrConfig| &object.spec.name).await
+    find(ctx, &format!("{kind}s"), name, |object: &SecretOrConfig| &object.spec.name).await
 }
 
 async fn find<T: DeserializeOwned>(
     ctx: &dyn Context,
     kind: &str,
     name: &str,
-    query: &[(&str, String)],
     name_of: impl Fn(&T) -> &String,
 ) -> Result<Option<T>, ClientError> {
-    match ctx.client().get(&format!("/{kind}/{}", escape(name)), query).await {
+    match ctx.client().get(&format!("/{kind}/{}", escape(name)), &[]).await {
         // Compare the name, because the daemon may have matched `name` as the ID prefix of another object.
         Ok(found) => Ok(Some(found).filter(|found| name_of(found) == name)),
         Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
