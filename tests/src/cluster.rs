@@ -222,6 +222,15 @@ impl Cluster {
         self.restart(index).await
     }
 
+    /// Like [`Cluster::power_up`], but starts the daemon without waiting for the engine. The engine waits 15 s for the
+    /// network driver for each container that it cleans up, so a host with many containers needs both at once.
+    pub async fn power_up_at_once(&mut self, index: usize) -> Outcome<()> {
+        self.private_engines[index].start(&self.network)?;
+        wait::until_sync("the host has booted", READY_TIMEOUT, || self.private_engines[index].dockerd_pid()).await?;
+        self.restart(index).await?;
+        self.private_engines[index].wait_ready().await
+    }
+
     /// Starts an external client that continuously sends requests to the addresses in turn.
     pub fn start_client(&self, addresses: Vec<SocketAddr>) -> Outcome<ExternalClient> {
         ExternalClient::start(self.network.namespace_path(self.nodes.len()), addresses)

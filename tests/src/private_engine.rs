@@ -89,7 +89,7 @@ impl PrivateEngine {
         Ok(command)
     }
 
-    fn start(&mut self, network: &Network) -> Outcome<()> {
+    pub(crate) fn start(&mut self, network: &Network) -> Outcome<()> {
         fs::create_dir_all(&self.dir).map_err(|error| error.to_string())?;
         // Remove the runtime files that a power cut left behind.
         let _ = fs::remove_dir_all(self.dir.join("exec"));
@@ -126,7 +126,7 @@ impl PrivateEngine {
         Ok(())
     }
 
-    async fn wait_ready(&self) -> Outcome<()> {
+    pub(crate) async fn wait_ready(&self) -> Outcome<()> {
         let api = self.api();
         let up = wait::until("the engine responds", START_TIMEOUT, || async { Ok(api.get("/_ping").await.map(drop)?) });
         up.await.map_err(|error| {
