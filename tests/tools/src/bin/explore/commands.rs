@@ -118,7 +118,10 @@ fn edit(stack: &mut Stack, action: &Action, revision: u32) -> bool {
         (BrokenRelease, Some(index)) => {
             (stack.services[index].release, stack.services[index].is_broken) = (revision, true)
         }
-        (Relocate, Some(index)) => stack.services[index].node += 1,
+        (Relocate, Some(index)) => {
+            stack.services[index].node = action.node;
+            Constraint.add_to(&mut stack.services[index].features);
+        }
         (PruneService, Some(index)) if stack.services.len() > 1 => drop(stack.services.remove(index)),
         (Reconfigure, Some(index)) => match (action.toggled, &mut stack.services[index].features) {
             (Some(feature), features) if features.contains(&feature) => feature.remove_from(features),

@@ -126,9 +126,9 @@ fn keys(feature: Feature, stack: &Stack, index: usize, swarm: &Swarm) -> (Value,
         Port => json!({ "ports": [format!("{port}:80")] }),
         HostPort => json!({ "ports": [{ "published": port, "target": 80, "mode": "host" }] }),
         DnsRoundRobin => deploy(json!({ "endpoint_mode": "dnsrr" })),
-        // Two such tasks fit on a node.
+        // Only one such task fits on a node.
         Reservation => {
-            deploy(json!({ "resources": { "reservations": { "memory": (swarm.memory * 2 / 5).to_string() } } }))
+            deploy(json!({ "resources": { "reservations": { "memory": (swarm.memory * 3 / 5).to_string() } } }))
         }
         Constraint => {
             deploy(json!({ "placement": { "constraints": [format!("node.hostname=={}", swarm.name(service.node))] } }))

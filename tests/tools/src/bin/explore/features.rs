@@ -94,9 +94,13 @@ impl Feature {
             Sleep => Some(Route),
             Visit => Some(Sleep),
             Hang | SlowStart => Some(HealthCheck),
-            Relocate => Some(Constraint),
+
             _ => None,
         }
+    }
+
+    pub(crate) fn with_prerequisites(self) -> impl Iterator<Item = Feature> {
+        std::iter::successors(Some(self), |feature| feature.prerequisite())
     }
 
     /// Returns whether one service or stack can have both features.
@@ -108,9 +112,8 @@ impl Feature {
 
     /// Adds the feature and its prerequisite to those of a service or stack, unless they do not fit.
     pub(crate) fn add_to(self, features: &mut Features) {
-        let added = || std::iter::once(self).chain(self.prerequisite());
-        if added().all(|new| features.iter().all(|old| new.fits(*old))) {
-            features.extend(added());
+        if self.with_prerequisites().all(|new| features.iter().all(|old| new.fits(*old))) {
+            features.extend(self.with_prerequisites());
         }
     }
 

@@ -35,8 +35,12 @@ pub(crate) fn scenario(seed: u64, is_embedded: bool, soak_size: Option<SwarmSize
     for &feature in Feature::ALL {
         let percent = if feature.scope() == Scope::Fault { 15 } else { 30 };
         if random.chance(percent) {
-            enabled.extend(std::iter::successors(Some(feature), |feature| feature.prerequisite()));
+            enabled.extend(feature.with_prerequisites());
         }
+    }
+    let follow_ups: Vec<Feature> = enabled.iter().flat_map(|feature| feature.follow_ups()).copied().collect();
+    for feature in follow_ups.into_iter().filter(|_| random.chance(25)) {
+        enabled.extend(feature.with_prerequisites());
     }
     enabled.retain(|feature| !(is_embedded && feature.needs_real_engine()));
     let mut generator = Generator { random, enabled, size, first_target: usize::from(soak_size.is_some()) };

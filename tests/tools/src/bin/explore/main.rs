@@ -45,7 +45,6 @@ use tokio::time::Instant;
 #[derive(Default)]
 struct Totals {
     scenarios: u64,
-    steps: usize,
     coverage: Coverage,
     findings: Vec<(u64, Finding)>,
 }
@@ -84,7 +83,7 @@ fn explore(options: &Options) -> Outcome<()> {
     let file = options.output.join("pairs-that-never-met.txt");
     let written = std::fs::create_dir_all(&options.output).and_then(|()| std::fs::write(&file, missing));
     written.map_err(|error| format!("failed to write {}: {error}", file.display()))?;
-    println!("\n{} scenarios with {} steps; {share}, see {}", totals.scenarios, totals.steps, file.display());
+    println!("\n{} scenarios; {share}, see {}", totals.scenarios, file.display());
     for (seed, finding) in &totals.findings {
         println!("seed {seed}: {}", finding.to_string().lines().next().unwrap_or_default());
     }
@@ -115,7 +114,7 @@ async fn run_job(options: &Options, totals: &Mutex<Totals>, deadline: Instant) -
         println!("seed {seed}: {verdict}, after {} steps and {} s", report.steps, started.elapsed().as_secs());
         let is_new = {
             let mut totals = lock(totals);
-            totals.steps += report.steps;
+
             report.met.values().for_each(|met| totals.coverage.record(met));
             let is_new = totals.findings.iter().all(|(_, known)| known.check != verdict);
             totals.findings.extend(report.finding.clone().map(|finding| (seed, finding)));

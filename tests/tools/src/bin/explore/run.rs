@@ -34,7 +34,7 @@ const FAULT_PATIENCE: Duration = Duration::from_secs(15);
 /// The result of a scenario.
 pub(crate) struct Report {
     pub(crate) finding: Option<Finding>,
-    /// The number of steps that started.
+    /// The number of steps that started, including those that were skipped.
     pub(crate) steps: usize,
     /// The features that met, by stack.
     pub(crate) met: BTreeMap<String, Features>,
@@ -65,7 +65,9 @@ pub(crate) async fn run(scenario: &Scenario, swarm: &mut Swarm, shell: Shell) ->
         unchanged: BTreeSet::new(),
         deleted_volumes: BTreeSet::new(),
     };
-    run.report.finding = run.all_steps(scenario).await.err();
+    let outcome = run.all_steps(scenario).await;
+    // A panic is the likely cause of any other finding.
+    run.report.finding = run.swarm.check_logs().and(outcome).err();
     run.report
 }
 
@@ -97,8 +99,7 @@ impl Run<'_> {
             }
         }
         leaks::remove_stacks(&names, &self.traces, self.swarm, &mut self.report.shell).await?;
-        self.swarm.unconfigure(scenario, &mut self.report.shell).await?;
-        self.swarm.check_logs()
+        self.swarm.unconfigure(scenario, &mut self.report.shell).await
     }
 
     async fn step(&mut self, step: &Step) -> Checked {
