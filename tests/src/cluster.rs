@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// How long a cluster may take until all nodes are ready, or until the managers agree on a leader.
@@ -222,13 +222,19 @@ impl Cluster {
         self.restart(index).await
     }
 
-    /// Like [`Cluster::power_up`], but starts the daemon without waiting for the engine. The engine waits 15 s for the
-    /// network driver for each container that it cleans up, so a host with many containers needs both at once.
-    pub async fn power_up_at_once(&mut self, index: usize) -> Outcome<()> {
+    /// Like [`Cluster::power_up`], but starts the data path with the engine, as the systemd units do. Without it, the
+    /// engine waits 15 s for each container that it cleans up.
+    pub async fn boot(&mut self, index: usize) -> Outcome<()> {
         self.private_engines[index].start(&self.network)?;
-        wait::until_sync("the host has booted", READY_TIMEOUT, || self.private_engines[index].dockerd_pid()).await?;
-        self.restart(index).await?;
-        self.private_engines[index].wait_ready().await
+        let (engine, node) = (&self.private_engines[index], &self.nodes[index]);
+        let mut setsid =
+            wait::until_sync("the host boots", READY_TIMEOUT, || engine.command("setsid".as_ref())).await?;
+        let log = std::fs::File::options().append(true).open(node.log_path()).map_err(|error| error.to_string())?;
+        setsid.arg("--fork").arg(self.binary()).args(["data-path", "--data-dir"]).arg(node.data_dir());
+        let started = setsid.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).status();
+        started.map_err(|error| format!("failed to start the data path of {}: {error}", node.name()))?;
+        engine.wait_ready().await?;
+        self.restart(index).await
     }
 
     /// Starts an external client that continuously sends requests to the addresses in turn.

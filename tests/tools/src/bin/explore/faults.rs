@@ -83,7 +83,7 @@ pub(crate) async fn heal(swarm: &mut Swarm, shell: &mut Shell) -> Checked {
     shell.record(format!("# End of {kind:?} on {}", swarm.name(node)));
     let cluster = &mut swarm.cluster;
     match kind {
-        PowerCut | Reboot => cluster.power_up_at_once(node).await?,
+        PowerCut | Reboot => cluster.boot(node).await?,
         DaemonCrash | DaemonRestart => cluster.restart(node).await?,
         StoppedDaemon => cluster.signal(node, Signal::CONT)?,
         Partition | OneWayLink => cluster.heal(node)?,
