@@ -67,7 +67,13 @@ fn main() -> ExitCode {
 /// Each job has its own thread and runtime, because the harness blocks while it runs programs.
 fn block_on(job: impl Future<Output = Outcome<()>>) -> Outcome<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| format!("failed to start a runtime: {error}"))?.block_on(job)
+    runtime.map_err(|error| format!("failed to start a runtime: {error}"))?.block_on(async {
+        // Dropping the job removes its swarm.
+        tokio::select! {
+            outcome = job => outcome,
+            Ok(()) = tokio::signal::ctrl_c() => Err("interrupted".into()),
+        }
+    })
 }
 
 fn explore(options: &Options) -> Outcome<()> {

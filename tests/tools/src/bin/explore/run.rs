@@ -201,7 +201,9 @@ impl Run<'_> {
             outcomes::check_unchanged("commands/refusal", &output, before, &after)?;
         } else if is_alone && was_unchanged && action.kind == Deploy && !is_stuck {
             outcomes::check_unchanged("commands/repetition", &output, before, &after)?;
-        } else if let Some(plan) = plan.filter(|_| is_alone && !before.expires_soon(&action.stack)) {
+        } else if let Some(plan) =
+            plan.filter(|_| is_alone && !before.expires_soon(&action.stack) && !self.lacks_volume(&after))
+        {
             plans::check(&plan, &output, before, &after)?;
         }
         Ok((after, is_refused))
@@ -294,6 +296,13 @@ impl Run<'_> {
         }
         let output = running.finish(self.patience()).await;
         self.review(&output, true).map(|()| output)
+    }
+
+    /// Returns whether a task waits for a deleted volume. Only its node knows that, and a plan does not ask the nodes.
+    fn lacks_volume(&self, now: &Snapshot) -> bool {
+        let needed =
+            now.services.iter().flat_map(|service| service.waiting().flat_map(|task| service.volumes(task.slot)));
+        needed.into_iter().any(|volume| self.deleted_volumes.contains(&volume))
     }
 
     fn patience(&self) -> Duration {
