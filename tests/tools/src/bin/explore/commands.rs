@@ -221,7 +221,7 @@ fn on_service(stack: &Stack, context: Context) -> Option<Command> {
         }
         RollBackService => change(format!("service rollback --detach {name}"), Goal::Unknown),
         Exec if action.variant.is_multiple_of(3) => {
-            prints(without_docker(client), format!("service cp {name}:/etc/hostname -"), "hostname")
+            prints(Client::Administrator, format!("service cp {name}:/etc/hostname -"), "hostname")
         }
         Exec => prints(without_docker(client), format!("service exec {name} /app say hello"), "hello"),
         Read if !service.tasks.is_empty() => {

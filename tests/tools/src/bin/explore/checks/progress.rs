@@ -74,6 +74,9 @@ impl Progress<'_> {
         if let Some(task) = service.tasks.iter().filter(is_stopping).find(|task| !is_on_faulty_node(task)) {
             return fail("commands/task-stops", task.describe(service));
         }
+        if let Some(task) = service.waiting().find(|task| task.state == "starting" && !is_on_faulty_node(task)) {
+            return fail("commands/task-starts", task.describe(service));
+        }
         if is_complete(self.now, service) {
             return Ok(true);
         }
