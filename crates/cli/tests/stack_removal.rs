@@ -79,9 +79,14 @@ async fn volumes_of_a_removed_stack_need_its_label_on_their_node() {
 async fn volumes_without_a_record_are_deleted_or_named() {
     let node = |name: &str| json!({"ID": name, "Hostname": name});
     let volume = |name: &str, reason: &str| json!({"Name": name, "Node": node("h1"), "KeepReason": reason});
-    let before = json!({"Volumes": [volume("a_cache", ""), volume("a_old", "it is external")]});
+    let before = json!({
+        "Volumes": [volume("a_cache", ""), volume("a_old", "it is external")],
+        "Unsearched": [{"Node": node("h3"), "Error": "the node did not respond in time"}],
+    });
+    // Once the services are gone, the daemon cannot tell that this volume is external.
+    let unseen = json!({"Name": "a_unseen", "Node": node("h3")});
     let after = json!({
-        "Volumes": [volume("a_cache", ""), volume("a_late", ""), volume("a_old", "")],
+        "Volumes": [volume("a_cache", ""), volume("a_late", ""), volume("a_old", ""), unseen],
         "Unsearched": [{"Node": node("h2"), "Error": "the node is not ready"}],
     });
     for (flags, expected) in [(vec![], vec!["a_cache"]), (vec!["--force"], vec!["a_cache", "a_late"])] {
@@ -95,7 +100,8 @@ async fn volumes_without_a_record_are_deleted_or_named() {
         assert_eq!((deleted(&daemon), run.code), (expected, Some(0)), "{run:?}");
         assert_eq!(run.stdout.contains("Backups are kept.\n  a_cache\nAre you sure"), flags.is_empty(), "{run:?}");
         assert_eq!(run.stderr.contains("Keeping volume a_late on node h1"), flags.is_empty(), "{run:?}");
-        for note in ["Keeping volume a_old: it is external", "stack a on node h2: the node is not ready"] {
+        for note in ["Keeping volume a_old: it is external", "stack a on node h2: the node is not ready", "on node h3"]
+        {
             assert!(run.stderr.contains(note), "{note}: {run:?}");
         }
     }

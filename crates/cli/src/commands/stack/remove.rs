@@ -185,8 +185,8 @@ async fn finish(
         copy::note_remaining_volumes(ctx, stack).await;
     }
     volume::delete_all(ctx, &volumes.recorded).await?;
-    if volumes.may_search {
-        unrecorded::delete(ctx, stack, &volumes.kept, (!args.force).then_some(&volumes.names)).await?;
+    if let Some(kept) = &volumes.kept {
+        unrecorded::delete(ctx, stack, kept.clone(), (!args.force).then_some(&volumes.names)).await?;
     }
     if volumes.has_unknown_owner { Err(CliError::Silent(1)) } else { Ok(()) }
 }

@@ -10,37 +10,57 @@ use std::time::Duration;
 /// Slightly longer than the time that the daemon gives a node to delete a volume.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3700);
 
-/// Returns the volumes that have the stack's label on their nodes, or `None` if the daemon runs an earlier release.
-pub(super) async fn search(ctx: &Context, stack: &str) -> Result<Option<StackVolumeList>, ClientError> {
-    match ctx.client.get(&path(stack), &[]).await {
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
-        other => other.map(Some),
+/// What the user has been told will stay. It stays whatever a later search finds, because only the stack's services
+/// show which volumes are external.
+#[derive(Clone, Default)]
+pub(super) struct Kept {
+    /// The names of volumes.
+    pub(super) volumes: BTreeSet<String>,
+    /// The IDs of the nodes that could not be searched.
+    nodes: BTreeSet<String>,
+}
+
+/// Returns the volumes that have the stack's label and are not `kept`, or `None` if the daemon runs an earlier release.
+/// Names the nodes that cannot be searched, and adds them to `kept`.
+pub(super) async fn search(
+    ctx: &Context,
+    stack: &str,
+    kept: &mut Kept,
+) -> Result<Option<Vec<StackVolume>>, ClientError> {
+    let mut list = match ctx.client.get::<StackVolumeList>(&path(stack), &[]).await {
+        Err(ClientError::Daemon { status: 404, .. }) => {
+            note_unsearched(ctx, stack, "the nodes", "the daemon runs an earlier release");
+            return Ok(None);
+        }
+        other => other?,
+    };
+    for unsearched in &list.unsearched {
+        if kept.nodes.insert(unsearched.node.id.clone()) {
+            note_unsearched(ctx, stack, &format!("node {}", unsearched.node.hostname), &unsearched.error);
+        }
     }
+    list.volumes.retain(|volume| !kept.volumes.contains(&volume.name) && !kept.nodes.contains(&volume.node.id));
+    Ok(Some(list.volumes))
 }
 
 /// Deletes each volume that still has the stack's label, or says why it stays. Call this once the tasks have stopped,
-/// because they can create volumes until then. `kept` has the volumes that the user already knows to stay. `confirmed`
-/// has those that the user agreed to delete, or is `None` for all.
+/// because they can create volumes until then. `confirmed` has the volumes that the user agreed to delete, or is `None`
+/// for all.
 pub(super) async fn delete(
     ctx: &Context,
     stack: &str,
-    kept: &BTreeSet<String>,
+    mut kept: Kept,
     confirmed: Option<&BTreeSet<String>>,
 ) -> Result<(), CliError> {
-    let Some(list) = search(ctx, stack).await? else {
-        note_unsearched(ctx, stack, "the nodes", "the daemon runs an earlier release");
-        return Ok(());
-    };
-    for unsearched in &list.unsearched {
-        note_unsearched(ctx, stack, &format!("node {}", unsearched.node.hostname), &unsearched.error);
-    }
-    let volumes: Vec<&StackVolume> = list.volumes.iter().filter(|volume| !kept.contains(&volume.name)).collect();
-    each!(ctx, volumes, async |StackVolume { name, node, keep_reason }: &StackVolume| {
+    let volumes = search(ctx, stack, &mut kept).await?.unwrap_or_default();
+    each!(ctx, &volumes, async |StackVolume { name, node, keep_reason }: &StackVolume| {
         let volume = format!("volume {name} on node {}", node.hostname);
         if !keep_reason.is_empty() {
             ctx.note(format_args!("Keeping {volume}: {keep_reason}"));
         } else if confirmed.is_some_and(|names| !names.contains(name)) {
-            ctx.note(format_args!("Keeping {volume}: you have not confirmed its deletion; repeat the command"));
+            ctx.note(format_args!(
+                "Keeping {volume}: it appeared after the confirmation; to delete it, repeat the command"
+            ));
         } else {
             let target = format!("{}?name={}&node={}", path(stack), escape(name), escape(&node.id));
             ctx.client.send_slow("DELETE", &target, Default::default(), REMOVE_TIMEOUT).await?;

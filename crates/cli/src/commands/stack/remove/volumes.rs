@@ -5,7 +5,7 @@
 //! the name is a template or the service was removed, the volume must have that label on its node. So must every
 //! volume that the swarm has no record of.
 
-use super::unrecorded;
+use super::unrecorded::{self, Kept};
 use crate::client::{ClientError, escape};
 use crate::context::Context;
 use crate::error::CliError;
@@ -22,10 +22,8 @@ pub(super) struct StackVolumes {
     pub(super) recorded: Vec<SwarmVolume>,
     /// The names of all volumes to delete, with or without a record.
     pub(super) names: BTreeSet<String>,
-    /// The volumes that the user has been told will stay.
-    pub(super) kept: BTreeSet<String>,
-    /// Whether the user may search the nodes for volumes.
-    pub(super) may_search: bool,
+    /// What stays on the nodes, or `None` if they cannot be searched.
+    pub(super) kept: Option<Kept>,
     /// True if a volume is kept because its owner could not be determined.
     pub(super) has_unknown_owner: bool,
 }
@@ -59,10 +57,10 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
         return Ok(StackVolumes::default());
     }
 
-    let mut found = StackVolumes { may_search: true, ..StackVolumes::default() };
-    let mut kept = BTreeSet::new();
+    let (mut found, mut kept) = (StackVolumes::default(), Kept::default());
+    let labeled = unrecorded::search(ctx, stack, &mut kept).await?;
     let mut keep = |name: &str, reason: &str| {
-        if kept.insert(name.to_owned()) {
+        if kept.volumes.insert(name.to_owned()) {
             ctx.note(format_args!("Keeping volume {name}: {reason}"));
         }
     };
@@ -95,13 +93,13 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
     found.recorded.iter().try_for_each(check_removable)?;
     found.names.extend(found.recorded.iter().map(|volume| volume.name.clone()));
 
-    let mut labeled = unrecorded::search(ctx, stack).await?.unwrap_or_default().volumes;
+    let Some(mut labeled) = labeled else { return Ok(found) };
     labeled.retain(|volume| !found.names.contains(&volume.name));
     for volume in labeled.iter().filter(|volume| !volume.keep_reason.is_empty()) {
         keep(&volume.name, &volume.keep_reason);
     }
-    found.names.extend(labeled.into_iter().map(|volume| volume.name).filter(|name| !kept.contains(name)));
-    found.kept = kept;
+    found.names.extend(labeled.into_iter().map(|volume| volume.name).filter(|name| !kept.volumes.contains(name)));
+    found.kept = Some(kept);
     Ok(found)
 }
 
