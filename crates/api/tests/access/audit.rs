@@ -146,6 +146,18 @@ async fn request_is_recorded_although_its_client_disconnects() {
 
 // Promise: audit-log
 #[tokio::test]
+async fn entry_of_a_deleted_unpinned_volume_names_it_and_its_node() {
+    let team = Team::new().await;
+    let path = format!("/swarmlite/stacks/shop/volumes?name=cache&node={}", crate::support::node_id(1));
+    team.root().delete(&path).await.ok(200);
+    team.wait_for_audit().await;
+    let entries = team.audit("user=root").await;
+    assert_eq!(rows(&entries), ["stack volumes remove|cache|shop|ok"]);
+    assert_eq!(entries[0].detail, "on node host1");
+}
+
+// Promise: audit-log
+#[tokio::test]
 async fn entry_shows_the_change_to_a_long_grant() {
     let team = Team::new().await;
     let stacks: Vec<String> = (0..50).map(|n| format!("customer-{n}")).collect();

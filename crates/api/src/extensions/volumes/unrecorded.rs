@@ -8,6 +8,7 @@ use compact::Collect;
 use convert::lookup;
 use docker_api::{Failure, StackVolume, StackVolumeList, UnsearchedNode};
 use features::access::Purpose;
+use features::audit::Subject;
 use features::stack_volumes;
 use model::{Feature, Node, NodeId, NodeState, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeMap;
@@ -75,6 +76,8 @@ pub(crate) async fn remove(api: &Api, request: Request, stack: &str) -> Result<R
         let name = lookup::volume_name(&state, request.query.get("name"))?;
         let node = lookup::node(&state, request.query.get("node"))?;
         let host = node_queries::hostname(&state, &node.id);
+        let detail = format!("on node {host}");
+        api.set_audit_subject(Subject { object: name.to_string(), stack: stack.to_owned(), detail });
         let failure = |status: u16, reason: &str| {
             Failure::new(status, format_args!("cannot delete volume {name} on node {host}: {reason}"))
         };
