@@ -37,7 +37,8 @@ pub fn keep_reason(snapshot: &Snapshot, stack: &str, node: &Node, name: &VolumeN
     }
     let is_recorded = snapshot.volume(name).is_some_and(|volume| !volume.is_forgotten())
         || snapshot.operations_of(name).any(|operation| !operation.has_result());
-    is_recorded.then(|| format!("it may have other data than the stack's; see `swarmlite volume inspect {name}`"))
+    let advice = "to delete it anyway, use `swarmlite volume rm`";
+    is_recorded.then(|| format!("it is pinned, and a service outside the stack may have used it; {advice}"))
 }
 
 /// Returns a service that would mount the volume on `node`, whichever stack it is in.
