@@ -100,7 +100,6 @@ async fn swarm_routes_respond_while_the_engine_hangs() {
         ("POST", "/networks/prune", None, 200),
         ("DELETE", "/networks/front", None, 204),
         ("DELETE", "/networks/no-swarm-network", None, 503),
-        ("GET", "/distribution/nginx:1/json", None, 503),
         ("POST", "/services/create", Some(on_missing_network), 404),
     ] {
         let (world, engine) = manager().await;
@@ -152,7 +151,7 @@ async fn only_containers_on_other_nodes_bypass_a_hung_engine() {
     world.put(remote).await;
     timeout(LIMIT, world.get(&remote_path)).await.expect("a response");
     assert_eq!(world.swarm.exec_requests.lock().len(), 1, "the request is relayed");
-    for path in [local_path.as_str(), "/containers/json", "/images/json"] {
+    for path in [local_path.as_str(), "/containers/json", "/images/json", "/distribution/nginx:1/json"] {
         assert!(timeout(BUSY, world.get(path)).await.is_err(), "{path}");
     }
 }

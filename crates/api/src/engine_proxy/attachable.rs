@@ -11,7 +11,7 @@ use bytes::Bytes;
 use compact::Collect;
 use docker_api::{Failure, ServiceSpec};
 use engine::NetworkState;
-use http::header;
+use http::{HeaderMap, header};
 use model::{Network, NetworkId};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -389,7 +389,8 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
 async fn settings_of_stopped(api: &Api, container: &Value, network: &Network) -> Option<Value> {
     let is_name = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
     let container = container.as_str().map(|name| name.trim_start_matches('/')).filter(is_name)?;
-    let mut found = Value::Object(api.engine_json(&format!("/containers/{container}/json")).await.ok()?);
+    let path = format!("/containers/{container}/json");
+    let mut found = Value::Object(api.fetch_engine_json(&path, &HeaderMap::new()).await.ok()?);
     if found["State"]["Running"] != false {
         return None;
     }

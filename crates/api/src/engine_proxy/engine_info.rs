@@ -113,7 +113,7 @@ impl Api {
     async fn query_engine(&self) -> Option<EngineApiInfo> {
         let headers = self.ping_engine().await?;
         let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
-        let version = self.engine_json("/version").await.ok()?;
+        let version = self.fetch_engine_json("/version", &HeaderMap::new()).await.ok()?;
         let number = |name: &str| version.get(name).and_then(|v| v.as_str()).and_then(ApiVersion::parse);
         let max = number("ApiVersion")?;
         Some(EngineApiInfo {

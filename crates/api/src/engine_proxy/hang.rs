@@ -42,7 +42,7 @@ impl LatestPing {
 
 impl Api {
     /// Runs a call to the engine. If the engine hangs, fails with status 503, as if it were not running. An abandoned
-    /// request may still take effect later, so call [`Api::check_engine`] before one that removes something.
+    /// request may still take effect later, so a change calls [`Api::check_engine`] first instead.
     pub(crate) async fn unless_engine_hangs<T>(
         &self,
         call: impl Future<Output = Result<T, Failure>>,

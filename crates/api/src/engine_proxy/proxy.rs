@@ -140,11 +140,11 @@ impl Api {
 
     /// Fetches a JSON object from the engine, unless the engine hangs.
     pub(crate) async fn engine_json(&self, path: &str) -> Result<Map<String, Value>, Failure> {
-        self.engine_json_with(path, &HeaderMap::new()).await
+        self.unless_engine_hangs(self.fetch_engine_json(path, &HeaderMap::new())).await
     }
 
-    /// Like [`Api::engine_json`], with additional request headers.
-    pub(crate) async fn engine_json_with(
+    /// Fetches a JSON object from the engine, with additional request headers. Also waits for an engine that hangs.
+    pub(crate) async fn fetch_engine_json(
         &self,
         path: &str,
         headers: &HeaderMap,
@@ -164,7 +164,7 @@ impl Api {
             }
             serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))
         };
-        tokio::time::timeout(JSON_TIMEOUT, self.unless_engine_hangs(fetch)).await.unwrap_or_else(|_| {
+        tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| {
             let message = format!("the container engine did not respond to {path} within {JSON_TIMEOUT:?}");
             Err(Failure::new(502, message))
         })

@@ -162,7 +162,7 @@ async fn abandon_push(api: &Api, name: &str, force: bool) -> Result<bool, Failur
 /// registry's image of the same name, on every node.
 pub(crate) async fn resolve(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
     let Some((id, platforms)) = find(api, name).await? else {
-        return api.unless_engine_hangs(api.proxy_for_anyone(&mut request)).await;
+        return api.proxy_for_anyone(&mut request).await;
     };
     let platforms: Vec<serde_json::Value> =
         platforms.iter().map(|p| serde_json::json!({ "os": p.os, "architecture": p.architecture })).collect();

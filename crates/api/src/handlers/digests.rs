@@ -43,7 +43,7 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
 /// Asks the local engine to look up an image's digest in its registry.
 async fn resolve_digest(api: &Api, image: &str, auth: Option<&HeaderValue>) -> Option<String> {
     let headers = auth.map(|auth| (HeaderName::from_static(REGISTRY_AUTH_HEADER), auth.clone())).into_iter().collect();
-    let found = api.engine_json_with(&format!("/distribution/{}/json", with_tag(image)), &headers).await.ok()?;
+    let found = api.fetch_engine_json(&format!("/distribution/{}/json", with_tag(image)), &headers).await.ok()?;
     let digest = found.get("Descriptor")?.get("digest").and_then(Value::as_str)?;
     docker_api::is_reference(&format!("x@{digest}")).then(|| digest.to_owned())
 }

@@ -226,7 +226,7 @@ pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Res
 /// Forwards a request that removes networks. A hung engine does not receive it, because it would carry it out later.
 async fn remove_in_engine(api: &Api, request: &mut Request) -> Result<Reply, Failure> {
     api.check_engine().await?;
-    api.unless_engine_hangs(api.proxy(request)).await
+    api.proxy(request).await
 }
 
 /// `POST /networks/prune`: removes unused networks of the swarm and the local engine.
