@@ -120,6 +120,7 @@ async fn hung_engine_delays_one_request_and_busy_engine_is_awaited() {
     engine.is_stopped.send_replace(false);
     sleep(Duration::from_millis(10)).await;
     assert_eq!(network_names(&world, "").await, [json!("front"), json!("bridge")]);
+    timeout(LIMIT, world.get("/networks/front")).await.expect("a deployment finds its network in time").ok(200);
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,10 +9,13 @@ use docker_api::{EndpointResource, NetworkPeer, NetworkService, NetworkServiceTa
 use model::{Network, NodeId, PortConfig, ServiceId, TaskState};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 use store::{ObjectId, Snapshot};
 
 /// The length of the node ID prefix in the peer list.
 const PEER_NAME_LEN: usize = 12;
+/// How long to wait for the engine's container list. After a timeout, `inspect` responds without those containers.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The services, tasks and nodes on a network.
 #[derive(Debug, Default)]
@@ -171,7 +174,8 @@ impl Api {
 
     async fn containers_on_backing_network(&self, network: &Network, name: &str) -> Containers {
         let path = format!("/networks/{name}");
-        let Ok(mut backing) = self.engine_json(&path).await else { return Containers::new() };
+        let result = tokio::time::timeout(ENGINE_TIMEOUT, self.engine_json(&path)).await;
+        let Ok(Ok(mut backing)) = result else { return Containers::new() };
         // Check that this engine network implements the swarm network. An unrelated local network may have the same
         // name.
         let is_backing = backing.get("Labels").is_some_and(|labels| labels[SWARM_NETWORK_LABEL] == network.id.as_str());
