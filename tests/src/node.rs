@@ -231,10 +231,12 @@ impl Node {
     pub fn signal(&self, signal: Signal) -> Outcome<()> {
         let pid =
             self.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).ok_or("the daemon is not running")?;
+        kill_process(pid, signal).map_err(|error| format!("failed to signal {}: {error}", self.name()))?;
         // `nsenter` stops itself when its child stops, and would then never reap it.
-        let parent = self.child.as_ref().map(Pid::from_child).filter(|_| signal == Signal::CONT);
-        let sent = parent.into_iter().chain([pid]).try_for_each(|pid| kill_process(pid, signal));
-        sent.map_err(|error| format!("failed to signal {}: {error}", self.name()))
+        if let Some(child) = self.child.as_ref().filter(|_| signal != Signal::STOP) {
+            let _ = kill_process(Pid::from_child(child), Signal::CONT);
+        }
+        Ok(())
     }
 
     /// Kills the daemon with SIGKILL.

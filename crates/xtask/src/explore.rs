@@ -19,6 +19,10 @@ pub(crate) fn command(args: &[String]) -> Result<(), String> {
                 binaries = &[EXPLORER];
                 explorer.env(ENV_BINARY, path)
             }
+            "--help" | "-h" => {
+                artifacts::build_binaries(&[EXPLORER])?;
+                return run::show(explorer.arg("--help"));
+            }
             "--newer-engine" => {
                 let root = newer_engine::ensure_unpacked()?;
                 let config = docker::write_newer_config(&root, true)?;

@@ -1,6 +1,7 @@
 //! Turns the actions of users into commands, each with the goal that it must reach.
 
 use crate::checks::commands::Goal;
+use crate::checks::progress::is_complete;
 use crate::compose::{self, FOREIGN_VOLUME, SHARED_NETWORK};
 use crate::features::Feature::{self, *};
 use crate::scenario::{Action, Service, Stack, original_name};
@@ -236,7 +237,7 @@ fn on_service(stack: &Stack, context: Context) -> Option<Command> {
 }
 
 fn is_steady(now: &Snapshot, service: &snapshot::Service) -> bool {
-    crate::checks::progress::is_complete(now, service) && service.running().count() > 0
+    is_complete(now, service) && service.running().count() > 0
 }
 
 fn on_volume(context: Context) -> Option<Command> {
@@ -259,7 +260,11 @@ fn on_volume(context: Context) -> Option<Command> {
         }
         _ => return None,
     };
-    let goal = if now.expires_soon(&action.stack) { Goal::Unknown } else { Goal::Operation { volume, kind } };
+    // The service may fit on no other node, and a restore needs a backup of each linked volume.
+    let is_calm =
+        now.nodes.iter().all(|node| node.is_available()) && now.services.iter().all(|other| is_complete(now, other));
+    let may_fail = action.kind != Backup || !is_calm || service.replicas() != Some(1);
+    let goal = if now.expires_soon(&action.stack) { Goal::Unknown } else { Goal::Operation { volume, kind, may_fail } };
     Some(Command::new(Client::Administrator, args, goal).waiting())
 }
 
@@ -274,8 +279,8 @@ fn on_nodes(Context { action, now, swarm }: Context) -> Option<Command> {
     let administer = |args: &str| Command::new(Client::Administrator, args.into(), Goal::Unknown);
     let node = swarm.index(action.node);
     match (action.kind, inactive) {
+        (Activate, Some(node)) => Some(availability(node, "active")),
         // One node at a time is out of service, so that the others can take its tasks.
-        (Drain | Pause | Activate, Some(node)) => Some(availability(node, "active")),
         (Drain, None) => Some(availability(node, "drain")),
         (Pause, None) => Some(availability(node, "pause")),
         (Rebalance, _) => Some(administer("node rebalance").with_plan()),

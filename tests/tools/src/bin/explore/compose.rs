@@ -11,8 +11,9 @@ use swarmlite_tests::image;
 pub(crate) const SHARED_NETWORK: &str = "shared";
 /// The volume that services with [`ForeignVolume`] mount.
 pub(crate) const FOREIGN_VOLUME: &str = "shop_db";
-/// The start of every secret's value, and its encoding in base64.
-pub(crate) const SECRET_MARKERS: [&str; 2] = ["secret-value", "c2VjcmV0LXZhbHVl"];
+/// The start of every secret's value, its encoding in base64, and the password of the backup repository.
+pub(crate) const SECRET_MARKERS: [&str; 3] = ["secret-value", "c2VjcmV0LXZhbHVl", REPOSITORY_PASSWORD];
+pub(crate) const REPOSITORY_PASSWORD: &str = "correct horse";
 /// Where a service keeps its rows.
 pub(crate) const DATA_PATH: &str = "/data";
 
@@ -149,7 +150,7 @@ fn keys(feature: Feature, stack: &Stack, index: usize, swarm: &Swarm) -> (Value,
         Terminal => json!({ "tty": true }),
         Init => json!({ "init": true }),
         HealthCheck => json!({ "healthcheck": {
-            "test": ["CMD", "/app", "health"], "interval": "2s", "timeout": "3s", "retries": 2, "start_period": "5s",
+            "test": ["CMD", "/app", "health"], "interval": "2s", "timeout": "9s", "retries": 3, "start_period": "5s",
         } }),
         _ => Value::Null,
     };

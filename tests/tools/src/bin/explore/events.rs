@@ -1,6 +1,6 @@
 //! The actions that are not commands to a manager: those of applications, visitors, hosts and single engines.
 
-use crate::checks::data::Ledger;
+use crate::checks::data::{Ledger, Warning};
 use crate::checks::progress::is_complete;
 use crate::checks::status::{proxy_nodes, routes, visit};
 use crate::commands::Context;
@@ -29,7 +29,8 @@ pub(crate) async fn perform(
             let Some(fault) = faults::choose(swarm, kind, action.node) else { return Ok(false) };
             // This is how an operator learns what the loss of a node would cost.
             let simulate = format!("simulate --kill {}", swarm.name(fault.node));
-            ledger.read_warnings(&shell.query(Client::Administrator, swarm.manager(0), &simulate).await?.text);
+            let simulation = shell.query(Client::Administrator, swarm.manager(0), &simulate).await?;
+            ledger.read_warnings(&simulation.text, Warning::OnAnotherNode);
             faults::inject(swarm, shell, fault, action.variant).await?;
         }
         Heal if swarm.fault.is_some() => faults::heal(swarm, shell).await?,
@@ -128,7 +129,9 @@ async fn delete_volumes(
         let unused = engine.volumes.iter().filter(|name| !mounts().any(|mount| mount["Name"] == **name));
         for name in unused.filter(|name| name.starts_with(stack)) {
             let output = shell.run(Client::Docker, &swarm.cluster.nodes[index], &format!("volume rm {name}")).await?;
-            ledger.forget(|key, _| key == name && output.code == Some(0));
+            let mut stale = now.volume(name).into_iter().flat_map(|volume| items(&volume["StaleCopies"]));
+            let is_stale = stale.any(|copy| copy["Node"]["ID"] == node.json["ID"] && copy["Name"] == **name);
+            ledger.forget(|key, _| key == name && output.code == Some(0) && !is_stale);
             has_deleted = true;
         }
     }

@@ -63,7 +63,7 @@ pub(crate) async fn inject(swarm: &mut Swarm, shell: &mut Shell, fault: Fault, v
         HelperCrash => {
             // The brackets keep the pattern from matching the shell. A node may run no proxy.
             let helper = ["[p]roxy", "[d]ata-path"][variant % 2];
-            return Ok(on_host(swarm, shell, node, &format!("pkill -KILL -f 'swarmlite {helper}' || true"))?);
+            return Ok(on_host(swarm, shell, node, &format!("pkill -KILL -f '{helper} --data-dir' || true"))?);
         }
         _ => return rejoin(swarm, shell, node).await,
     }
@@ -129,7 +129,7 @@ fn filler(swarm: &Swarm, node: usize) -> String {
 
 /// Runs a script in the namespaces of a host. Only a host with its own engine has its own processes.
 fn on_host(swarm: &Swarm, shell: &mut Shell, node: usize, script: &str) -> Outcome<()> {
-    shell.record(format!("{script}  # on {}", swarm.name(node)));
+    shell.record(format!("# On that host: {script}"));
     let mut command = match swarm.cluster.private_engines.get(node) {
         Some(engine) => engine.command(Path::new("sh"))?,
         None if script.contains("pkill") => return Err(format!("`{script}` needs a host with its own processes")),

@@ -1,5 +1,5 @@
 //! The features that scenarios combine. To add one, declare it here, and give it an effect in `compose` (for a service
-//! or a stack), `swarm` (for a setting), or `commands` and `faults` (for a step).
+//! or a stack), `swarm` (for a setting), or `commands`, `events` or `faults` (for a step).
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -77,6 +77,7 @@ const EXCLUSIVE: &[&[Feature]] = &[
     &[OnePerNode, Global],
     &[Canary, Global],
     &[Canary, HostPort],
+    &[Canary, NamedVolume, SlotVolume],
 ];
 /// Features that a job cannot have.
 const SERVERS_ONLY: &[Feature] =

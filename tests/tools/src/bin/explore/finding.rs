@@ -23,9 +23,15 @@ pub(crate) fn fail_finally<T>(check: &'static str, message: String) -> Checked<T
     Err(Finding { check, message, is_final: true })
 }
 
+/// Reports that the swarm or an application did not respond.
+pub(crate) fn unresponsive(message: String) -> Finding {
+    Finding { check: "status/responds", message, is_final: false }
+}
+
+/// Any other error may be one of the explorer or of the host.
 impl From<String> for Finding {
     fn from(message: String) -> Self {
-        Self { check: "status/responds", message, is_final: false }
+        Self { check: "setup/error", message, is_final: false }
     }
 }
 

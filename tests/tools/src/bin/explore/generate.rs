@@ -142,7 +142,9 @@ impl Generator {
 
     fn timing(&mut self, action: &Action, stack: &Stack, kinds: &[Feature]) -> Option<Timing> {
         let enabled = self.enabled_in(&[Scope::Timing]);
-        if enabled.is_empty() || action.kind.scope() != Scope::StackStep || !self.random.chance(35) {
+        let is_command =
+            action.kind.scope() == Scope::StackStep && ![Crash, Hang, Idle, Visit, DeleteVolume].contains(&action.kind);
+        if enabled.is_empty() || !is_command || !self.random.chance(35) {
             return None;
         }
         // Most commands make their changes in the first tenth of a second, and then wait.

@@ -16,12 +16,13 @@ mod events;
 mod faults;
 mod features;
 mod finding;
-mod findings;
+
 mod generate;
 mod histories;
 mod options;
 mod reduce;
 mod run;
+mod saved;
 mod scenario;
 mod shell;
 mod snapshot;
@@ -39,6 +40,7 @@ use std::process::ExitCode;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use swarm::Swarm;
 use swarmlite_tests::Outcome;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 /// What the jobs have done so far.
@@ -50,6 +52,10 @@ struct Totals {
 }
 
 fn main() -> ExitCode {
+    if std::env::args().any(|arg| arg == "--help") {
+        println!("{}", options::USAGE);
+        return ExitCode::SUCCESS;
+    }
     let outcome = Options::parse(std::env::args().skip(1)).and_then(|options| match &options.replay {
         Some(file) => block_on(replay(&options, file)),
         None if options.is_soak => block_on(soak::soak(&options)),
@@ -68,10 +74,13 @@ fn main() -> ExitCode {
 fn block_on(job: impl Future<Output = Outcome<()>>) -> Outcome<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| format!("failed to start a runtime: {error}"))?.block_on(async {
+        let listen = |kind| signal(kind).map_err(|error| format!("failed to handle signals: {error}"));
+        let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
         // Dropping the job removes its swarm.
         tokio::select! {
             outcome = job => outcome,
-            Ok(()) = tokio::signal::ctrl_c() => Err("interrupted".into()),
+            _ = interrupt.recv() => Err("interrupted".into()),
+            _ = terminate.recv() => Err("terminated".into()),
         }
     })
 }
@@ -128,7 +137,7 @@ async fn run_job(options: &Options, totals: &Mutex<Totals>, deadline: Instant) -
         };
         if report.finding.is_some() {
             scenario.steps.truncate(report.steps);
-            let saved = findings::save(options, seed, &scenario, &report, &logs)?;
+            let saved = saved::save(options, seed, &scenario, &report, &logs)?;
             if is_new {
                 let reduced = reduce_and_save(options, seed, scenario, verdict).await;
                 println!("\n=== seed {seed} ===\n{}\n", reduced.unwrap_or(saved));
@@ -141,7 +150,7 @@ async fn replay(options: &Options, file: &std::path::Path) -> Outcome<()> {
     let text = std::fs::read_to_string(file).map_err(|error| format!("failed to read {}: {error}", file.display()))?;
     let scenario: Scenario = serde_json::from_str(&text).map_err(|error| format!("{}: {error}", file.display()))?;
     let (report, logs) = run_on_new_swarm(&scenario, options).await?;
-    let saved = findings::save(options, options.seed, &scenario, &report, &logs)?;
+    let saved = saved::save(options, options.seed, &scenario, &report, &logs)?;
     let Some(finding) = &report.finding else {
         println!("{saved}");
         return Ok(());
@@ -156,7 +165,7 @@ async fn reduce_and_save(options: &Options, seed: u64, scenario: Scenario, check
         let (report, logs) = run_on_new_swarm(candidate, options).await.ok()?;
         report.finding.as_ref().filter(|finding| finding.check == check)?;
         let shortened = Scenario { steps: candidate.steps[..report.steps].to_vec(), ..candidate.clone() };
-        saved = Some(findings::save(options, seed, &shortened, &report, &logs).ok()?);
+        saved = Some(saved::save(options, seed, &shortened, &report, &logs).ok()?);
         Some(report.steps)
     })
     .await;

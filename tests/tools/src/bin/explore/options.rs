@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use swarmlite_tests::Outcome;
 
-const USAGE: &str = "cargo xtask explore [OPTION…]
+pub(crate) const USAGE: &str = "cargo xtask explore [OPTION…]
   --seed N            seed of the first scenario; the next ones count up from it (default: from the clock)
   --minutes N         start no scenario after this time; 0 runs only the first (default: 30, and 120 with --soak)
   --binary FILE       the `swarmlite` binary to test (default: a build of this checkout)

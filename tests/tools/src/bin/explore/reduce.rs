@@ -4,18 +4,18 @@ use crate::features::Scope;
 use crate::scenario::{Scenario, SwarmSize, original_name};
 use tokio::time::Instant;
 
-/// Returns the smallest scenario that `fails` accepted before the deadline. `fails` returns the number of steps that
-/// were needed. Each attempt takes a swarm and about a minute, so large cuts come first.
+/// Calls `fails` with smaller and smaller scenarios until the deadline. If one still fails, `fails` returns the number
+/// of steps that it needed. Each attempt takes a swarm and about a minute, so large cuts come first.
 pub(crate) async fn reduce(
     mut scenario: Scenario,
     deadline: Instant,
     mut fails: impl AsyncFnMut(&Scenario) -> Option<usize>,
-) -> Scenario {
+) {
     for cuts in [without_stacks, without_steps, without_services, without_features, with_fewer_nodes] {
         let mut rejected = Vec::new();
         while let Some(mut candidate) = cuts(&scenario).into_iter().find(|c| *c != scenario && !rejected.contains(c)) {
             if Instant::now() >= deadline {
-                return scenario;
+                return;
             }
             match fails(&candidate).await {
                 Some(steps) => {
@@ -26,7 +26,6 @@ pub(crate) async fn reduce(
             }
         }
     }
-    scenario
 }
 
 fn changed(scenario: &Scenario, change: impl FnOnce(&mut Scenario)) -> Scenario {

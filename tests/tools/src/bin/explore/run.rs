@@ -1,16 +1,16 @@
 //! Runs a scenario on a swarm, and applies the checks after each step.
 
 use crate::checks::commands::{self as outcomes, Goal};
-use crate::checks::data::Ledger;
+use crate::checks::data::{Ledger, Warning};
 use crate::checks::independence::{self, Subject, Visitors};
 use crate::checks::{leaks, plans, progress, status};
 use crate::commands::{self, Command, Context, Users};
 use crate::features::Feature::*;
 use crate::features::{Feature, Features, Scope};
-use crate::finding::{Checked, Finding, fail};
+use crate::finding::{Checked, Finding, fail, unresponsive};
 use crate::scenario::{Action, Scenario, Step, Timing, copy_name, original_name};
 use crate::shell::{COMMAND_TIMEOUT, Client, Output, RunningCommand, Shell};
-use crate::snapshot::{Snapshot, items, text};
+use crate::snapshot::{Service, Snapshot, items, text};
 use crate::swarm::{Swarm, owner};
 use crate::{events, faults};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -68,6 +68,11 @@ pub(crate) async fn run(scenario: &Scenario, swarm: &mut Swarm, shell: Shell) ->
     let outcome = run.all_steps(scenario).await;
     // A panic is the likely cause of any other finding.
     run.report.finding = run.swarm.check_logs().and(outcome).err();
+    if run.report.finding.is_some()
+        && let Ok(now) = Snapshot::take(run.swarm).await
+    {
+        run.report.shell.remark(&describe(&now));
+    }
     run.report
 }
 
@@ -153,12 +158,22 @@ impl Run<'_> {
             self.record(action.kind, &action.stack);
         }
         if has_object && [DeleteVolume, PruneEngine].contains(&action.kind) {
+            let after = self.snapshot().await?;
+            let engines = now
+                .nodes
+                .iter()
+                .zip(&after.nodes)
+                .filter_map(|(old, new)| old.engine.as_ref().zip(new.engine.as_ref()));
             // The swarm expects the data of a volume that has a backup, or whose service wants to run.
-            let wanted =
-                now.services.iter().filter(|service| service.replicas() != Some(0) && service.running().count() == 0);
-            self.deleted_volumes.extend(wanted.flat_map(|service| (1..=3).flat_map(|slot| service.volumes(slot))));
-            let with_backup = now.volumes.iter().filter(|volume| !volume["Backup"]["Last"].is_null());
-            self.deleted_volumes.extend(with_backup.map(|volume| text(&volume["Name"]).to_owned()));
+            let is_expected = |name: &&String| {
+                let wants = |service: &Service| {
+                    service.replicas() != Some(0) && (1..=3).any(|slot| service.volumes(slot).contains(name))
+                };
+                now.services.iter().any(wants)
+                    || now.volume(name).is_some_and(|volume| !volume["Backup"]["Last"].is_null())
+            };
+            let deleted = engines.flat_map(|(old, new)| old.volumes.difference(&new.volumes));
+            self.deleted_volumes.extend(deleted.filter(is_expected).cloned());
         }
         Ok(has_object)
     }
@@ -189,7 +204,7 @@ impl Run<'_> {
         let is_refused =
             is_refused || (output.code.is_some_and(|code| code != 0) && !command.waits && step.timing.is_none());
         let after = self.settle().await?;
-        if !is_refused {
+        if output.code == Some(0) || !outcomes::changes(before, &after).is_empty() {
             self.record(action.kind, &action.stack);
             step.timing.iter().for_each(|timing| self.record(timing.feature(), &action.stack));
         }
@@ -199,6 +214,7 @@ impl Run<'_> {
         }
         if is_alone && is_refused {
             outcomes::check_unchanged("commands/refusal", &output, before, &after)?;
+            plan.map_or(Ok(()), |plan| plans::check_refusal(&plan, &output))?;
         } else if is_alone && was_unchanged && action.kind == Deploy && !is_stuck {
             outcomes::check_unchanged("commands/repetition", &output, before, &after)?;
         } else if let Some(plan) =
@@ -222,7 +238,7 @@ impl Run<'_> {
         let args = format!("{} --plan", command.args.replace("--wait --timeout TIMEOUT", ""));
         let manager = self.swarm.manager_for(command.client, action.variant).await?;
         let plan = self.report.shell.query(command.client, manager, &args).await?;
-        self.ledger.read_warnings(&plan.text);
+        self.ledger.read_warnings(&plan.text, Warning::Always);
         if is_alone {
             outcomes::check_unchanged("plans/dry-run", &plan, before, &self.snapshot().await?)?;
         }
@@ -273,26 +289,26 @@ impl Run<'_> {
             }
             Timing::Twice => {
                 self.report.shell.record("# At the same time:".into());
-                Some(self.start(action, command, "10s").await?)
+                Some((action, self.start(action, command, "10s").await?))
             }
             Timing::Concurrent { after_ms, action } => {
                 self.report.shell.record(format!("# {after_ms} ms after the start of that command:"));
                 sleep(Duration::from_millis(*after_ms)).await;
                 self.unchanged.clear();
                 match self.prepare(action, before)? {
-                    Some(rival) => {
-                        self.record(action.kind, &action.stack);
-                        Some(self.start(action, &rival, "10s").await?)
-                    }
+                    Some(rival) => Some((action, self.start(action, &rival, "10s").await?)),
                     // These would judge the swarm by a state that the command has changed.
                     None if [Idle, Visit, DeleteVolume, PruneEngine].contains(&action.kind) => None,
                     None => self.perform(action, before).await.map(|_| None)?,
                 }
             }
         };
-        if let Some(rival) = rival {
+        if let Some((action, rival)) = rival {
             let output = rival.finish(self.patience()).await;
             self.review(&output, true)?;
+            if output.code == Some(0) {
+                self.record(action.kind, &action.stack);
+            }
         }
         let output = running.finish(self.patience()).await;
         self.review(&output, true).map(|()| output)
@@ -311,7 +327,7 @@ impl Run<'_> {
 
     fn review(&mut self, output: &Output, must_end: bool) -> Checked {
         self.report.shell.review(output)?;
-        self.ledger.read_warnings(&output.text);
+        self.ledger.read_warnings(&output.text, Warning::Always);
         if must_end && self.swarm.fault.is_none() { output.require_end() } else { Ok(()) }
     }
 
@@ -333,7 +349,7 @@ impl Run<'_> {
         let swarm = &*self.swarm;
         let taken =
             swarmlite_tests::wait::until_command("the swarm responds", SETTLE_TIMEOUT, || Snapshot::take(swarm));
-        let now = taken.await?;
+        let now = taken.await.map_err(unresponsive)?;
         self.traces.collect(&now);
         self.swarm.managers =
             (0..now.nodes.len()).filter(|n| now.nodes[*n].json["Spec"]["Role"] == "manager").collect();
@@ -353,10 +369,7 @@ impl Run<'_> {
             }
             match self.check_state(&now, since.elapsed(), &earlier).await {
                 Ok(()) => return Ok(now),
-                Err(finding) if finding.is_final || Instant::now() >= deadline => {
-                    self.report.shell.remark(&describe(&now));
-                    return Err(finding);
-                }
+                Err(finding) if finding.is_final || Instant::now() >= deadline => return Err(finding),
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
         }

@@ -103,7 +103,7 @@ impl Shell {
             .stdout(file.try_clone().map_err(failed)?)
             .stderr(file.try_clone().map_err(failed)?);
         let child = command.kill_on_drop(true).spawn().map_err(failed)?;
-        self.record(format!("{line}  # on {}", node.name()));
+        self.record(line.replacen(&program, &format!("{program} -H \"${{{}:?}}\"", node.name().to_uppercase()), 1));
         Ok(RunningCommand { line, child, output })
     }
 

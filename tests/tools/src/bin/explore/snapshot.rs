@@ -81,6 +81,11 @@ pub(crate) fn variable<'a>(spec: &'a Value, name: &str) -> &'a str {
     variables.find(|(found, _)| *found == name).unwrap_or_default().1
 }
 
+/// Returns the memory that a task's spec reserves.
+pub(crate) fn reservation(spec: &Value) -> u64 {
+    spec["Resources"]["Reservations"]["MemoryBytes"].as_u64().unwrap_or_default()
+}
+
 async fn list(api: &ApiClient, path: &str) -> Outcome<Vec<Value>> {
     let response = api.get(path).await.map_err(|error| format!("GET {path}: {error}"))?;
     Ok(items(response.get("Alerts").or(response.get("Volumes")).unwrap_or(&response)).cloned().collect())
@@ -302,11 +307,15 @@ impl Service {
         ["", "completed", "rollback_completed"].contains(&self.update_state())
     }
 
-    /// Returns whether the service has or had a release that fails on purpose.
+    /// Returns whether the service has a release that fails on purpose, or its last update was to or from one.
     pub(crate) fn has_broken_release(&self) -> bool {
-        let specs = self.tasks.iter().map(|task| &task.json["Spec"]);
-        let mut specs = specs.chain([self.template(), &self.json["PreviousSpec"]["TaskTemplate"]]);
-        specs.any(|spec| variable(spec, "BEHAVIOR").contains("broken"))
+        let previous = Some(&self.json["PreviousSpec"]["TaskTemplate"]).filter(|_| self.update_state() != "completed");
+        let specs = self.tasks.iter().filter(|task| !task.has_ended()).map(|task| &task.json["Spec"]);
+        specs.chain([self.template()]).chain(previous).any(|spec| variable(spec, "BEHAVIOR").contains("broken"))
+    }
+
+    pub(crate) fn reservation(&self) -> u64 {
+        reservation(self.template())
     }
 
     pub(crate) fn running(&self) -> impl Iterator<Item = &Task> {

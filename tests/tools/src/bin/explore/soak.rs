@@ -6,7 +6,7 @@ use crate::scenario::SwarmSize;
 use crate::shell::Shell;
 use crate::swarm::Swarm;
 use crate::usage::ResourceUsage;
-use crate::{findings, generate, histories, run};
+use crate::{generate, histories, run, saved};
 use serde_json::json;
 use swarmlite_tests::{Outcome, memory_trend, wait};
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ pub(crate) async fn soak(options: &Options) -> Outcome<()> {
         let scenario = generate::scenario(seed, swarm.is_embedded, Some(SIZE));
         let report = run::run(&scenario, &mut swarm, Shell::new()?).await;
         if report.finding.is_some() {
-            return Err(findings::save(options, seed, &scenario, &report, &swarm.stop())?);
+            return Err(saved::save(options, seed, &scenario, &report, &swarm.stop())?);
         }
         if number < WARM_UP_SCENARIOS {
             baseline = baseline.max_with(ResourceUsage::measure(&swarm.cluster).await?);

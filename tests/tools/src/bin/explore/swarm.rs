@@ -1,6 +1,6 @@
 //! The swarm on which scenarios run: its hosts, its settings, and the fault that currently affects it.
 
-use crate::compose::{FOREIGN_VOLUME, SECRET_MARKERS, SHARED_NETWORK, bind_source};
+use crate::compose::{FOREIGN_VOLUME, REPOSITORY_PASSWORD, SHARED_NETWORK, bind_source};
 use crate::faults::Fault;
 use crate::features::Feature::*;
 use crate::finding::Checked;
@@ -17,7 +17,7 @@ use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Node, Outcome, image, 
 const SMALL_DISK_BYTES: u64 = 256 << 20;
 /// A repository whose key is cheap to derive. With a key from `restic init`, restic would dominate the CPU time.
 const EMPTY_REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/restic/tests/repository");
-const REPOSITORY_PASSWORD: &str = "correct horse";
+
 /// The accounts of the stacks' limited users. Every Debian host has them.
 const USERS: [&str; STACKS.len()] = ["nobody", "daemon", "games"];
 
@@ -100,13 +100,13 @@ impl Swarm {
             programs::run(
                 Command::new("mkdir").args(["data", "index", "locks", "snapshots"]).current_dir(&repository),
             )?;
-            shell.write("backup.env", &format!("# {}\nRESTIC_PASSWORD={REPOSITORY_PASSWORD}\n", SECRET_MARKERS[0]))?;
+            shell.write("backup.env", &format!("RESTIC_PASSWORD={REPOSITORY_PASSWORD}\n"))?;
             shell.require(manager, "secret create backup backup.env").await?;
             settings.push_str(&format!(
-                " --route-nodes {} --policy encryption={} --policy backup-repository={} --policy backup-secret=backup",
+                " --route-nodes {} --route-log on --policy backup-repository={} --policy backup-secret=backup{}",
                 choose(ProxyOnManagers, "managers", "all"),
-                choose(EncryptAll, "all --skip-port-check", "per-network --skip-port-check"),
-                repository.display()
+                repository.display(),
+                choose(EncryptAll, " --policy encryption=all --skip-port-check", "")
             ));
         }
         shell.require(manager, &settings).await?;
@@ -130,7 +130,8 @@ impl Swarm {
     pub(crate) async fn unconfigure(&mut self, scenario: &Scenario, shell: &mut Shell) -> Checked {
         let manager = &self.cluster.nodes[0];
         if !self.is_embedded {
-            shell.require(manager, "swarm update --policy backup-repository= --policy backup-secret=").await?;
+            let policies = "--policy backup-repository= --policy backup-secret= --policy encryption=per-network";
+            shell.require(manager, &format!("swarm update {policies} --skip-port-check --route-nodes all")).await?;
             shell.require(manager, "secret rm backup").await?;
         }
         if scenario.stacks.iter().any(|stack| stack.has(SharedNetwork)) {

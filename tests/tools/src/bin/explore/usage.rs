@@ -30,8 +30,6 @@ const DESCRIPTOR_TOLERANCE: u64 = 24;
 const MEMORY_TOLERANCE_PERCENT: u64 = 40;
 /// The allowed increase in threads. Tokio's blocking pool keeps idle threads for a while.
 const THREAD_TOLERANCE: u64 = 16;
-/// The name of the directory with the saved logs of removed tasks.
-const SAVED_LOGS: &str = "assignments.logs";
 
 /// Resource counts, keyed by owner and resource, such as `manager1 rules`.
 pub(crate) struct ResourceUsage(BTreeMap<String, u64>);
@@ -125,9 +123,8 @@ fn length(list: &Value) -> u64 {
     list.as_array().map_or(0, Vec::len) as u64
 }
 
-/// Counts files, except the saved logs of removed tasks, which accumulate for days until they reach their own limit.
 fn count_files(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    let entries = entries.filter(|entry| entry.file_name() != SAVED_LOGS);
+
     entries.map(|entry| if entry.path().is_dir() { count_files(&entry.path()) } else { 1 }).sum()
 }

@@ -3,7 +3,7 @@
 use crate::checks::progress::is_complete;
 use crate::features::Feature;
 use crate::finding::{Checked, fail_finally};
-use crate::scenario::Stack;
+use crate::scenario::{Stack, original_name};
 use crate::shell::Output;
 use crate::snapshot::{Service, Snapshot, items, variable};
 use crate::swarm::Swarm;
@@ -23,8 +23,8 @@ pub(crate) enum Goal {
     Spec { name: String, pointer: &'static str, value: Value },
     /// An object of [`Snapshot::configuration`] has changed.
     Changed(String),
-    /// A new operation of this kind has succeeded.
-    Operation { volume: String, kind: &'static str },
+    /// A new operation of this kind has succeeded. Unless it `may_fail`, only a fault is a reason for a failure.
+    Operation { volume: String, kind: &'static str, may_fail: bool },
     /// The command has printed a text. It has no reason to fail while the swarm is healthy.
     Prints(String),
     /// The effect depends on a history that the scenario does not track, so only the other promises apply.
@@ -43,7 +43,9 @@ pub(crate) async fn check_exit(
             fail_finally("commands/false-success", format!("{reason}, but {}", output.describe()))
         }
         (Some(0), Ok(())) => Ok(()),
-        (_, Err(_)) if matches!(goal, Goal::Prints(_)) && swarm.fault.is_none() => {
+        (_, Err(_))
+            if matches!(goal, Goal::Prints(_) | Goal::Operation { may_fail: false, .. }) && swarm.fault.is_none() =>
+        {
             fail_finally("commands/succeeds", output.describe())
         }
         (_, Ok(())) if matches!(goal, Goal::Operation { .. }) && swarm.fault.is_none() => {
@@ -129,7 +131,7 @@ impl Goal {
                 let has_changed = before.configuration().get(object) != now.configuration().get(object);
                 require(has_changed, format!("{object} is unchanged"))
             }
-            Goal::Operation { volume, kind } => {
+            Goal::Operation { volume, kind, .. } => {
                 let is_new = |found: &&Value| !before.operations.iter().any(|old| old["ID"] == found["ID"]);
                 let covers = |found: &Value| items(&found["Volumes"]).any(|covered| covered["Name"] == **volume);
                 let mut operations = now.operations.iter().filter(is_new).filter(|found| found["Trigger"] == "user");
@@ -146,16 +148,20 @@ impl Goal {
 }
 
 fn check_stack(stack: &Stack, must_run: bool, now: &Snapshot) -> Outcome<()> {
-    // A copy omits scheduled jobs.
-    for wanted in stack.services.iter().filter(|service| !service.has(Feature::CronJob)) {
+    let is_wanted = |found: &&Service| stack.services.iter().any(|wanted| wanted.name == found.short_name());
+    if let Some(service) = now.services_of(&stack.name).find(|found| !is_wanted(found)) {
+        return Err(format!("{} was not pruned", service.name));
+    }
+    let is_copy = stack.name != original_name(&stack.name);
+    for wanted in stack.services.iter().filter(|service| !(is_copy && service.has(Feature::CronJob))) {
         let (name, release) = (format!("{}_{}", stack.name, wanted.name), wanted.release.to_string());
         let service = now.service(&name).ok_or(format!("{name} does not exist"))?;
         let is_rolled_back = !must_run && service.update_state().starts_with("rollback");
         if variable(service.template(), "RELEASE") != release && !is_rolled_back {
             return Err(format!("{name} does not have release {release}"));
         }
-        // The wait ends when the canaries run, and a service may fall asleep at any time.
-        if !must_run || service.can_sleep() || (wanted.has(Feature::Canary) && service.is_updating()) {
+        // A service may fall asleep at any time.
+        if !must_run || service.can_sleep() {
             continue;
         }
         if !is_complete(now, service) {

@@ -3,7 +3,7 @@
 //! After each step, every container with a mount for data gets one more row, and must still have the earlier ones.
 
 use crate::compose::DATA_PATH;
-use crate::finding::{Checked, fail_finally};
+use crate::finding::{Checked, fail_finally, unresponsive};
 use crate::snapshot::{Container, Service, Snapshot, Task, items, text};
 use crate::swarm::Swarm;
 use serde_json::Value;
@@ -27,11 +27,21 @@ struct Store {
     stack: String,
     service: String,
     is_named: bool,
+    rows: BTreeSet<String>,
     /// The task that acknowledged the last row.
     task: String,
-    rows: BTreeSet<String>,
-    /// Whether a command has said that the next task starts without the data.
-    is_warned: bool,
+    /// The ID of that task's node.
+    node: String,
+    /// The rows that a restore has undone.
+    undone: BTreeSet<String>,
+    /// When a command has said that the next task starts without the data.
+    warning: Option<Warning>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Warning {
+    OnAnotherNode,
+    Always,
 }
 
 /// Returns the key of a container's data, and whether that is the name of a volume. Replicas that share a volume's name
@@ -58,22 +68,24 @@ impl Ledger {
         self.observe(now);
         for service in now.services.iter().filter(|service| !service.is_job()) {
             let is_spread = service.replicas().is_none_or(|replicas| replicas > 1);
-            let shared: Vec<_> = service.volumes(1).into_iter().filter(|v| service.volumes(2).contains(v)).collect();
-            self.forget(|name, _| is_spread && shared.iter().any(|volume| volume == name));
+            let mut mounts = items(&service.template()["ContainerSpec"]["Mounts"]);
+            let source = mounts.find(|mount| mount["Target"] == DATA_PATH).map(|mount| text(&mount["Source"]));
+            self.forget(|name, _| is_spread && source == Some(name));
             for (task, container) in now.instances(service).filter(|(_, found)| !swarm.is_faulty(found.node)) {
                 let has_twin =
                     service.running().any(|other| other.id != task.id && other.slot == task.slot && task.slot > 0);
                 if let Some((key, is_named)) = locate(service, task, container).filter(|_| !has_twin) {
                     self.rows_written += 1;
                     let row = format!("{}-{}", service.name, self.rows_written);
-                    let rows = container.request(swarm, &format!("/add/{row}")).await?;
+                    let rows = container.request(swarm, &format!("/add/{row}")).await.map_err(unresponsive)?;
                     let found = Store {
                         stack: service.stack.clone(),
                         service: service.name.clone(),
                         is_named,
                         task: task.id.clone(),
                         rows: rows.lines().map(String::from).collect(),
-                        is_warned: false,
+                        node: text(&task.json["NodeID"]).into(),
+                        ..Store::default()
                     };
                     self.compare(key, found, &swarm.name(container.node))?;
                 }
@@ -89,24 +101,31 @@ impl Ledger {
                 return fail_finally("independence/data", message);
             }
             let lost: Vec<_> = known.rows.difference(&found.rows).collect();
-            if !lost.is_empty() && !known.is_warned {
+            let is_warned = known.warning.is_some_and(|warning| warning == Warning::Always || known.node != found.node);
+            if !lost.is_empty() && !is_warned {
                 return fail_finally(
                     "data/lost",
                     format!("{key} lacks the rows {lost:?} on {node}, without a warning"),
                 );
             }
-            found.is_warned = known.is_warned && known.task == found.task;
+            if let Some(row) = known.undone.intersection(&found.rows).next() {
+                return fail_finally(
+                    "data/restored",
+                    format!("{key} still has the row {row}, which is newer than its backup"),
+                );
+            }
+            found.warning = known.warning.filter(|_| known.task == found.task);
         }
         self.stores.insert(key, found);
         Ok(())
     }
 
     /// Accepts the loss of the data of each service that a warning about data names. Named volumes move or wait instead.
-    pub(crate) fn read_warnings(&mut self, output: &str) {
+    pub(crate) fn read_warnings(&mut self, output: &str, warning: Warning) {
         let is_about_data = |line: &&str| ["anonymous volume", "bind mount"].iter().any(|words| line.contains(words));
         for line in output.lines().filter(is_about_data) {
             for store in self.stores.values_mut().filter(|store| !store.is_named && line.contains(&store.service)) {
-                store.is_warned = true;
+                store.warning = store.warning.max(Some(warning));
             }
         }
     }
@@ -134,11 +153,20 @@ impl Ledger {
             let was_finished = self.operations.insert(id, operation["Phase"] == "finished");
             for volume in items(&operation["Volumes"]).map(|volume| text(&volume["Name"])) {
                 let Some(store) = self.stores.get_mut(volume).filter(|_| was_finished != Some(true)) else { continue };
-                if operation["Kind"] == "restore" {
-                    store.rows = self.backups.get(volume).cloned().unwrap_or_default();
-                } else if operation["Kind"] == "backup" && operation["Outcome"] == "succeeded" && was_finished.is_none()
-                {
-                    self.backups.insert(volume.into(), store.rows.clone());
+                // Rows may have been written during an operation that was seen twice. Linked volumes may be restored
+                // from an older backup.
+                let is_exact = was_finished.is_none() && operation["Outcome"] == "succeeded";
+                match (text(&operation["Kind"]), text(&operation["Outcome"])) {
+                    ("backup", _) if is_exact => drop(self.backups.insert(volume.into(), store.rows.clone())),
+                    ("backup", _) => drop(self.backups.remove(volume)),
+                    ("restore", "failed" | "canceled") => {}
+                    ("restore", _) => {
+                        let is_alone = items(&operation["Volumes"]).count() == 1;
+                        let backup = self.backups.get(volume).filter(|_| is_exact && is_alone);
+                        store.undone = backup.map(|rows| &store.rows - rows).unwrap_or_default();
+                        store.rows = backup.cloned().unwrap_or_default();
+                    }
+                    _ => {}
                 }
             }
         }

@@ -23,7 +23,7 @@ pub(crate) struct Subject {
 /// Visitors of the other stacks. Each returns at its first failed request.
 pub(crate) struct Visitors(Vec<JoinHandle<String>>);
 
-/// Returns the services that the step must not disturb. Copies give way to other stacks, and expire.
+/// Returns the services that the step must not disturb. A copy may expire, or give up its reservation.
 fn bystanders<'a>(subject: &Subject, before: &'a Snapshot) -> Vec<&'a Service> {
     let (own, others): (Vec<_>, Vec<_>) = before.services.iter().partition(|s| subject.stacks.contains(&s.stack));
     // An operation on a volume stops all services that are linked to it by volumes.
@@ -31,10 +31,12 @@ fn bystanders<'a>(subject: &Subject, before: &'a Snapshot) -> Vec<&'a Service> {
     let shares = |service: &Service, volumes: &BTreeSet<String>| service.volumes(1).iter().any(|v| volumes.contains(v));
     let linked: Vec<_> = others.iter().filter(|service| shares(service, &volumes)).collect();
     volumes.extend(linked.into_iter().flat_map(|service| service.volumes(1)));
+    let may_yield =
+        |service: &Service| service.is_in_copy && (service.reservation() > 0 || before.expires_soon(&service.stack));
     let is_steady = |service: &Service| super::progress::is_complete(before, service) && !service.is_autoscaled();
     others
         .into_iter()
-        .filter(|service| !service.is_in_copy && !shares(service, &volumes) && is_steady(service))
+        .filter(|service| !may_yield(service) && !shares(service, &volumes) && is_steady(service))
         .collect()
 }
 

@@ -12,9 +12,9 @@ use swarmlite_tests::{Outcome, programs, wait};
 /// How long the swarm may take to clean up.
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Lists a host's rules, links, mounts and files, except the saved logs of removed tasks. `$1` is the data directory.
+/// Lists a host's rules, links, mounts and files. `$1` is the data directory.
 const INVENTORY_SCRIPT: &str = "nft list ruleset; ip address; ip route show table all; ip neighbor show nud permanent
-cat /proc/mounts; find /run/swarmlite /run/netns \"$1\" -name assignments.logs -prune -o -print; true";
+cat /proc/mounts; find /run/swarmlite /run/netns \"$1\" ; true";
 
 /// The IDs, addresses and ports that the services and their tasks have had.
 #[derive(Default)]

@@ -14,13 +14,7 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
     }
     let has_no_effect = before.activity() == after.activity() && super::commands::changes(before, after).is_empty();
     if plan.code == Some(2) && output.code != Some(0) && has_no_effect {
-        // The plan of a copy does not look for backups.
-        let is_copy = output.line.contains("--data-from") || output.line.contains("--ttl");
-        return if is_copy {
-            Ok(())
-        } else {
-            wrong("plans/refusal", format!("nothing changed: {}\n", output.describe()))
-        };
+        return check_refusal(plan, output);
     }
     if plan.code == Some(0) {
         let changed = super::commands::changes(before, after);
@@ -35,11 +29,13 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
     // A plan for canaries ends at their promotion.
     let is_predictable = |service: &&Service| {
         let has_canaries = !service.label("swarmlite.update.canary").is_empty();
-        !(service.has_broken_release() || service.is_autoscaled() || service.is_job() || has_canaries)
+        !(service.is_autoscaled() || service.is_job() || has_canaries)
     };
-    // Where the plan cannot predict one service, it cannot predict those that compete with it or depend on it.
-    let is_exact = after.services.iter().all(|service| !service.has_broken_release());
-    for service in after.services.iter().filter(is_predictable).filter(|_| is_exact) {
+    // A release that fails also affects the services that depend on it or compete with it.
+    let broken = || before.services.iter().chain(&after.services).filter(|service| service.has_broken_release());
+    let is_unaffected =
+        |service: &&Service| !broken().any(|other| other.stack == service.stack || other.reservation() > 0);
+    for service in after.services.iter().filter(is_predictable).filter(is_unaffected) {
         let (name, old) = (&service.name, before.service(&service.name).filter(|old| old.id == service.id));
         if old.is_some_and(|old| !is_complete(before, old)) {
             continue;
@@ -69,6 +65,14 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
         }
     }
     Ok(())
+}
+
+/// Checks that the plan predicted a command's refusal. The plan of a copy does not look for backups.
+pub(crate) fn check_refusal(plan: &Output, refused: &Output) -> Checked {
+    if plan.code == Some(1) || refused.line.contains("--data-from") {
+        return Ok(());
+    }
+    fail_finally("plans/refusal", format!("{}\nalthough {}", refused.describe(), plan.describe()))
 }
 
 /// Returns the words in each row of the table with this header.

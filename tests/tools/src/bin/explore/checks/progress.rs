@@ -2,7 +2,7 @@
 //! true" that applies after a command has returned.
 
 use crate::finding::{Checked, fail};
-use crate::snapshot::{Service, Snapshot, Task, items, text};
+use crate::snapshot::{Service, Snapshot, Task, items, reservation, text};
 use crate::swarm::Swarm;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -59,10 +59,6 @@ pub(crate) fn is_complete(now: &Snapshot, service: &Service) -> bool {
 
 fn meets_constraints(now: &Snapshot, service: &Service, node: usize) -> bool {
     items(&service.template()["Placement"]["Constraints"]).all(|rule| text(rule).ends_with(&now.nodes[node].name))
-}
-
-fn reservation(spec: &Value) -> u64 {
-    spec["Resources"]["Reservations"]["MemoryBytes"].as_u64().unwrap_or_default()
 }
 
 // === impl Progress ===
@@ -137,7 +133,7 @@ impl Progress<'_> {
         let reserved = rivals.map(|other| {
             let used: u64 = other.tasks.iter().filter(is_here).map(|task| reservation(&task.json["Spec"])).sum();
             let may_keep_place = other.id != service.id && other.can_sleep() && other.replicas() == Some(0);
-            used + if may_keep_place { reservation(other.template()) } else { 0 }
+            used + if may_keep_place { other.reservation() } else { 0 }
         });
         host.is_available()
             && !self.swarm.is_faulty(node)

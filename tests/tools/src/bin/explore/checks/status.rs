@@ -1,6 +1,6 @@
 //! Status is true: the API agrees with the engines and with what clients experience, or else an alert names the problem.
 
-use crate::finding::{Checked, fail, fail_finally};
+use crate::finding::{Checked, fail, fail_finally, unresponsive};
 use crate::snapshot::{Service, Snapshot, items, text, variable};
 use crate::swarm::Swarm;
 use serde_json::Value;
@@ -56,7 +56,9 @@ pub(crate) async fn check_traffic(now: &Snapshot, swarm: &Swarm) -> Checked {
     for (service, host) in healthy_routes(now) {
         for node in proxy_nodes(now, swarm) {
             let response = visit(swarm, node, 80, Some(host)).await;
-            let is_reported = swarm.fault.is_some_and(|fault| now.has_alert_for(&swarm.name(fault.node)));
+            let is_reported = swarm
+                .fault
+                .is_some_and(|fault| now.nodes[fault.node].is_ready && now.has_alert_for(&swarm.name(fault.node)));
             if response.is_ok() || !(is_reported || now.has_alert_for(&service.name)) {
                 check_responder(service, &format!("the route {host} on {}", swarm.name(node)), response)?;
             }
@@ -72,7 +74,7 @@ pub(crate) async fn check_traffic(now: &Snapshot, swarm: &Swarm) -> Checked {
             check_responder(service, &format!("port {port} of {}", swarm.name(node)), response)?;
         }
         for (task, container) in now.instances(service) {
-            let identity = container.request(swarm, "/").await?;
+            let identity = container.request(swarm, "/").await.map_err(unresponsive)?;
             if !identity.starts_with(&format!("{} {} ", service.name, variable(&task.json["Spec"], "RELEASE"))) {
                 return fail_finally("status/release", format!("{}, but it is {identity}", task.describe(service)));
             }

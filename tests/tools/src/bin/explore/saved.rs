@@ -1,4 +1,4 @@
-//! Saves findings.
+//! Saves a scenario with its commands and logs.
 
 use crate::options::Options;
 use crate::run::Report;
@@ -19,7 +19,10 @@ pub(crate) fn save(
     std::fs::create_dir_all(&dir).map_err(failed)?;
     let finding = report.finding.as_ref().map(ToString::to_string).unwrap_or("nothing found".into());
     let (size, script) = (scenario.size, report.shell.script.join("\n"));
-    let script = format!("# A swarm of {} managers and {} workers\n{script}\n", size.managers, size.workers);
+    let script = format!(
+        "# Managers: {}, workers: {}. Set each node's variable to its API address.\n{script}\n",
+        size.managers, size.workers
+    );
     let json = serde_json::to_string_pretty(scenario).map_err(|error| error.to_string())?;
     let files = [
         ("scenario.json", &json),
@@ -33,5 +36,8 @@ pub(crate) fn save(
     for (node, log) in logs {
         std::fs::write(dir.join(format!("{node}.log")), log).map_err(failed)?;
     }
-    Ok(format!("{script}\n{finding}\n\nReplay it with: cargo xtask explore --replay {}/scenario.json", dir.display()))
+    Ok(format!(
+        "{script}\n{finding}\n\nTo run it again, use the same binary and engine, and add `--replay {}/scenario.json`.",
+        dir.display()
+    ))
 }
