@@ -194,6 +194,17 @@ async fn drain_names_the_volumes_of_the_node_on_stderr() {
 }
 
 #[tokio::test]
+async fn pause_prints_the_warnings_of_its_plan() {
+    let daemon = FakeDaemon::start()
+        .on("GET /nodes/h1", Reply::json(json!({"ID": "id-h1", "Spec": {"Availability": "active"}})))
+        .on("POST /nodes/id-h1/update", Reply::json(json!({"Warnings": ["db.1 loses its data"]})));
+    let run = daemon.run(&["node", "update", "--availability", "pause", "h1"]).await;
+    assert_eq!((run.stdout.as_str(), run.stderr.as_str()), ("h1\n", "Warning: db.1 loses its data\n"));
+    let is_plan: Vec<bool> = requests(&daemon, "POST").iter().map(|line| line.ends_with("plan=1")).collect();
+    assert_eq!(is_plan, [true, false]);
+}
+
+#[tokio::test]
 async fn backup_waits_for_stopped_tasks_and_omits_a_short_wait_in_the_queue() {
     for (method, task_requests) in [("stop", 2), ("live", 0)] {
         let backup = |phase, outcome| {

@@ -40,6 +40,7 @@ enum Action {
     Move,
     DrainWithNamedVolume,
     Drain,
+    PauseAndCrash,
     Constraint,
     NodeLoss,
 }
@@ -60,7 +61,7 @@ enum Outcome {
 use Outcome::{Kept, Refused, Waits, Warned};
 
 const PLACES: [Place; 4] = [Place::Named, Place::ImageVolume, Place::MountWithoutSource, Place::Bind];
-const TABLE: [(Action, [Outcome; 4]); 14] = [
+const TABLE: [(Action, [Outcome; 4]); 15] = [
     (Action::Crashes, [Kept, Kept, Kept, Kept]),
     (Action::SecretRollout, [Kept, Kept, Kept, Kept]),
     (Action::Update, [Kept, Warned, Warned, Kept]),
@@ -73,6 +74,7 @@ const TABLE: [(Action, [Outcome; 4]); 14] = [
     (Action::Move, [Kept, Refused, Warned, Warned]),
     (Action::DrainWithNamedVolume, [Kept, Refused, Warned, Warned]),
     (Action::Drain, [Kept, Warned, Warned, Warned]),
+    (Action::PauseAndCrash, [Waits, Warned, Warned, Warned]),
     (Action::Constraint, [Waits, Warned, Warned, Warned]),
     (Action::NodeLoss, [Waits, Warned, Warned, Warned]),
 ];
@@ -187,6 +189,15 @@ impl Database {
         self.apply(changed).await;
     }
 
+    async fn pause(&mut self, hostname: &str) {
+        self.change_node(hostname, |node| node.spec.availability = Availability::Pause).await;
+    }
+
+    /// Returns and forgets the warnings about the data at [`PATH`].
+    fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings).into_iter().filter(|warning| warning.contains(PATH)).collect()
+    }
+
     /// Makes node `a` the busiest one, so that the scheduler would choose another node.
     async fn crowd_first_node(&self) {
         let mut load = testing::service("load");
@@ -248,6 +259,13 @@ impl Database {
             }
             Action::Drain | Action::DrainWithNamedVolume => {
                 self.change_node("a", |node| node.spec.availability = Availability::Drain).await;
+            }
+            Action::PauseAndCrash => {
+                self.pause("a").await;
+                if let Some(mut task) = self.running().pop() {
+                    task.status.state = TaskState::Failed;
+                    self.swarm.update(task).await;
+                }
             }
             Action::Constraint => {
                 self.change_node("a", |node| drop(node.spec.labels.insert("db".into(), "no".into()))).await;
@@ -312,6 +330,67 @@ async fn no_action_loses_data_without_a_warning() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+// Promise: data-safety
+#[tokio::test(start_paused = true)]
+async fn slot_without_a_task_is_warned_about_when_its_node_takes_no_tasks() {
+    let actions = [
+        (Action::PauseAndCrash, "is paused"),
+        (Action::Drain, "is drained"),
+        (Action::NodeLoss, "is down"),
+        (Action::Constraint, "does not meet"),
+    ];
+    for (place, words) in [(Place::ImageVolume, "anonymous volumes"), (Place::Bind, "bind mounts")] {
+        for (sleeps, starts) in [(true, "wakes"), (false, "returns in a scale-up")] {
+            for (action, obstacle) in actions {
+                let mut database = Database::start(place, false, PATH).await;
+                if sleeps {
+                    let label = "min=0,max=1";
+                    database.change(|spec| drop(spec.labels.insert(AUTOSCALE_LABEL.into(), label.into()))).await;
+                }
+                database.scale(0).await;
+                database.perform(action).await;
+                let expected =
+                    format!("db.1 loses the data in its {words} ({PATH}) if it {starts} while node a {obstacle}");
+                let found = database.take_warnings();
+                assert!(found.len() == 1 && found[0].starts_with(&expected), "{expected}: {found:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_warns_about_running_and_surplus_slots() {
+    let mut database = Database::start(Place::Bind, false, PATH).await;
+    database.scale(2).await;
+    database.scale(1).await;
+    for hostname in ["a", "b", "c"] {
+        database.pause(hostname).await;
+    }
+    let found = database.take_warnings();
+    let count = |words: &str| found.iter().filter(|warning| warning.contains(words)).count();
+    assert_eq!((found.len(), count("if it restarts while"), count("in a scale-up while")), (2, 1, 1), "{found:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pinned_volume_protects_other_data_from_a_pause_but_not_from_a_drain() {
+    let mut database = Database::start(Place::Bind, true, PATH).await;
+    database.pause("a").await;
+    database.scale(0).await;
+    assert_eq!(database.take_warnings(), [""; 0]);
+    database.perform(Action::Drain).await;
+    assert_eq!(database.take_warnings().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_does_not_warn_about_data_that_was_left_behind_earlier() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    database.perform(Action::Drain).await;
+    assert_eq!(database.take_warnings().len(), 1);
+    database.scale(0).await;
+    database.pause("a").await;
+    assert_eq!(database.take_warnings(), [""; 0]);
 }
 
 // Promise: data-safety

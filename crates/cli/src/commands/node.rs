@@ -298,8 +298,7 @@ async fn modify_node(
     change: impl FnOnce(&mut NodeSpec) -> Result<bool, CliError>,
 ) -> Result<bool, CliError> {
     let mut node: Node = ctx.client.get(&format!("/nodes/{}", escape(&resolve(ctx, name).await?)), &[]).await?;
-    let was_drained = node.spec.availability == "drain";
-    let labels = node.spec.labels.clone();
+    let (availability, labels) = (node.spec.availability.clone(), node.spec.labels.clone());
     if !change(&mut node.spec)? {
         return Ok(false);
     }
@@ -307,13 +306,14 @@ async fn modify_node(
     if plan.plan {
         plan::post(ctx, &path, &version, &node.spec, &[]).await?;
     } else {
-        if !was_drained && node.spec.availability == "drain" || node.spec.labels != labels {
-            // The update can evict tasks, so show what they leave behind. The update itself reports any error.
+        let becomes = |new: &str| availability != new && node.spec.availability == new;
+        if becomes("drain") || becomes("pause") || node.spec.labels != labels {
+            // The update can separate tasks from their data, so show which. The update itself reports any error.
             let report = deploy::plan::request(ctx, &path, &version, &node.spec, &[]).await.unwrap_or_default();
             report.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
         }
         ctx.client.post(&path, &version, &node.spec).await?;
-        if !was_drained && node.spec.availability == "drain" {
+        if becomes("drain") {
             note_volumes(ctx, &node).await;
         }
     }

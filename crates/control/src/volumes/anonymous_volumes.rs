@@ -1,12 +1,17 @@
 //! Warnings about data in anonymous volumes and bind mounts that a change discards or leaves behind.
 
-use super::local_data::{is_disposable, is_same_container, ties_to_node};
+use super::local_data::{is_disposable, is_same_container, ties_to_node, with_current_data};
 use super::report::bounded;
+use crate::eligibility::is_down;
 use crate::planning::dirty::SpecMatchCache;
+use crate::planning::slot;
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
-use crate::volume_location::node_name;
+use crate::volume_location::{PlacementTarget, VolumeLocator, node_name, on_node_loss, pinned_volumes};
 use compact::Collect;
-use model::{NodeId, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder, VolumeOperation, limits};
+use model::{
+    Availability, NodeId, OnNodeLoss, Parked, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder,
+    VolumeOperation, limits,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
@@ -73,7 +78,8 @@ pub fn relocation_warnings<'a>(
         let wanted = end.tasks_of_service(&service.id).filter(|task| task.should_run() && !service.is_canary(task));
         let nodes: BTreeMap<SlotKey, &NodeId> =
             wanted.filter_map(|task| Some((task.slot_key(), task.node_id.as_ref()?))).collect_map();
-        for task in base.tasks_of_service(&service.id).filter(|task| has_data(task) && ties_to_node(service, task)) {
+        let slots = slot::load(base, &service.id);
+        for task in slots.values().flat_map(|slot| with_current_data(service, slot)) {
             if nodes.get(&task.slot_key()).is_some_and(|node| Some(*node) != task.node_id.as_ref()) {
                 let moves = task.spec.has_local_volumes().then(|| refusal(task)).flatten().unwrap_or_default();
                 lines.extend(left_behind(base, task).map(|line| line + &moves));
@@ -81,6 +87,81 @@ pub fn relocation_warnings<'a>(
         }
     }
     bounded(lines, "task would leave its data behind", "tasks would leave their data behind")
+}
+
+/// Returns a dry run's warnings about slots that do not move now, but whose next task cannot return to their data after
+/// the change. `base` is the state before the change, and `end` the final state.
+pub fn next_start_warnings(base: &Snapshot, end: &Snapshot) -> Vec<String> {
+    let (mut lines, mut locator) = (BTreeSet::new(), VolumeLocator::new(end));
+    for service in end.services().filter(|service| !service.spec.mode.is_global() && !service.spec.mode.is_job()) {
+        let Some(before) = base.service(&service.id) else { continue };
+        let mut tasks: Vec<&Task> = end.tasks_of_service(&service.id).map(AsRef::as_ref).collect();
+        tasks.retain(|task| task.should_run() && task.node_id.is_some());
+        let placed: BTreeSet<SlotKey> = tasks.iter().map(|task| task.slot_key()).collect_set();
+        tasks.retain(|task| ties_to_node(service, task));
+        let slots = slot::load(base, &service.id);
+        for slot in slots.values().filter(|slot| !placed.contains(&slot.key)) {
+            tasks.extend(with_current_data(service, slot));
+        }
+        for task in tasks {
+            let Some(node) = &task.node_id else { continue };
+            let known = obstacles(base, before, node);
+            let obstacle = obstacles(end, service, node).into_iter().find(|obstacle| !known.contains(obstacle));
+            let Some(obstacle) = obstacle else { continue };
+            if !waits_for(end, &mut locator, service, task, node) {
+                let is_moved = is_drained(end, node) && pinned_volumes(task, &service.spec.mode).next().is_some();
+                let moves = is_moved.then(|| refusal(task)).flatten().unwrap_or_default();
+                lines.extend(lost_at_next_start(base, task, obstacle).map(|line| line + &moves));
+            }
+        }
+    }
+    bounded(lines, "task loses its data at its next start", "tasks lose their data at their next start")
+}
+
+fn is_drained(snapshot: &Snapshot, id: &NodeId) -> bool {
+    snapshot.node(id).is_some_and(|node| node.spec.availability == Availability::Drain)
+}
+
+/// Describes each reason why the node takes no new task of the service.
+fn obstacles(snapshot: &Snapshot, service: &Service, id: &NodeId) -> Vec<&'static str> {
+    let Some(node) = snapshot.node(id) else { return vec!["is not in the swarm"] };
+    let all = [
+        (node.spec.availability == Availability::Pause, "is paused"),
+        (node.spec.availability == Availability::Drain, "is drained"),
+        (is_down(Some(node)), "is down"),
+        (!service.spec.task.is_allowed_on(node), "does not meet the service's constraints"),
+    ];
+    all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+}
+
+/// Returns true if a pinned volume makes the slot's next task wait for the node, and does not leave it on its own.
+fn waits_for(
+    snapshot: &Snapshot,
+    locator: &mut VolumeLocator<'_>,
+    service: &Service,
+    task: &Task,
+    node: &NodeId,
+) -> bool {
+    let is_restored = is_down(snapshot.node(node)) && on_node_loss(snapshot, service) == OnNodeLoss::Restore;
+    match locator.decide_task(service, task).target {
+        PlacementTarget::Any => false,
+        PlacementTarget::Node(location) => location.copy.node == *node,
+        PlacementTarget::Blocked(_) => !is_drained(snapshot, node) && !is_restored,
+    }
+}
+
+fn lost_at_next_start(snapshot: &Snapshot, task: &Task, obstacle: &str) -> Option<String> {
+    let starts = match task.parked {
+        None => "restarts",
+        Some(Parked::Asleep) => "wakes",
+        Some(Parked::Stopped | Parked::Surplus) => "returns in a scale-up",
+    };
+    let (places, node) = (places([task].into_iter())?, node_name(snapshot, task.node_id.as_ref()?));
+    Some(format!(
+        "{}.{} loses the data in its {places} if it {starts} while node {node} {obstacle}: it would start on another \
+         node, and the data stays on node {node}",
+        task.service_name, task.slot
+    ))
 }
 
 fn left_behind(snapshot: &Snapshot, task: &Task) -> Option<String> {

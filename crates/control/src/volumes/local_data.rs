@@ -56,8 +56,28 @@ fn holders<'a>(slot: &'a Slot, spec: &'a TaskSpec) -> impl Iterator<Item = &'a T
     // A task that only inherits volumes does not count until its container is known to mount them. Until then, the
     // container of its predecessor must stay, because removing that container would delete them.
     let has_volumes = |task: &&Task| task.status.container.as_ref().is_some_and(|c| !c.anonymous_names.is_empty());
-    let is_kept = |task: &&Task| task.desired != TaskState::Remove || task.parked.is_some();
-    started(slot).filter(has_volumes).filter(is_kept).filter(move |task| is_same_container(&task.spec, spec))
+    started(slot).filter(has_volumes).filter(move |task| is_kept(task) && is_same_container(&task.spec, spec))
+}
+
+fn is_kept(task: &Task) -> bool {
+    task.desired != TaskState::Remove || task.parked.is_some()
+}
+
+fn shares_bind(old: &TaskSpec, new: &TaskSpec) -> bool {
+    old.data_binds().any(|path| new.data_binds().any(|other| other == path))
+}
+
+/// Returns the tasks that tie the slot's current data to a node: those that run, or else the last one that ran, if the
+/// next task would continue with its data. That task may have crashed, or be parked.
+pub(super) fn with_current_data<'a>(service: &Service, slot: &'a Slot) -> Vec<&'a Task> {
+    let mut tasks: Vec<&Task> = started(slot).filter(|task| task.should_run()).collect();
+    if tasks.is_empty() {
+        let next = &service.spec.task;
+        let last = started(slot).find(|task| is_kept(task));
+        tasks.extend(last.filter(|task| is_same_container(&task.spec, next) || shares_bind(&task.spec, next)));
+    }
+    tasks.retain(|task| ties_to_node(service, task));
+    tasks
 }
 
 /// The rule that places a task with its data, and passes anonymous volumes on to it.
@@ -67,9 +87,8 @@ impl PlacementRule for LocalData {
     fn home(&self, service: &Service, slot: &Slot) -> Option<Home> {
         let spec = &slot.present().rfind(|item| item.is_unplaced())?.task.spec;
         let by_volumes = holders(slot, spec).next();
-        let shares_bind = |task: &&Task| task.spec.data_binds().any(|old| spec.data_binds().any(|new| new == old));
-        let task =
-            by_volumes.or_else(|| started(slot).next().filter(shares_bind)).filter(|_| !is_disposable(service))?;
+        let by_binds = || started(slot).next().filter(|task| shares_bind(&task.spec, spec));
+        let task = by_volumes.or_else(by_binds).filter(|_| !is_disposable(service))?;
         Some(Home { node: task.node_id.clone()?, despite_failures: by_volumes.is_some() })
     }
 

@@ -60,6 +60,7 @@ pub(super) fn compare(
     let updated = affected.keys().filter_map(|id| run_result.end.service(id));
     warnings.extend(updated.filter_map(|service| control::volumes::anonymous_volumes::warning(base, service)));
     warnings.extend(volumes::anonymous_volumes::relocation_warnings(base, &run_result.end, affected.keys()));
+    warnings.extend(volumes::anonymous_volumes::next_start_warnings(base, &run_result.end));
     warnings.extend(
         affected
             .keys()
