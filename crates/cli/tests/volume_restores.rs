@@ -65,6 +65,33 @@ async fn restore_prints_the_command_that_undoes_it() {
 }
 
 #[tokio::test]
+async fn restore_waits_only_for_replicas_that_were_running() {
+    let volume = json!({"Name": "rows", "Copies": [{"Node": node("h2"), "Name": "rows", "Services": ["db"]}]});
+    let service = json!({"ID": "s1", "Spec": {"Name": "db", "Mode": {"Replicated": {"Replicas": 2}}}});
+    // The second replica never runs.
+    let tasks = |state: &str| {
+        let status = json!({"State": state});
+        Reply::json(
+            json!([{"ServiceID": "s1", "Slot": 1, "NodeID": "id-h2", "DesiredState": "running", "Status": status}]),
+        )
+    };
+    for (before, line, requests) in
+        [("running", "Service db is running.", 3), ("starting", "was not running before", 1)]
+    {
+        let daemon = FakeDaemon::start()
+            .on("GET /swarmlite/volumes/rows", Reply::json(volume.clone()))
+            .on("GET /services", Reply::json(json!([service])))
+            .on("GET /tasks", tasks(before))
+            .on("GET /tasks", tasks("pending"))
+            .on("GET /tasks", tasks("running"))
+            .on(RESTORE, restored("h2"));
+        let run = daemon.run(&["volume", "restore", "rows"]).await;
+        assert!(run.code == Some(0) && run.stdout.contains(line), "{run:?}");
+        assert_eq!(daemon.requests().iter().filter(|(line, _)| line.starts_with("GET /v1.52/tasks")).count(), requests);
+    }
+}
+
+#[tokio::test]
 async fn restore_asks_in_a_terminal() {
     for (flag, answer, code, expected) in
         [("", "n\n", 1, vec![PLAN]), ("", "y\n", 0, vec![PLAN, START]), ("--force", "", 0, vec![START])]

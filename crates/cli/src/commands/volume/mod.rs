@@ -141,12 +141,12 @@ pub(crate) async fn run(ctx: &Context, command: VolumeCommand) -> Result<(), Cli
 
 /// Runs `backup check`. The daemon runs the check as a volume operation.
 pub(crate) async fn check_repository(ctx: &Context, flags: WaitFlags) -> Result<(), CliError> {
-    operation::start(ctx, "/swarmlite/backup/check", &json!({}), flags).await
+    operation::start_without_volumes(ctx, "/swarmlite/backup/check", flags).await
 }
 
 /// Runs `backup upload`, which backs up the swarm's state. The daemon runs this backup as a volume operation.
 pub(crate) async fn upload_state(ctx: &Context, flags: WaitFlags) -> Result<(), CliError> {
-    operation::start(ctx, "/swarmlite/backup/upload", &json!({}), flags).await
+    operation::start_without_volumes(ctx, "/swarmlite/backup/upload", flags).await
 }
 
 async fn move_volume(ctx: &Context, args: MoveArgs) -> Result<(), CliError> {

@@ -27,7 +27,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait before showing that an operation is queued. Every operation is queued briefly, so only a longer
 /// wait is reported.
 const QUEUE_NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// How long to wait for a service's task to run after an operation has stopped it.
+/// How long to wait, for all services together, until the tasks that an operation has stopped run again.
 const TASK_START_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How often to ask the daemon why a task is not running yet.
 const EXPLAIN_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,14 +45,37 @@ pub(crate) struct WaitFlags {
     pub(super) quiet: bool,
 }
 
-/// Starts an operation with a `POST` request, and waits for it as the flags specify.
+/// Starts an operation on a volume with a `POST` request, and waits for it as the flags specify.
 pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flags: WaitFlags) -> Result<(), CliError> {
+    let mut before: Option<Vec<Task>> = None;
+    if !flags.detach {
+        // If the daemon cannot answer, the request that starts the operation has the more useful error.
+        let wanted = opts::filters_query(&[("desired-state".to_owned(), "running".to_owned())]);
+        before = ctx.client.get("/tasks", &wanted).await.ok();
+    }
     let response = ctx.client.post(path, &[], body).await?;
+    wait_with_tasks(ctx, decode(&format!("POST {path}"), &response)?, flags, before.as_deref()).await
+}
+
+/// Like [`start`], for an operation that has no volumes and no parameters.
+pub(super) async fn start_without_volumes(ctx: &Context, path: &str, flags: WaitFlags) -> Result<(), CliError> {
+    let response = ctx.client.post(path, &[], &serde_json::json!({})).await?;
     wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await
 }
 
-/// Waits for an operation and prints its outcome. If it stopped tasks, also waits until they run again.
+/// Waits for an operation that stops no tasks, and prints its outcome.
 pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFlags) -> Result<(), CliError> {
+    wait_with_tasks(ctx, started, flags, None).await
+}
+
+/// Waits for an operation and prints its outcome. If it stopped tasks, also waits until they run again. `before` has
+/// the swarm's tasks from before the operation, if they are known.
+async fn wait_with_tasks(
+    ctx: &Context,
+    started: VolumeOperation,
+    flags: WaitFlags,
+    before: Option<&[Task]>,
+) -> Result<(), CliError> {
     started.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
     if flags.detach {
         return ctx.line(&started.id);
@@ -77,7 +100,7 @@ pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFla
             ));
             followed
         }
-        "succeeded" => until_interrupted(report_success(ctx, &operation, flags.quiet)).await.and(followed),
+        "succeeded" => until_interrupted(report_success(ctx, &operation, before, flags.quiet)).await.and(followed),
         "canceled" => Err(CliError::text(format!("the {name} was canceled"))),
         _ => {
             let failure = CliError::text(format!("the {name} failed: {}", operation.error));
@@ -86,7 +109,7 @@ pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFla
             }
             ctx.note(failure);
             let back = get_with_retries(ctx, &format!("{OPERATIONS_PATH}/{}", operation.return_id), &[]).await?;
-            Box::pin(wait(ctx, back, flags)).await.and(Err(CliError::Silent(1)))
+            Box::pin(wait_with_tasks(ctx, back, flags, before)).await.and(Err(CliError::Silent(1)))
         }
     }
 }
@@ -168,7 +191,12 @@ pub(crate) async fn get_with_retries<T: DeserializeOwned>(
     }
 }
 
-async fn report_success(ctx: &Context, operation: &VolumeOperation, quiet: bool) -> Result<(), CliError> {
+async fn report_success(
+    ctx: &Context,
+    operation: &VolumeOperation,
+    before: Option<&[Task]>,
+    quiet: bool,
+) -> Result<(), CliError> {
     let mut volumes: Vec<SwarmVolume> = Vec::new();
     for volume in operation.volumes.iter().filter(|_| operation.kind != "remove") {
         volumes.push(get_with_retries(ctx, &path(&volume.name), &[]).await?);
@@ -184,8 +212,16 @@ async fn report_success(ctx: &Context, operation: &VolumeOperation, quiet: bool)
     let Some(node) = node_of_tasks(operation) else { return Ok(()) };
     let copies = volumes.iter().flat_map(|volume| &volume.copies).filter(|copy| copy.node.id == node.id);
     let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect_set();
+    let deadline = Instant::now() + TASK_START_TIMEOUT;
     for name in names {
-        wait_for_service(ctx, name, operation, quiet).await?;
+        let waiting = wait_for_service(ctx, name, operation, before, quiet);
+        tokio::time::timeout_at(deadline, waiting).await.map_err(|_| {
+            CliError::text(format!(
+                "the {} succeeded, but service {name} is not running after {}; run `swarmlite service why {name}`",
+                describe::operation_name(operation),
+                lowercase_first(&human(TASK_START_TIMEOUT))
+            ))
+        })??;
     }
     Ok(())
 }
@@ -212,9 +248,15 @@ fn node_of_tasks(operation: &VolumeOperation) -> Option<&VolumeNode> {
 }
 
 /// Waits until a service runs again after `operation`. Returns immediately for a job, and for a service that was
-/// removed or has no replicas.
-async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation, quiet: bool) -> Result<(), CliError> {
-    let (started, mut explained_at, mut reason) = (Instant::now(), Instant::now(), None);
+/// removed, has no replicas or was not running before.
+async fn wait_for_service(
+    ctx: &Context,
+    name: &str,
+    operation: &VolumeOperation,
+    before: Option<&[Task]>,
+    quiet: bool,
+) -> Result<(), CliError> {
+    let (mut explained_at, mut reason) = (Instant::now(), None);
     loop {
         let by_name = opts::filters_query(&[("name".to_owned(), name.to_owned())]);
         let services: Vec<Service> = get_with_retries(ctx, "/services", &by_name).await?;
@@ -223,9 +265,15 @@ async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation
         if replicas == 0 {
             return Ok(());
         }
+        let slots = before.map(|tasks| running_slots(tasks, &service.id, operation));
+        if slots.as_ref().is_some_and(Vec::is_empty) {
+            return ctx.line(format_args!(
+                "Service {name} was not running before. To see whether it starts, run `swarmlite service why {name}`."
+            ));
+        }
         let of_service = opts::filters_query(&[("service".to_owned(), service.id.clone())]);
         let tasks: Vec<Task> = get_with_retries(ctx, "/tasks", &of_service).await?;
-        if has_resumed(&tasks, replicas, operation) {
+        if has_resumed(&tasks, replicas, slots.as_deref()) {
             return ctx.line(format_args!("Service {name} is running."));
         }
         if explained_at.elapsed() >= EXPLAIN_INTERVAL {
@@ -236,22 +284,25 @@ async fn wait_for_service(ctx: &Context, name: &str, operation: &VolumeOperation
             }
             explained_at = Instant::now();
         }
-        if started.elapsed() > TASK_START_TIMEOUT {
-            return Err(CliError::text(format!(
-                "the {} succeeded, but service {name} is not running after {}; run `swarmlite service why {name}`",
-                describe::operation_name(operation),
-                lowercase_first(&human(TASK_START_TIMEOUT))
-            )));
-        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns true if all replicas are running, or if one has started on the volumes' node since the operation began. The
-/// second condition prevents the command from waiting for an unrelated replica that keeps failing.
-fn has_resumed(tasks: &[Task], replicas: u64, operation: &VolumeOperation) -> bool {
-    let running = || tasks.iter().filter(|task| task.desired_state == "running" && task.status.state == "running");
-    let is_on_node = |task: &Task| node_of_tasks(operation).is_some_and(|node| node.id == task.node_id);
+/// Returns the service's slots that have a running task on one of the operation's nodes.
+fn running_slots(tasks: &[Task], service_id: &str, operation: &VolumeOperation) -> Vec<u64> {
+    let is_on_node = |task: &Task| operation.source.iter().chain(&operation.target).any(|node| node.id == task.node_id);
+    let running = tasks.iter().filter(|task| task.service_id == service_id && is_running(task) && is_on_node(task));
+    running.map(|task| task.slot).collect()
+}
+
+/// Returns true if all replicas are running, or at least those in `slots`. The second condition prevents the command
+/// from waiting for an unrelated replica that keeps failing.
+fn has_resumed(tasks: &[Task], replicas: u64, slots: Option<&[u64]>) -> bool {
+    let running = || tasks.iter().filter(|task| is_running(task));
     running().count() as u64 >= replicas
-        || running().any(|task| is_on_node(task) && task.updated_at >= operation.created_at)
+        || slots.is_some_and(|slots| slots.iter().all(|slot| running().any(|task| task.slot == *slot)))
+}
+
+fn is_running(task: &Task) -> bool {
+    task.desired_state == "running" && task.status.state == "running"
 }
