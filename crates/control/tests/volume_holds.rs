@@ -2,7 +2,7 @@
 //! the volume: service tasks that mount the volume are stopped, and none may start until the hold is released. The
 //! tests write the operation records directly to the store instead of running real operations.
 use crate::common::*;
-use crate::volumes::{self, assert_pending, explain, hosts, mounting, node, set_label, warnings};
+use crate::volumes::{self, assert_pending, explain, hosts, mounting, node, only_on, set_label, warnings};
 use diagnostics::dry_run::{DryRunOptions, DryRunOutcome, simulate, what_if};
 use features::backup_health::{self, BackupHealth, OVERDUE_AFTER};
 use model::*;
@@ -146,6 +146,92 @@ fn backup_does_not_roll_out_a_paused_update() {
     for _ in 0..8 {
         back_up(&mut world);
         assert_eq!(world.images(&db), ["postgres"]);
+    }
+}
+
+/// Returns the image `postgres:2` with the volume `rows`.
+fn next_version() -> TaskSpec {
+    let mut spec = mounting(&["rows"]);
+    spec.container_mut().unwrap().image = "postgres:2".into();
+    spec
+}
+
+#[test]
+fn old_version_returns_while_an_update_waits() {
+    for (order, limit) in [(UpdateOrder::StopFirst, 5), (UpdateOrder::StopFirst, 0), (UpdateOrder::StartFirst, 5)] {
+        let (mut world, db, _) = database();
+        world.set_history_limit(limit);
+        world.change_service(&db, |spec| {
+            spec.task = Arc::new(only_on("b", next_version()));
+            spec.update = Some(UpdateConfig { order, ..UpdateConfig::default() });
+        });
+        world.run_for(60 * SECOND);
+        // This clears the status of the update.
+        set_label(&mut world, &db, "wait");
+        world.run();
+        assert_eq!(world.update_state(&db).unwrap().0, UpdateState::Updating);
+        for _ in 0..8 {
+            back_up(&mut world);
+            assert_eq!(world.images(&db), ["postgres"], "after a backup: {order:?}, {limit}");
+        }
+
+        world.pass(SECOND);
+        let canceled = hold(&mut world, Some("b"));
+        world.run();
+        assert_eq!(hosts(&world, &db), "");
+        release(&mut world, &canceled, OperationOutcome::Canceled);
+        world.run();
+        assert_eq!(world.images(&db), ["postgres"], "after a canceled move: {order:?}, {limit}");
+
+        world.set_status(&world.running(&db)[0].id.clone(), TaskState::Failed);
+        world.run();
+        assert_eq!(hosts(&world, &db), "", "the restart delay applies");
+        world.change_leader();
+        world.run_for(60 * SECOND);
+        assert_eq!(world.images(&db), ["postgres"], "after a crash: {order:?}, {limit}");
+
+        let moving = hold(&mut world, Some("b"));
+        world.run();
+        release(&mut world, &moving, OperationOutcome::Succeeded);
+        world.run_for(60 * SECOND);
+        assert_eq!((hosts(&world, &db), world.images(&db)), ("b".into(), vec!["postgres:2".into()]));
+        assert_eq!(world.update_state(&db).unwrap().0, UpdateState::Completed);
+    }
+}
+
+#[test]
+fn old_version_keeps_its_reservation_while_an_update_waits() {
+    let (mut world, db, _) = database();
+    for (task, gib) in [(mounting(&["rows"]), 5), (next_version(), 100)] {
+        world.pass(SECOND);
+        world.change_service(&db, |spec| spec.task = Arc::new(with_reservation(task, 0, gib << 30)));
+        world.run_for(60 * SECOND);
+    }
+    let rival = world.create_service("rival", 1, with_reservation(only_on("a", image("rival")), 0, 5 << 30));
+    back_up(&mut world);
+    assert_eq!((world.images(&db), hosts(&world, &rival)), (vec!["postgres".into()], String::new()));
+}
+
+#[test]
+fn paused_node_takes_back_the_task_that_a_backup_stopped() {
+    for limit in [5, 0] {
+        let (mut world, db, a) = database();
+        world.set_history_limit(limit);
+        world.set_availability(&a, Availability::Pause);
+        back_up(&mut world);
+        assert_eq!(hosts(&world, &db), "a");
+
+        world.set_image(&db, "postgres:2");
+        world.run_for(60 * SECOND);
+        back_up(&mut world);
+        assert_eq!(world.images(&db), ["postgres"]);
+
+        world.set_status(&world.running(&db)[0].id.clone(), TaskState::Failed);
+        world.run_for(60 * SECOND);
+        assert_pending(&world, &db, "volume rows is on node a, which is paused");
+        world.set_availability(&a, Availability::Active);
+        world.run();
+        assert_eq!(world.images(&db), ["postgres:2"]);
     }
 }
 

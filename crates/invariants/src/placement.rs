@@ -2,7 +2,7 @@
 //! their host ports do not conflict (S20), and they leave a stopped task its place (S48).
 
 use crate::Violation;
-use crate::volume_operations::may_await_move;
+use crate::volume_operations::{may_await_move, may_resume};
 use model::{
     Availability, GenericResource, Node, NodeId, NodeState, OperationKind, Platform, Protocol, ServiceId, SlotKey,
     Task, TaskSpec, TaskState, Timestamp, VolumeOperation,
@@ -136,9 +136,12 @@ pub(crate) fn check_kept_places(before: &Snapshot, after: &Snapshot, out: &mut V
 
 fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let id = &node.id;
-    let awaits_move =
-        node.spec.availability == Availability::Drain && placed.iter().all(|t| may_await_move(after, t, node));
-    if node.status.state != NodeState::Ready || node.spec.availability != Availability::Active && !awaits_move {
+    let takes_them = match node.spec.availability {
+        Availability::Active => true,
+        Availability::Pause => placed.iter().all(|t| may_resume(after, t, node)),
+        Availability::Drain => placed.iter().all(|t| may_await_move(after, t, node)),
+    };
+    if node.status.state != NodeState::Ready || !takes_them {
         out.push(Violation::new("S18", format!("a task was placed on node {id}, which is not schedulable")));
     }
     for task in placed {

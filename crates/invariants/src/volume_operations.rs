@@ -109,6 +109,13 @@ pub(crate) fn may_await_move(snapshot: &Snapshot, task: &Task, node: &Node) -> b
         && pinned.any(|mount| can_move || snapshot.operations_of(&mount.name).any(|o| is_leaving(o)))
 }
 
+/// Returns true if an operation has stopped the tasks of one of the task's volumes on this node. Such a task may start
+/// again although the node is paused.
+pub(crate) fn may_resume(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
+    let has_stopped = |o: &VolumeOperation| o.stopped_at.is_some() && o.source.as_ref() == Some(&node.id);
+    task.local_mounts().any(|mount| snapshot.operations_of(&mount.name).any(|o| has_stopped(o)))
+}
+
 /// Returns true if `service` or a related service must not start without its data. Services are related if they share
 /// volumes, directly or transitively.
 fn keeps_data(snapshot: &Snapshot, service: &Service, slot: u64) -> bool {

@@ -3,7 +3,7 @@
 
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, SlotTask};
-use model::{PayloadId, Task, TaskState, UpdateState};
+use model::{PayloadId, Service, Task, TaskState, UpdateState};
 use std::sync::Arc;
 
 /// Returns the outdated task whose spec the slot's next task keeps, or `None` if the next task gets the service's spec.
@@ -11,8 +11,7 @@ use std::sync::Arc;
 ///
 /// A slot in which the new spec has already started does not go back, because that version may have changed the data.
 pub(crate) fn task_to_repeat<'s>(context: &ServiceContext<'_>, slot: &'s Slot) -> Option<&'s SlotTask> {
-    let state = context.service.current_update().map(|update| update.state);
-    if !matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused)) {
+    if !is_paused(context.service) {
         return None;
     }
     let newest = slot.newest()?;
@@ -28,8 +27,18 @@ pub(crate) fn task_to_repeat<'s>(context: &ServiceContext<'_>, slot: &'s Slot) -
     } else {
         slot.present().rev().find(|item| may_have_started(&item.task))?
     };
-    let has_data = last.task.spec.payloads().all(|payload| is_retained(context, &payload));
-    (last.is_dirty(context) && has_data).then_some(last)
+    (last.is_dirty(context) && has_its_payloads(context, &last.task)).then_some(last)
+}
+
+pub(crate) fn is_paused(service: &Service) -> bool {
+    service
+        .current_update()
+        .is_some_and(|update| matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused))
+}
+
+/// Returns true if another task can still get the task's secret and config data.
+pub(crate) fn has_its_payloads(context: &ServiceContext<'_>, task: &Task) -> bool {
+    task.spec.payloads().all(|payload| is_retained(context, &payload))
 }
 
 /// Gives the new task the spec of the old one.
@@ -43,7 +52,7 @@ pub(crate) fn repeat(context: &ServiceContext<'_>, old: &Task, new: &mut Task) {
     }
 }
 
-fn may_have_started(task: &Task) -> bool {
+pub(crate) fn may_have_started(task: &Task) -> bool {
     let status = &task.status;
     status.running_at.is_some()
         || matches!(status.state, TaskState::Starting | TaskState::Running | TaskState::Complete | TaskState::Failed)

@@ -5,6 +5,7 @@
 
 mod migration;
 mod start_first;
+mod waiting_update;
 
 use crate::allocator::endpoint::AllocationError;
 use crate::orchestrator::{failover, restart, standby};
@@ -16,17 +17,18 @@ use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::scheduler::{
     ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements, UnplacedReason,
 };
-use crate::volumes::{Affinity, local_data, previous_node, required_volumes};
+use crate::volumes::{Affinity, local_data, paused_node, previous_node, required_volumes};
 use model::{Attachment, NodeId, Task, TaskCause, TaskState};
 use std::sync::Arc;
 use store::Snapshot;
 
 /// The rules of the features. Each step of [`place_tasks`] applies them in this order.
-const RULES: [&dyn PlacementRule; 6] = [
+const RULES: [&dyn PlacementRule; 7] = [
     &start_first::StopFirstFallback,
     &standby::Standbys,
     &failover::ReturnedNodes,
     &restart::Predecessors,
+    &waiting_update::OldVersion,
     &local_data::LocalData,
     &migration::Origin,
 ];
@@ -102,14 +104,17 @@ fn place_slot<'s>(
 ) {
     let view = planner.view();
     // Only resources on schedulable nodes matter, because nothing is placed on the others. The exception is a task
-    // with volumes, which can restart on a drained node.
+    // with volumes, which can restart on a drained or paused node.
     let mut old: Vec<HeldResources> = kept_places::reusable(view, slot);
     old.retain(|held| view.takes_tasks(&held.node) || context.service.spec.task.has_local_volumes());
     let homes = RULES.map(|rule| rule.home(context.service, slot).filter(|home| view.takes_tasks(&home.node)));
-    let previous = previous_node(slot);
+    let (previous, paused) = (previous_node(slot), paused_node(context, slot));
     let full_nodes = earlier_full_nodes(context.snapshot, slot);
     for item in slot.present_mut().filter(|i| i.is_unplaced()) {
-        let affinity = Affinity::of(context, planner, &item.task, previous.as_ref());
+        let affinity = match &paused {
+            Some(node) => Affinity::Inactive(node.clone()),
+            None => Affinity::of(context, planner, &item.task, previous.as_ref()),
+        };
         let affinity = homes.iter().flatten().fold(affinity, |affinity, home| affinity.or_home(home, &item.task.spec));
         if old.is_empty() && full_nodes.is_empty() && item.task.for_node.is_none() && matches!(affinity, Affinity::None)
         {

@@ -83,10 +83,17 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
         let mut evidence = if is_retrying { update_evidence(context, slot) } else { BTreeSet::new() };
         if slot.items.len() > limit.max(1) {
             evidence.extend(local_data::retained(context, slot));
+            evidence.extend(interrupted_task(slot));
         }
         let counted = restart::history_needed(context, slot).min(share);
         prune_slot(slot, limit.max(counted), &evidence, counted > 0);
     }
+}
+
+/// Returns the task that a volume operation stopped, until its successor has a node. It shows what to start again.
+fn interrupted_task(slot: &Slot) -> Option<TaskId> {
+    let is_waiting = slot.is_wanted() && slot.present().filter(|i| i.is_wanted()).all(SlotTask::is_unplaced);
+    slot.present().rfind(|i| is_waiting && i.was_stopped_for_volume()).map(|i| i.task.id.clone())
 }
 
 /// Returns the tasks that must not be pruned, because the updater needs them to evaluate the slot. Without them, the

@@ -161,7 +161,7 @@ pub(crate) fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> Rest
 }
 
 /// Like [`carryover`]. `keeps_spec` is whether the replacement gets the spec of `newest` instead of the service's.
-fn restart_state(context: &ServiceContext<'_>, newest: &SlotTask, keeps_spec: bool) -> RestartState {
+pub(crate) fn restart_state(context: &ServiceContext<'_>, newest: &SlotTask, keeps_spec: bool) -> RestartState {
     if !newest.ended_on_its_own() {
         // The task was evicted, so pass on its delay unchanged. Moving to another node must not shorten the delay of a
         // task that has not started yet.

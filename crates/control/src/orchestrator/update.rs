@@ -65,6 +65,8 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     let any_outdated = slots.values().any(|s| is_outdated(context, s) && context.accepts_tasks(&s.key));
     match state {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => return None,
+        // A change that needs no new tasks has cleared the status, but the earlier update is still waiting.
+        None if slots.values().any(|slot| is_waiting(context, slot)) => {}
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) if !any_outdated => return None,
         _ => {}
     }
@@ -88,6 +90,10 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     }
     let is_unlimited = config.parallelism == 0 || context.bugs.ignore_parallelism.is_on();
     let width = if is_unlimited { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
+    if withdraw_surplus(context, slots, width) {
+        // The next tasks of these slots need new IDs, which are derived from the version of the service object.
+        return Some(service.clone());
+    }
     let free = width.saturating_sub(progress.busy + progress.retrying).min(context.slot_budget);
     let keeps_running = free > 0 && (config.order == UpdateOrder::StartFirst || standby::is_supported(context));
     // Retries come last. Otherwise, slots that keep failing would use up the parallelism and block all other slots.
@@ -108,6 +114,24 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
         Some(_) if progress.outdated.is_empty() => None,
         _ => Some(with_status(context, UpdateState::Updating, "update in progress".into())),
     }
+}
+
+/// Returns true if the slot's old task is running, and its first replacement has no node yet.
+fn is_waiting(context: &ServiceContext<'_>, slot: &Slot) -> bool {
+    slot.newest().is_some_and(|i| i.is_unplaced() && !i.is_dirty(context))
+        && slot.present().any(|i| i.is_wanted() && i.task.status.state == TaskState::Running && i.is_dirty(context))
+        && failures(context, slot) == 0
+}
+
+/// Deletes the waiting replacements that exceed the parallelism, and returns true if there were any. A slot gets one
+/// out of turn if its old version restarts during the wait. All of them would otherwise take over at the same time.
+fn withdraw_surplus(context: &ServiceContext<'_>, slots: &mut Slots, width: usize) -> bool {
+    let mut any = false;
+    for slot in slots.values_mut().filter(|slot| is_waiting(context, slot)).skip(width) {
+        slot.present_mut().filter(|i| i.is_unplaced()).for_each(SlotTask::remove);
+        any = true;
+    }
+    any
 }
 
 /// Returns true if the update must wait for a new task that replaced an unassigned task (one without a node).
@@ -139,7 +163,7 @@ fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
 /// the rollback has completed, so that configuration stays in effect. Switching back to the update configuration would
 /// be unsafe. A different `order` could stop the old task even though its replacement has already failed. A different
 /// monitoring period could hide that failure.
-fn effective_config(service: &Service) -> UpdateConfig {
+pub(crate) fn effective_config(service: &Service) -> UpdateConfig {
     let state = service.current_update().map(|u| u.state);
     let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
     let configured = if rolled_back { &service.spec.rollback } else { &service.spec.update };

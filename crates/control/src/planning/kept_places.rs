@@ -10,7 +10,7 @@ use crate::autoscale_settings::can_sleep;
 use crate::planning::slot::Slot;
 use crate::scheduler::{ClusterView, HeldResources, reserves};
 use crate::volume_location::{VolumeLocator, pinned_volumes};
-use model::{NodeId, Service, Task, Timestamp, VolumeName};
+use model::{NodeId, Service, StopReason, Task, Timestamp, VolumeName};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,6 +78,16 @@ pub(crate) fn view_without_transfers(snapshot: &Snapshot) -> ClusterView {
         let is_changed =
             earlier.is_some_and(|old| old.spec.resources != task.spec.resources || old.host_ports != task.host_ports);
         let claim = if is_changed || held_at.is_none() { Claim::New } else { Claim::Interrupted };
+        // If the new version does not fit after a volume operation, the old one starts again.
+        let may_return = |old: &&Arc<Task>| {
+            old.status.stop_reason() == Some(StopReason::VolumeOperation)
+                && old.spec_version != task.spec_version
+                && old.node_id.as_ref() == Some(&node)
+                && reserves(old)
+        };
+        if let Some(old) = earlier.filter(may_return) {
+            claims.push(((Claim::Interrupted, Reverse(held_at)), old, node.clone()));
+        }
         claims.push(((claim, Reverse(held_at)), task, node));
     }
     // Among equal claims, the slot that had a place most recently wins over one that was already waiting then.

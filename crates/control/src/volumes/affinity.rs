@@ -9,7 +9,7 @@ use super::local_data::expects_data;
 use crate::planning::context::ServiceContext;
 use crate::planning::placement_rule::Home;
 use crate::planning::plan::Planner;
-use crate::planning::slot::Slot;
+use crate::planning::slot::{Slot, SlotTask};
 use crate::scheduler::{
     ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements, UnplacedReason,
 };
@@ -17,7 +17,9 @@ use crate::volume_location::{
     Evidence, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, hold_reason, host,
     observe, on_node_loss, pinned_volumes,
 };
-use model::{Constraint, NodeId, OnNodeLoss, Service, Task, TaskCause, TaskSpec, VolumeName};
+use model::{
+    Availability, Constraint, NodeId, NodeState, OnNodeLoss, Service, Task, TaskCause, TaskSpec, TaskState, VolumeName,
+};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
 
@@ -33,8 +35,8 @@ pub(crate) enum Affinity {
     /// extra constraints. If no node fits and `otherwise` is set, the task stays pending with that reason. If
     /// `otherwise` is `None`, the task may run on any node.
     Preferred { nodes: Vec<NodeId>, specs: Vec<TaskSpec>, otherwise: Option<UnplacedReason> },
-    /// The task runs only on this drained node, because its volumes have not been moved off the node yet.
-    Drained(NodeId),
+    /// The task runs only on this drained or paused node, which still has its volumes.
+    Inactive(NodeId),
     /// The task runs only on this node.
     Required(VolumeLocation),
     /// The task stays pending for this reason.
@@ -45,6 +47,29 @@ pub(crate) enum Affinity {
 pub(crate) fn previous_node(slot: &Slot) -> Option<NodeId> {
     let task = slot.present().rev().map(|item| &item.task).find(|task| task.has_started())?;
     task.node_id.clone().filter(|_| task.spec.has_local_volumes())
+}
+
+/// Returns the paused node on which the slot's unplaced task resumes after a volume operation. A paused node keeps its
+/// tasks, so it takes back one that was only interrupted. It takes no other version of that task.
+pub(crate) fn paused_node(context: &ServiceContext<'_>, slot: &Slot) -> Option<NodeId> {
+    let (snapshot, spec) = (context.snapshot, &context.service.spec);
+    let next = slot.present().rfind(|item| item.is_unplaced()).filter(|item| item.task.spec.has_local_volumes())?;
+    let is_same_version = |item: &SlotTask| {
+        item.task.spec_version == next.task.spec_version || !item.is_dirty(context) && !next.is_dirty(context)
+    };
+    let last = slot.present().rfind(|item| item.task.node_id.is_some() && is_same_version(item))?;
+    let node = snapshot.node(last.task.node_id.as_ref()?)?;
+    let is_there = |name: VolumeName| {
+        snapshot.volume(&name).and_then(|volume| volume.copy_of(&spec.name)).is_some_and(|copy| copy.node == node.id)
+    };
+    let resumes = node.spec.availability == Availability::Pause
+        && node.status.state == NodeState::Ready
+        && last.was_stopped_for_volume()
+        && last.task.desired == TaskState::Shutdown
+        && pinned_volumes(&next.task, &spec.mode).next().is_some()
+        && pinned_volumes(&next.task, &spec.mode).all(is_there)
+        && hold_reason(snapshot, &next.task).is_none();
+    resumes.then(|| node.id.clone())
 }
 
 /// Returns the task's pinned volumes that must already exist on `node`: those that have a backup or were in use,
@@ -105,7 +130,7 @@ impl Affinity {
             };
         }
         if let Some(node) = drain::restart_node(snapshot, service, task, context.now) {
-            return Affinity::Drained(node);
+            return Affinity::Inactive(node);
         }
         let PlacementDecision { target, abandoned } = planner.volumes.decide_task(service, task);
         abandoned.iter().for_each(|location| check_failover(planner, location));
@@ -168,7 +193,7 @@ impl Affinity {
             Affinity::Required(ref location) => {
                 return on(&location.copy.node).and_then(refusal).map_or(self, Affinity::Blocked);
             }
-            Affinity::Drained(_) | Affinity::Blocked(_) => return self,
+            Affinity::Inactive(_) | Affinity::Blocked(_) => return self,
         };
         nodes.retain(|node| on(node).is_none());
         specs.push(spec.clone());
@@ -205,7 +230,7 @@ impl Affinity {
             (Affinity::Blocked(reason), None) => {
                 ScheduleResult { assignments: Vec::new(), unplaced_reason: Some(reason.clone()) }
             }
-            (Affinity::Drained(node), None) => view.place_on_drained(node, &request, spread, old),
+            (Affinity::Inactive(node), None) => view.place_on_drained(node, &request, spread, old),
             (Affinity::Required(location), None) => {
                 let placed = view.place_on(&location.copy.node, &request, spread, old);
                 let explain = |reason: UnplacedReason| UnplacedReason::other(location.rejected(&reason.message));

@@ -1,0 +1,106 @@
+//! Restarts a slot's old version while the update's new task fits on no node. The old task would have kept running
+//! during that wait, so a crash or a volume operation must not leave the slot without a task.
+//!
+//! The new task always gets the first try. If the old version restarts, the new task goes on waiting beside it.
+
+use super::{place_in_batches, place_slot};
+use crate::orchestrator::{failover, paused_update, restart, standby, update};
+use crate::planning::context::ServiceContext;
+use crate::planning::placement_rule::PlacementRule;
+use crate::planning::plan::Planner;
+use crate::planning::slot::{RestartState, Slot, SlotTask, Slots};
+use crate::scheduler::TaskDistribution;
+use crate::volume_location::hold_on;
+use model::{Task, TaskState, UpdateOrder};
+use std::sync::Arc;
+
+/// The rule that restarts the old version.
+pub(super) struct OldVersion;
+
+impl PlacementRule for OldVersion {
+    fn finish(
+        &self,
+        context: &mut ServiceContext<'_>,
+        slots: &mut Slots,
+        planner: &mut Planner<'_>,
+        spread: &mut TaskDistribution,
+    ) {
+        // A canary deployment restarts the stable tasks with their own spec.
+        let has_canaries = context.snapshot.service(&context.service.id).is_some_and(|s| s.progress.canary.is_some());
+        if has_canaries || context.service.spec.mode.is_job() {
+            return;
+        }
+        for slot in slots.values_mut() {
+            if let Some((old, failures)) = task_to_restart(context, slot) {
+                restart_old(context, slot, &old, failures, planner, spread);
+            }
+        }
+    }
+}
+
+/// Returns the outdated task that is due for a restart, and the slot's count of consecutive failures.
+fn task_to_restart(context: &mut ServiceContext<'_>, slot: &Slot) -> Option<(Arc<Task>, u32)> {
+    let new = slot.items.last().filter(|item| item.is_unplaced())?;
+    if new.is_dirty(context) || slot.present().filter(|item| item.is_wanted()).count() > 1 {
+        return None;
+    }
+    // A slot in which the new version has started does not go back, because that version may have changed the data.
+    let has_started = |item: &SlotTask| paused_update::may_have_started(&item.task);
+    let old = slot.present().rfind(|i| has_started(i) || i.task.node_id.is_some() && i.is_dirty(context))?;
+    let is_due = old.is_dirty(context)
+        && old.task.desired == TaskState::Shutdown
+        && (old.was_stopped_for_volume() || old.ended_on_its_own())
+        && slot.present().any(|item| has_started(item) && item.task.spec_version == old.task.spec_version)
+        && restart::may_restart(slot, old)
+        && paused_update::has_its_payloads(context, &old.task)
+        && hold_on(context.snapshot, &old.task).is_none()
+        && failover::returned_node(context.snapshot, slot).is_none()
+        && standby::is_supported(context)
+        && restart::is_free(context, slot);
+    if !is_due {
+        return None;
+    }
+    let failures = restart::restart_state(context, old, true).failures;
+    let delay = restart::restart_delay(context.service, failures);
+    let has_waited = !old.ended_on_its_own() || context.has_elapsed(old.task.status.at, delay);
+    has_waited.then(|| (old.task.clone(), failures))
+}
+
+/// Starts a task with the spec of `old`, if it fits on a node. The slot's last task must be the waiting one.
+fn restart_old(
+    context: &ServiceContext<'_>,
+    slot: &mut Slot,
+    old: &Task,
+    failures: u32,
+    planner: &mut Planner<'_>,
+    spread: &mut TaskDistribution,
+) {
+    let Some(index) = slot.items.len().checked_sub(1) else { return };
+    slot.add(context, RestartState { run_after: None, failures });
+    // Set the waiting task aside, so that the scheduler sees an ordinary restart.
+    let mut waiting = slot.items.remove(index);
+    let restarted = slot.items[index].edit();
+    paused_update::repeat(context, old, restarted);
+    restarted.desired = TaskState::Running;
+    let mut fresh = Vec::new();
+    place_slot(context, slot, Vec::new(), planner, spread, &mut fresh);
+    place_in_batches(context, fresh, planner, spread);
+    if slot.items[index].is_unplaced() {
+        slot.items[index] = waiting;
+        return;
+    }
+    // The waiting task may already have been told to start. That cannot be undone, so another task takes its place.
+    let (status, failures) = (waiting.task.status.clone(), waiting.task.failures);
+    waiting.remove();
+    slot.items.insert(index, waiting);
+    if paused_update::is_paused(context.service) {
+        return;
+    }
+    slot.add(context, RestartState { run_after: None, failures });
+    if let Some(new) = slot.items.last_mut().map(SlotTask::edit) {
+        new.status = status;
+        if update::effective_config(context.service).order == UpdateOrder::StartFirst {
+            new.desired = TaskState::Running;
+        }
+    }
+}
