@@ -36,14 +36,19 @@ fn moving(phase: &str, outcome: &str) -> Reply {
     Reply::json(operation("move", phase, outcome))
 }
 
-/// Returns a daemon with the service `db`. Its task is `starting` in the first `GET /tasks` response, and `running` in
-/// later responses.
+/// Returns a daemon with the service `db`. Its task is `starting` in the second `GET /tasks` response, and `running` in
+/// all others.
 fn daemon() -> FakeDaemon {
     let service = json!({"ID": "s1", "Spec": {"Name": "db", "Mode": {"Replicated": {"Replicas": 1}}}});
-    let task = |state| Reply::json(json!([{"NodeID": "id-h2", "DesiredState": "running", "Status": {"State": state}}]));
+    let task = |state| {
+        Reply::json(
+            json!([{"ServiceID": "s1", "NodeID": "id-h2", "DesiredState": "running", "Status": {"State": state}}]),
+        )
+    };
     FakeDaemon::start()
         .on("GET /swarmlite/volumes/rows", Reply::json(volume()))
         .on("GET /services", Reply::json(json!([service])))
+        .on("GET /tasks", task("running"))
         .on("GET /tasks", task("starting"))
         .on("GET /tasks", task("running"))
 }
@@ -90,7 +95,7 @@ async fn move_survives_a_leader_change_and_waits_for_the_task() {
          Service db is running.\n"
     );
     assert_eq!(daemon.body_of("POST"), json!({"Node": "h2", "From": "h1"}));
-    assert_eq!(requests(&daemon, "GET /v1.52/tasks").len(), 2);
+    assert_eq!(requests(&daemon, "GET /v1.52/tasks").len(), 3);
 }
 
 #[tokio::test]
@@ -206,7 +211,7 @@ async fn pause_prints_the_warnings_of_its_plan() {
 
 #[tokio::test]
 async fn backup_waits_for_stopped_tasks_and_omits_a_short_wait_in_the_queue() {
-    for (method, task_requests) in [("stop", 2), ("live", 0)] {
+    for (method, task_requests) in [("stop", 3), ("live", 1)] {
         let backup = |phase, outcome| {
             let mut backup = operation("backup", phase, outcome);
             (backup["Source"], backup["Method"]) = (node("h2"), json!(method));
