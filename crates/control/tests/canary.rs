@@ -3,6 +3,7 @@
 //! checks that the stable spec and its tasks are preserved until promotion (invariant S46 in
 //! `docs/internals/specification.md`).
 
+mod local_data;
 mod wording;
 
 use crate::common::*;

@@ -42,6 +42,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let mut warnings = digests::pin(api, &request, &mut sent).await;
     let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
     let mut autoscaling_warning = None;
+    let before = api.store()?.local();
     let updated = api
         .change_from(local_state_with(api, id)?, |state, now| {
             let service = lookup::service(state, id)?;
@@ -75,6 +76,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     if let Ok(service) = lookup::service(&state, id) {
         add_warnings(api, &service.id, &mut warnings).await?;
         if let Some(warning) = control::anonymous_volumes::warning(&state, service) {
+            warnings.get_or_insert_default().push(warning);
+        }
+        for warning in control::anonymous_volumes::bind_warnings(&before, service) {
             warnings.get_or_insert_default().push(warning);
         }
     }

@@ -64,7 +64,8 @@ pub(crate) fn place_tasks(
     for slot in slots.values_mut().filter(|slot| slot.present().any(SlotTask::is_unplaced)) {
         if !RULES.iter().any(|rule| rule.defers(context, slot)) {
             let reserved = reserved_by(slot);
-            place_slot(context, slot, reserved, planner, &mut spread, &mut fresh);
+            let stable = others.get(&slot.key).filter(|_| context.service.progress.canary.is_some());
+            place_slot(context, slot, stable, reserved, planner, &mut spread, &mut fresh);
         }
     }
     place_in_batches(context, fresh, planner, &mut spread);
@@ -93,10 +94,11 @@ fn reserved_nodes(snapshot: &Snapshot, slot: &Slot) -> Vec<NodeId> {
 }
 
 /// Places the slot's unplaced tasks that have a tie to some node, and adds the others to `fresh`. `reserved` holds the
-/// slot's [`reserved_nodes`].
+/// slot's [`reserved_nodes`], and `stable` its stable tasks if the unplaced ones are canaries.
 fn place_slot<'s>(
     context: &ServiceContext<'_>,
     slot: &'s mut Slot,
+    stable: Option<&Slot>,
     mut reserved: Vec<NodeId>,
     planner: &mut Planner<'_>,
     spread: &mut TaskDistribution,
@@ -107,7 +109,7 @@ fn place_slot<'s>(
     // with volumes, which can restart on a drained or paused node.
     let mut old: Vec<HeldResources> = kept_places::reusable(view, slot);
     old.retain(|held| view.takes_tasks(&held.node) || context.service.spec.task.has_local_volumes());
-    let homes = RULES.map(|rule| rule.home(context.service, slot).filter(|home| view.takes_tasks(&home.node)));
+    let homes = RULES.map(|rule| rule.home(context.service, slot, stable).filter(|home| view.takes_tasks(&home.node)));
     let (previous, paused) = (previous_node(slot), paused_node(context, slot));
     let full_nodes = earlier_full_nodes(context.snapshot, slot);
     for item in slot.present_mut().filter(|i| i.is_unplaced()) {

@@ -23,8 +23,9 @@ pub(crate) trait PlacementRule {
         false
     }
 
-    /// Returns the node that the slot's unplaced tasks prefer, unless named volumes or an earlier rule decide.
-    fn home(&self, _service: &Service, _slot: &Slot) -> Option<Home> {
+    /// Returns the node that the slot's unplaced tasks prefer, unless named volumes or an earlier rule decide. If
+    /// they are canaries, `stable` holds the slot's stable tasks.
+    fn home(&self, _service: &Service, _slot: &Slot, _stable: Option<&Slot>) -> Option<Home> {
         None
     }
 

@@ -1,16 +1,18 @@
 //! Warnings about data in anonymous volumes and bind mounts that a change discards or leaves behind.
 
-use super::local_data::{is_disposable, is_same_container, ties_to_node, with_current_data};
-use super::report::bounded;
+use super::local_data::{is_disposable, is_same_container, shares_bind, ties_to_node, with_current_data};
+use super::report::{SLOTS_CHECKED_MAX, bounded};
+use crate::canary::CanaryPolicy;
 use crate::eligibility::is_down;
 use crate::planning::dirty::SpecMatchCache;
-use crate::planning::slot;
+use crate::planning::{kept_places, slot};
+use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
 use crate::volume_location::{PlacementTarget, VolumeLocator, node_name, on_node_loss, pinned_volumes};
 use compact::Collect;
 use model::{
     Availability, NodeId, OnNodeLoss, Parked, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder,
-    VolumeOperation, limits,
+    UpdateState, VolumeOperation, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -24,6 +26,14 @@ fn has_data(task: &Task) -> bool {
 
 fn starts_first(spec: &ServiceSpec) -> bool {
     spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst)
+}
+
+/// Returns true if the update or rollback in progress starts each new task before it stops the old one.
+fn replaces_start_first(service: &Service) -> bool {
+    let state = service.current_update().map(|update| update.state);
+    let is_rollback = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
+    let config = if is_rollback { &service.spec.rollback } else { &service.spec.update };
+    config.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst)
 }
 
 fn list<'a>(paths: impl IntoIterator<Item = &'a str>) -> Option<String> {
@@ -45,14 +55,14 @@ fn places<'a>(tasks: impl Iterator<Item = &'a Task> + Clone) -> Option<String> {
 pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let (spec, cache) = (&service.spec, SpecMatchCache::default());
     let is_scaled_down = service.previous_spec.as_ref().is_some_and(|before| before.replicas() > spec.replicas());
+    let overlaps = replaces_start_first(service) || service.active_canary().is_some();
     let mut support = BTreeMap::new();
     let is_discarded = |task: &&Task| {
         let node = task.node_id.as_ref();
         let is_supported = *support.entry(task.node_id.clone()).or_insert_with(|| is_supported_on(snapshot, node));
         let is_supported = is_supported && !task.anonymous_volumes().is_empty();
         let may_stay = node.and_then(|id| snapshot.node(id)).is_some_and(|node| spec.task.is_allowed_on(node));
-        let is_inherited =
-            || is_supported && may_stay && !starts_first(spec) && is_same_container(&task.spec, &spec.task);
+        let is_inherited = || is_supported && may_stay && !overlaps && is_same_container(&task.spec, &spec.task);
         !cache.is_up_to_date(snapshot, service, task) && !is_inherited()
             || is_scaled_down && (!is_supported || is_disposable(service))
     };
@@ -64,6 +74,54 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
          volumes on. To keep such data in later updates, mount a named volume at each path",
         spec.name,
     ))
+}
+
+/// Returns the warnings about slots whose new task has to start on another node than their bind mounts. `service` has
+/// the new spec, and `base` is the state before the update.
+pub fn bind_warnings(base: &Snapshot, service: &Service) -> Vec<String> {
+    bounded(displaced(base, service), "task would leave its data behind", "tasks would leave their data behind")
+}
+
+/// Predicts [`bind_warnings`] without a dry run, which is too expensive for every update and ends before a promotion.
+fn displaced(base: &Snapshot, service: &Service) -> BTreeSet<String> {
+    let (spec, mut lines) = (&service.spec, BTreeSet::new());
+    if spec.replicas().is_none() || spec.task.data_binds().next().is_none() {
+        return lines;
+    }
+    let canaries = service.active_canary().and_then(|_| CanaryPolicy::of(spec)).map_or(0, |policy| policy.count);
+    let (slots, cache, ports) = (slot::load(base, &service.id), SpecMatchCache::default(), service.host_ports());
+    let (mut view, request) = (kept_places::view(base), TaskRequirements::new(&spec.task, &ports));
+    let tasks = base.tasks_of_service(&service.id).map(AsRef::as_ref);
+    let mut spread = TaskDistribution::of(tasks, service.spec_version, service.meta.updated_at);
+    for (index, slot) in (0..SLOTS_CHECKED_MAX).zip(slots.values().filter(|slot| slot.is_occupied())) {
+        let Some(old) = with_current_data(service, slot).pop() else { continue };
+        let Some(node) = &old.node_id else { continue };
+        let mut stopping: Vec<&Task> = slot.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref()).collect();
+        let is_replaced = !stopping.is_empty() && stopping.iter().all(|task| !cache.is_up_to_date(base, service, task));
+        if !is_replaced || !shares_bind(&old.spec, &spec.task) || pinned_volumes(old, &spec.mode).next().is_some() {
+            continue;
+        }
+        let has_canary = index < canaries;
+        if has_canary || replaces_start_first(service) {
+            stopping.retain(|task| task.id != old.id);
+        }
+        let held = HeldResources::by(stopping.iter().copied());
+        let vacated = || stopping.iter().filter_map(|task| task.node_id.as_ref());
+        vacated().for_each(|id| spread.subtract(id));
+        let stays = view.would_fit(&request, &spread, Some(node), &held);
+        if !stays && view.would_fit(&request, &spread, None, &held) {
+            lines.extend(left_behind(base, old));
+        }
+        // All canaries run at the same time, so each one takes room from the next.
+        if !has_canary {
+            vacated().for_each(|id| spread.add(id));
+        } else if stays {
+            view.place_on(node, &request, &mut spread, &held);
+        } else {
+            view.place_successor(&request, &mut spread, &held);
+        }
+    }
+    lines
 }
 
 /// Returns a dry run's warnings about slots that end up on another node than their data. `base` is the state before
@@ -79,7 +137,12 @@ pub fn relocation_warnings<'a>(
         let nodes: BTreeMap<SlotKey, &NodeId> =
             wanted.filter_map(|task| Some((task.slot_key(), task.node_id.as_ref()?))).collect_map();
         let slots = slot::load(base, &service.id);
-        for task in slots.values().flat_map(|slot| with_current_data(service, slot)) {
+        if service.active_canary().is_some() {
+            lines.extend(displaced(base, service));
+        }
+        // Until the promotion, the stable task has the slot's data.
+        let is_stable = |task: &&Task| base.service(&service.id).is_none_or(|before| !before.is_canary(task));
+        for task in slots.values().flat_map(|slot| with_current_data(service, slot)).filter(is_stable) {
             if nodes.get(&task.slot_key()).is_some_and(|node| Some(*node) != task.node_id.as_ref()) {
                 let moves = task.spec.has_local_volumes().then(|| refusal(task)).flatten().unwrap_or_default();
                 lines.extend(left_behind(base, task).map(|line| line + &moves));
@@ -203,7 +266,7 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         ));
     }
     let has_rollouts = service.spec.task.payloads().next().is_some();
-    let overlaps = starts_first(&service.spec) || crate::canary::CanaryPolicy::of(&service.spec).is_some();
+    let overlaps = starts_first(&service.spec) || CanaryPolicy::of(&service.spec).is_some();
     if has_rollouts && overlaps && tasks.clone().any(|task| !task.anonymous_volumes().is_empty()) {
         lines.push(
             "new secret or config data replaces the tasks without their anonymous volumes, because old and new tasks \

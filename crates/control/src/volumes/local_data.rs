@@ -63,7 +63,7 @@ fn is_kept(task: &Task) -> bool {
     task.desired != TaskState::Remove || task.parked.is_some()
 }
 
-fn shares_bind(old: &TaskSpec, new: &TaskSpec) -> bool {
+pub(super) fn shares_bind(old: &TaskSpec, new: &TaskSpec) -> bool {
     old.data_binds().any(|path| new.data_binds().any(|other| other == path))
 }
 
@@ -84,10 +84,15 @@ pub(super) fn with_current_data<'a>(service: &Service, slot: &'a Slot) -> Vec<&'
 pub(crate) struct LocalData;
 
 impl PlacementRule for LocalData {
-    fn home(&self, service: &Service, slot: &Slot) -> Option<Home> {
+    fn home(&self, service: &Service, slot: &Slot, stable: Option<&Slot>) -> Option<Home> {
         let spec = &slot.present().rfind(|item| item.is_unplaced())?.task.spec;
         let by_volumes = holders(slot, spec).next();
-        let by_binds = || started(slot).next().filter(|task| shares_bind(&task.spec, spec));
+        // A canary takes over the slot at the promotion, so it follows the stable task, even one that has yet to start.
+        let followed = stable.and_then(|stable| {
+            let assigned = stable.present().rfind(|item| item.is_wanted() && item.task.node_id.is_some());
+            assigned.map(|item| item.task.as_ref()).or_else(|| started(stable).next())
+        });
+        let by_binds = || followed.into_iter().chain(started(slot).next()).find(|task| shares_bind(&task.spec, spec));
         let task = by_volumes.or_else(by_binds).filter(|_| !is_disposable(service))?;
         Some(Home { node: task.node_id.clone()?, despite_failures: by_volumes.is_some() })
     }

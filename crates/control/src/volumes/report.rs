@@ -19,7 +19,7 @@ use store::{Change, Object, ObjectId, Snapshot, Transaction};
 /// The maximum number of lines of one kind in a response.
 const LINES_MAX: usize = 10;
 /// The maximum number of slots whose volumes are checked for warnings when a service changes.
-const SLOTS_CHECKED_MAX: u64 = 1000;
+pub(super) const SLOTS_CHECKED_MAX: u64 = 1000;
 
 /// Warnings about the swarm as a whole, for `info`.
 pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {

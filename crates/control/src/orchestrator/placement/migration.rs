@@ -8,7 +8,7 @@ use model::{NodeId, Service, Task, TaskState};
 pub(super) struct Origin;
 
 impl PlacementRule for Origin {
-    fn home(&self, _service: &Service, slot: &Slot) -> Option<Home> {
+    fn home(&self, _service: &Service, slot: &Slot, _stable: Option<&Slot>) -> Option<Home> {
         node_before_migration(slot).map(|node| Home { node, despite_failures: false })
     }
 }

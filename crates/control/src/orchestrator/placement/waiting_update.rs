@@ -83,7 +83,7 @@ fn restart_old(
     paused_update::repeat(context, old, restarted);
     restarted.desired = TaskState::Running;
     let mut fresh = Vec::new();
-    place_slot(context, slot, Vec::new(), planner, spread, &mut fresh);
+    place_slot(context, slot, None, Vec::new(), planner, spread, &mut fresh);
     place_in_batches(context, fresh, planner, spread);
     if slot.items[index].is_unplaced() {
         slot.items[index] = waiting;
