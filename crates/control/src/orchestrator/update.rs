@@ -6,7 +6,7 @@
 use crate::canary::lifecycle;
 use crate::orchestrator::restart::{may_restart, restart_delay};
 use crate::orchestrator::{data_versions, failover, rebalance, standby};
-use crate::planning::context::ServiceContext;
+use crate::planning::context::{ServiceContext, effective_config};
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::revision::{begin_rollback, with_spec};
 use model::{
@@ -155,19 +155,6 @@ fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
         }
     }
     any
-}
-
-/// Returns the update or rollback configuration in effect.
-///
-/// A rollback uses the rollback configuration and is never itself rolled back. Failed replacements can be retried after
-/// the rollback has completed, so that configuration stays in effect. Switching back to the update configuration would
-/// be unsafe. A different `order` could stop the old task even though its replacement has already failed. A different
-/// monitoring period could hide that failure.
-pub(crate) fn effective_config(service: &Service) -> UpdateConfig {
-    let state = service.current_update().map(|u| u.state);
-    let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
-    let configured = if rolled_back { &service.spec.rollback } else { &service.spec.update };
-    configured.clone().unwrap_or_default()
 }
 
 fn rolling_back(service: &Service) -> bool {

@@ -4,7 +4,7 @@ use crate::InjectedBugs;
 use crate::eligibility::{Eligibility, eligibility};
 use crate::planning::dirty::SpecMatchCache;
 use crate::planning::inherit;
-use model::{Inherited, Service, SlotKey, Task, Timestamp};
+use model::{Inherited, Service, SlotKey, Task, Timestamp, UpdateConfig, UpdateState};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,6 +33,19 @@ pub(crate) struct ServiceContext<'a> {
     pub(crate) inherited: OnceCell<Option<Arc<Inherited>>>,
     /// Whether all managers support kept tasks. Computed lazily, because that reads all nodes.
     pub(crate) can_keep_tasks: OnceCell<bool>,
+}
+
+/// Returns the update or rollback configuration in effect.
+///
+/// A rollback uses the rollback configuration and is never itself rolled back. Failed replacements can be retried after
+/// the rollback has completed, so that configuration stays in effect. Switching back to the update configuration would
+/// be unsafe. A different `order` could stop the old task even though its replacement has already failed. A different
+/// monitoring period could hide that failure.
+pub(crate) fn effective_config(service: &Service) -> UpdateConfig {
+    let state = service.current_update().map(|u| u.state);
+    let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
+    let configured = if rolled_back { &service.spec.rollback } else { &service.spec.update };
+    configured.clone().unwrap_or_default()
 }
 
 // === impl ServiceContext ===

@@ -4,6 +4,7 @@ use super::local_data::{is_disposable, is_same_container, shares_bind, ties_to_n
 use super::report::{SLOTS_CHECKED_MAX, bounded};
 use crate::canary::CanaryPolicy;
 use crate::eligibility::is_down;
+use crate::planning::context::effective_config;
 use crate::planning::dirty::SpecMatchCache;
 use crate::planning::{kept_places, slot};
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
@@ -12,7 +13,7 @@ use crate::volume_location::{PlacementTarget, VolumeLocator, node_name, on_node_
 use compact::Collect;
 use model::{
     Availability, NodeId, OnNodeLoss, Parked, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder,
-    UpdateState, VolumeOperation, limits,
+    VolumeOperation, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -30,10 +31,7 @@ fn starts_first(spec: &ServiceSpec) -> bool {
 
 /// Returns true if the update or rollback in progress starts each new task before it stops the old one.
 fn replaces_start_first(service: &Service) -> bool {
-    let state = service.current_update().map(|update| update.state);
-    let is_rollback = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
-    let config = if is_rollback { &service.spec.rollback } else { &service.spec.update };
-    config.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst)
+    effective_config(service).order == UpdateOrder::StartFirst
 }
 
 fn list<'a>(paths: impl IntoIterator<Item = &'a str>) -> Option<String> {

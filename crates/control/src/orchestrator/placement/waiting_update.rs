@@ -4,8 +4,8 @@
 //! The new task always gets the first try. If the old version restarts, the new task goes on waiting beside it.
 
 use super::{place_in_batches, place_slot};
-use crate::orchestrator::{failover, paused_update, restart, standby, update};
-use crate::planning::context::ServiceContext;
+use crate::orchestrator::{failover, paused_update, restart, standby};
+use crate::planning::context::{ServiceContext, effective_config};
 use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots};
@@ -99,7 +99,7 @@ fn restart_old(
     slot.add(context, RestartState { run_after: None, failures });
     if let Some(new) = slot.items.last_mut().map(SlotTask::edit) {
         new.status = status;
-        if update::effective_config(context.service).order == UpdateOrder::StartFirst {
+        if effective_config(context.service).order == UpdateOrder::StartFirst {
             new.desired = TaskState::Running;
         }
     }

@@ -78,9 +78,10 @@ fn block_on(job: impl Future<Output = Outcome<()>>) -> Outcome<()> {
         let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
         // Dropping the job removes its swarm.
         tokio::select! {
-            outcome = job => outcome,
+            biased;
             _ = interrupt.recv() => Err("interrupted".into()),
             _ = terminate.recv() => Err("terminated".into()),
+            outcome = job => outcome,
         }
     })
 }

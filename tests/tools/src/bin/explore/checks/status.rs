@@ -14,7 +14,8 @@ pub(crate) fn check_state(now: &Snapshot, swarm: &Swarm) -> Checked {
     for (index, node) in now.nodes.iter().enumerate() {
         let is_reachable =
             !swarm.managers.contains(&index) || node.json["ManagerStatus"]["Reachability"] == "reachable";
-        if !swarm.is_faulty(index) && !(node.is_ready && is_reachable) {
+        let is_healthy = node.is_ready && is_reachable;
+        if !is_healthy && !swarm.is_faulty(index) {
             let (status, role) = (&node.json["Status"], &node.json["ManagerStatus"]);
             return fail("status/nodes", format!("{} has no fault, but is {status} {role}", node.name));
         }
