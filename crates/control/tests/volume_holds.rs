@@ -125,6 +125,41 @@ fn plan_from_before_the_hold_cannot_start_a_task() {
     assert!(world.apply(&outdated).is_err());
 }
 
+// Promise: S38
+#[test]
+fn task_of_any_mode_waits_for_the_hold() {
+    let job = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
+    for mode in [Mode::Global, Mode::GlobalJob, Mode::Replicated { replicas: 3 }, job] {
+        for target in [None, Some("b")] {
+            let (mut world, _, _) = database();
+            let operation = hold(&mut world, target);
+            let reader = world.create_service_with("reader", 0, mounting(&["rows"]), |spec| spec.mode = mode.clone());
+            world.run();
+            let held: Vec<_> = target.into_iter().chain(["a"]).map(|hostname| node(&world, hostname)).collect();
+            let is_on_held_node = |task: &Arc<Task>| task.node_id.as_ref().is_some_and(|id| held.contains(id));
+            assert!(!world.tasks(&reader).iter().any(is_on_held_node), "{mode:?}, {target:?}");
+            release(&mut world, &operation, OperationOutcome::Succeeded);
+            world.run();
+            assert_eq!(world.running(&reader).len(), world.tasks(&reader).len(), "{mode:?}, {target:?}");
+        }
+    }
+}
+
+#[test]
+fn backup_stops_a_global_task_once_and_only_on_its_node() {
+    let (mut world, db, _) = database();
+    let reader = world.create_service_with("reader", 0, mounting(&["rows"]), |spec| spec.mode = Mode::Global);
+    world.run();
+    let backup = hold(&mut world, None);
+    world.run();
+    assert_eq!((world.running(&reader).len(), world.tasks(&reader).len()), (2, 4));
+    let is_waiting = |task: &Arc<Task>| task.node_id.is_none() && task.status.err.contains("is being backed up");
+    assert!(world.active(&reader).iter().any(is_waiting));
+    release(&mut world, &backup, OperationOutcome::Succeeded);
+    world.run();
+    assert_eq!((world.running(&reader).len(), hosts(&world, &db)), (3, "a".into()));
+}
+
 #[test]
 fn hold_stops_a_standby_without_pausing_the_update() {
     let (mut world, db, _) = database();

@@ -225,11 +225,11 @@ impl Affinity {
             attempts.find(|attempt| !attempt.assignments.is_empty()).unwrap_or(placed)
         };
         match (self, &task.for_node) {
-            (_, Some(node)) => view.place_on(node, &request, spread, old),
-            (Affinity::None, None) => place_anywhere(view, spread),
-            (Affinity::Blocked(reason), None) => {
+            (Affinity::Blocked(reason), _) => {
                 ScheduleResult { assignments: Vec::new(), unplaced_reason: Some(reason.clone()) }
             }
+            (_, Some(node)) => view.place_on(node, &request, spread, old),
+            (Affinity::None, None) => place_anywhere(view, spread),
             (Affinity::Inactive(node), None) => view.place_on_drained(node, &request, spread, old),
             (Affinity::Required(location), None) => {
                 let placed = view.place_on(&location.copy.node, &request, spread, old);
