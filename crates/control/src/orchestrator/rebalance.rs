@@ -25,7 +25,7 @@ use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots};
 use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
-use crate::volume_location::pinned_volumes;
+use crate::volume_location::{operation_in_progress, pinned_volumes};
 use crate::volumes::local_data::ties_to_node;
 use compact::{Collect, Sort};
 use model::{
@@ -94,7 +94,7 @@ pub(crate) fn advance(
         progress.rebalance = Some(Rebalance { asked_at: context.now, because_of: Some(node), ..Rebalance::default() });
         progress.joins_considered = at;
     }
-    if is_requested(&progress) && is_converged(context, slots) {
+    if is_requested(&progress) && is_converged(context, slots) && !has_volume_operation(context, slots) {
         let moving =
             best_move(context, slots, planner).and_then(|candidate| start_move(context, slots, planner, candidate));
         progress.rebalance = progress.rebalance.filter(|_| moving.is_some()).map(|r| Rebalance { moving, ..r });
@@ -149,6 +149,13 @@ fn is_converged(context: &ServiceContext<'_>, slots: &Slots) -> bool {
         first.is_none_or(runs) && wanted.next().is_none()
     };
     !updating && slots.values().filter(|s| s.is_occupied()).all(is_stable)
+}
+
+/// Returns true if an operation is in progress on a volume of the tasks. A move could then start a task on a node where
+/// the volume is held.
+fn has_volume_operation(context: &ServiceContext<'_>, slots: &Slots) -> bool {
+    let mut mounts = active_tasks(slots).into_iter().flat_map(|task| task.local_mounts());
+    mounts.any(|mount| operation_in_progress(context.snapshot, &mount.name).is_some())
 }
 
 /// A move that would improve the balance.
