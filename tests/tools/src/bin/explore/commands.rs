@@ -228,6 +228,11 @@ fn on_service(stack: &Stack, context: Context) -> Option<Command> {
         Read if !service.tasks.is_empty() => {
             let (args, text) =
                 READS[action.variant % if client == Client::Docker { DOCKER_READS } else { READS.len() }];
+            // As in Docker, the command fails if a task has no node yet.
+            let may_wait = |other: &snapshot::Service| other.is_scheduled() || other.waiting().count() > 0;
+            if args.contains("logs") && now.services_of(&stack.name).any(may_wait) {
+                return None;
+            }
             let has_log = args.contains("logs") && is_reachable(service) && !swarm.is_embedded;
             let text = if has_log { "started".into() } else { text.replace("SERVICE", name) };
             prints(client, args.replace("STACK", &stack.name).replace("SERVICE", name), &text)
