@@ -46,7 +46,7 @@ pub(crate) struct Users {
     deployed_copies: BTreeSet<String>,
 }
 
-/// What a command is prepared from.
+/// The inputs for preparing a command.
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) action: &'a Action,

@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt;
 
 /// How long a fault lasts if the swarm has no quorum without its node. Other faults last until a step heals them.
 const OUTAGE: Duration = Duration::from_secs(3);
-/// What stalled clients send: requests for streams, and half of a request.
+/// The requests of stalled clients: three for streams, and an incomplete one.
 const STALLED_REQUESTS: [&str; 4] = [
     "GET /events HTTP/1.1\r\nHost: swarm\r\n\r\n",
     "GET /swarmlite/watch HTTP/1.1\r\nHost: swarm\r\n\r\n",

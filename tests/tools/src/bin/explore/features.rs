@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 pub(crate) type Features = BTreeSet<Feature>;
 
-/// What a feature describes.
+/// The part of a scenario that a feature applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     Swarm,

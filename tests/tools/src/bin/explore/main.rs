@@ -43,7 +43,7 @@ use swarmlite_tests::Outcome;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-/// What the jobs have done so far.
+/// The combined results of all jobs.
 #[derive(Default)]
 struct Totals {
     scenarios: u64,

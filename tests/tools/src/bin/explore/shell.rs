@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// How long a command may take. It exceeds the timeouts that the commands get as flags.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Who runs a command, and with which program.
+/// The user and the program that run a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Client {
     Administrator,

@@ -1,4 +1,4 @@
-//! What the swarm's API and the engines show at one time.
+//! A snapshot of the state that the swarm's API and the engines report.
 
 use crate::swarm::Swarm;
 use serde_json::Value;

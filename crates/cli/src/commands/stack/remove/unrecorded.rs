@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Slightly longer than the time that the daemon gives a node to delete a volume.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3700);
 
-/// What the user has been told will stay. It stays whatever a later search finds, because only the stack's services
-/// show which volumes are external.
+/// The volumes and nodes that the command has reported as skipped. A later search skips them too, because only the
+/// stack's services show which volumes are external.
 #[derive(Clone, Default)]
 pub(super) struct Kept {
     /// The names of volumes.

@@ -22,7 +22,7 @@ pub(super) struct StackVolumes {
     pub(super) recorded: Vec<SwarmVolume>,
     /// The names of all volumes to delete, with or without a record.
     pub(super) names: BTreeSet<String>,
-    /// What stays on the nodes, or `None` if they cannot be searched.
+    /// The volumes and nodes to skip, or `None` if the nodes cannot be searched.
     pub(super) kept: Option<Kept>,
     /// True if a volume is kept because its owner could not be determined.
     pub(super) has_unknown_owner: bool,

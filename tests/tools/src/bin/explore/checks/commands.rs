@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use swarmlite_tests::Outcome;
 
-/// What holds when a command exits with 0.
+/// The condition that must hold when a command exits with 0.
 pub(crate) enum Goal {
     /// The services have the releases of the file.
     Submitted(Stack),

@@ -34,7 +34,7 @@ struct Store {
     node: String,
     /// The rows that a restore has undone.
     undone: BTreeSet<String>,
-    /// When a command has said that the next task starts without the data.
+    /// The warning, if any, that the next task starts without the data.
     warning: Option<Warning>,
 }
 
