@@ -131,6 +131,25 @@ fn cluster_lifecycle() {
 }
 
 #[test]
+fn task_with_a_volume_starts_after_its_node_restarts() {
+    let dev = DevCluster::new("dev-volume");
+    dev.ok(&["up", "--managers", "1", "--workers", "0", "--engine", "embedded"]);
+    let deploy = |image: &str| {
+        let file = dev.dir.0.join("compose.yml");
+        let timing = "{update_config: {monitor: 1ms}, restart_policy: {delay: 1ms}}";
+        let db = format!("{{image: {image}, volumes: ['rows:/data'], deploy: {timing}}}");
+        std::fs::write(&file, format!("services: {{db: {db}}}\nvolumes: {{rows: {{}}}}")).unwrap();
+        let flags = ["--resolve-image=never", "--wait", "--timeout=60s", "-c", file.to_str().unwrap()];
+        let output = dev.swarmlite(&[&["stack", "deploy", "shop"], &flags[..]].concat());
+        assert_eq!(output.2, Some(0), "{output:?}");
+    };
+    deploy("one");
+    dev.ok(&["stop", "manager1"]);
+    dev.ok(&["start"]);
+    deploy("two");
+}
+
+#[test]
 fn up_fails_without_an_engine() {
     let dev = DevCluster::new("dev-engine");
     dev.fails_with(&["up", "--docker-host", "unix:///nonexistent/docker.sock"], "--engine embedded");

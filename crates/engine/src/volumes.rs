@@ -95,6 +95,10 @@ pub struct VolumeWork {
 /// Engine operations on named volumes. A call that needs a volume fails if the volume does not exist.
 #[async_trait]
 pub trait Volumes: Send + Sync + 'static {
+    /// Returns whether volumes outlast the daemon. If not, a missing volume is no sign of lost data.
+    fn has_durable_volumes(&self) -> bool {
+        true
+    }
     /// Returns a volume's properties, or `None` if it does not exist.
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure>;
     /// Lists the volumes whose label `key` has this value.

@@ -259,7 +259,8 @@ async fn open_engine(
         }
         EngineChoice::Embedded => {
             let generic = config.generic.clone();
-            let options = EmbeddedOptions { hostname: hostname(), generic, ..EmbeddedOptions::default() };
+            let options =
+                EmbeddedOptions { hostname: hostname(), generic, ends_with_daemon: true, ..EmbeddedOptions::default() };
             (Arc::new(EmbeddedEngine::new(options, env.clock.clone(), env.rand.clone())), None)
         }
     };

@@ -38,7 +38,7 @@ impl Runner {
         directive: &TaskDirective,
         mounts: &[Mount],
     ) -> Result<bool, EngineError> {
-        if directive.task.required_volumes.is_empty() {
+        if directive.task.required_volumes.is_empty() || !self.context.engine.has_durable_volumes() {
             return Ok(true);
         }
         let mut reason = None;

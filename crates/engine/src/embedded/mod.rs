@@ -71,6 +71,8 @@ pub struct EmbeddedOptions {
     pub labels: BTreeMap<String, String>,
     /// Plugins as (type, name).
     pub plugins: Vec<(String, String)>,
+    /// Whether a restarted daemon gets a new engine. Tests and the simulation pass it a clone instead.
+    pub ends_with_daemon: bool,
 }
 
 /// An in-memory engine. Clones share their state.
@@ -128,6 +130,7 @@ impl Default for EmbeddedOptions {
             plugins: [("Network", "bridge"), ("Network", "overlay"), ("Volume", "local"), ("Log", "json-file")]
                 .map(|(kind, name)| (kind.to_owned(), name.to_owned()))
                 .to_vec(),
+            ends_with_daemon: false,
         }
     }
 }

@@ -209,6 +209,10 @@ impl EmbeddedEngine {
 
 #[async_trait]
 impl Volumes for EmbeddedEngine {
+    fn has_durable_volumes(&self) -> bool {
+        !self.inner.options.ends_with_daemon
+    }
+
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure> {
         self.volume_call(|table| Ok(table.by_name.get(name.as_str()).map(|record| record.state.clone()))).await
     }
