@@ -64,3 +64,13 @@ async fn secret_with_a_newline_is_reported_when_it_becomes_a_variable() {
     assert_eq!(notes("shop", r"three\n").await, 1);
     assert!(!swarm.ok("service scale --detach shop_web=2", "").await.stderr.contains("newline"));
 }
+
+#[tokio::test]
+async fn wait_says_that_a_service_was_removed() {
+    let swarm = Swarm::start("127.67.70.10").await;
+    swarm.ok("service create --no-resolve-image --quiet --update-monitor 1ms --name first app", "").await;
+    let file = "services: {web: {image: app, deploy: {placement: {constraints: [node.hostname==none]}}}}";
+    let run = swarm.run(&format!("{DEPLOY} --wait --ttl 5s pr"), file).await;
+    assert_eq!(run.code, Some(1), "{run:?}");
+    assert!(run.stderr.contains("service pr_web was removed") && !run.stderr.contains("log lines"), "{run:?}");
+}

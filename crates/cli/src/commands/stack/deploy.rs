@@ -5,6 +5,7 @@ mod copy;
 
 use super::files::{self, FileFlags};
 use super::stack_name;
+use crate::client::ClientError;
 use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
@@ -227,6 +228,12 @@ impl Waiter<'_> {
         };
         let error = match tokio::time::timeout(limit, wait).await {
             Ok(Ok(())) => return Ok(()),
+            Ok(Err(CliError::Client(ClientError::Daemon { status: 404, .. }))) => {
+                return Err(CliError::text(format!(
+                    "service {name} was removed before it converged, by another command or because its stack copy \
+                     expired; deploy the stack again, and give a copy a longer --ttl"
+                )));
+            }
             Ok(Err(error)) => error,
             Err(_) => {
                 let why = why::request_summary(&ctx.client, id)
