@@ -222,6 +222,7 @@ fn what_if_covers_kill_drain_and_scale() {
     let of = |name: &str| killed.services.iter().find(|s| s.service == name).unwrap();
     assert_eq!((of("web").min_running, of("web").degraded_for), (2, Duration::from_secs(1)));
     assert_eq!(of("big").min_running, 2);
+    assert_eq!((of("web").stays_degraded, of("big").stays_degraded), (false, true));
 
     let drained = simulate_case(&[], &nodes[1..2], &[]);
     assert_eq!(drained.objects, ["node b: availability active -> drain"]);
@@ -484,4 +485,17 @@ fn earlier_failures_of_the_spec_add_a_note() {
         "{:?}",
         report.notes
     );
+}
+
+#[test]
+fn fallback_to_stop_first_is_one_restart() {
+    let mut world = world(1);
+    let id = world.create_service_with("web", 1, image("v1"), |spec| {
+        spec.endpoint = Some(host_port(80));
+        spec.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
+    });
+    world.settle();
+    let mut steps = steps(&plan(&world, &[change(&world, &id, |spec| spec.task = Arc::new(image("v2")))]));
+    steps.retain(|step| step.contains("web.1") && !step.contains(" start "));
+    assert_eq!(steps, ["10000 restart web.1 a>a update: image v1 -> v2"]);
 }

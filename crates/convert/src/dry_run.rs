@@ -46,6 +46,7 @@ fn service(s: ServiceImpact) -> DryRunService {
         wanted_after: s.desired_after,
         least_running: s.min_running,
         dip_ms: millis(s.degraded_for),
+        dip_lasts: s.stays_degraded,
     }
 }
 

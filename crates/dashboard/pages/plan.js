@@ -184,13 +184,14 @@ function renderPlan(plan) {
 
 /** @param {any} service */
 function renderAvailability(service) {
-  const { Service: name, WantedBefore: before, WantedAfter: after, LeastRunning: least, DipMs: dip } = service;
+  const { Service: name, WantedBefore: before, WantedAfter: after, LeastRunning: least } = service;
+  const dip = service.DipLasts ? "indefinitely" : service.DipMs ? `for ${formatDuration(0, service.DipMs)}` : "";
   const replicaChange = before === after ? "" : `${before} → ${plural(after, "task")}. `;
   const full = Math.min(before, after);
   if (!replicaChange && !full) return null;
   const text = least >= full || !dip
     ? "No loss of availability."
-    : `Would drop to ${least} of ${plural(full, "running task")} for ${formatDuration(0, dip)}.`;
+    : `Would drop to ${least} of ${plural(full, "running task")} ${dip}.`;
   return element(`p${!dip ? "" : least === 0 && full > 0 ? ".bad" : least < full ? ".busy" : ""}`, {}, element("strong", {}, name), `: ${replicaChange}${full ? text : ""}`);
 }
 

@@ -31,7 +31,7 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
     merged.steps.sort_compact_by_key(|step| step.at_ms);
     for service in other.services {
         match merged.services.iter_mut().find(|known| known.service == service.service) {
-            Some(known) if known.dip_ms < service.dip_ms => *known = service,
+            Some(known) if (known.dip_lasts, known.dip_ms) < (service.dip_lasts, service.dip_ms) => *known = service,
             Some(_) => {}
             None => merged.services.push(service),
         }
@@ -148,7 +148,11 @@ fn services_table(services: &[DryRunService]) -> Option<String> {
             (before, after) => format!("{before} -> {after}"),
         };
         // A dip is a period in which the number of running tasks is below both the old and the new desired count.
-        let dip = if s.dip_ms == 0 { "none".to_owned() } else { format!("for {}", millis(s.dip_ms)) };
+        let dip = match s.dip_ms {
+            _ if s.dip_lasts => "indefinitely".to_owned(),
+            0 => "none".to_owned(),
+            ms => format!("for {}", millis(ms)),
+        };
         format!("{}\t{desired}\t{}\t{dip}\n", s.service, s.least_running)
     });
     align_table(["SERVICE\tTASKS WANTED\tLEAST RUNNING\tTOO FEW\n".to_owned()].into_iter().chain(rows).collect())
@@ -210,6 +214,7 @@ mod tests {
             "Services": [
                 {"Service": "web", "WantedBefore": 3, "WantedAfter": 3, "LeastRunning": 2, "DipMs": 2500},
                 {"Service": "agent", "WantedBefore": 2, "WantedAfter": 1, "LeastRunning": 1, "DipMs": 0},
+                {"Service": "db", "WantedBefore": 1, "WantedAfter": 1, "LeastRunning": 0, "DipLasts": true},
             ],
             "Unplaced": [{"Service": "db", "Slot": 1, "Reason": "no suitable node"}],
             "Landing": [{"Node": "n1", "Hostname": "host1", "Tasks": {}}, {"Node": "n2", "Hostname": "host2", "Tasks": {"agent": 1, "web": 3}}],
@@ -226,6 +231,7 @@ now       move            web.1     host1 -> host2   the node is drained
 SERVICE   TASKS WANTED   LEAST RUNNING   TOO FEW
 web       3              2               for 2.5s
 agent     2 -> 1         1               none
+db        1              0               indefinitely
 
 NO PLACE FOR   WHY
 db.1           no suitable node

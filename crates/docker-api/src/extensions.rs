@@ -230,6 +230,8 @@ bodies! {
         "LeastRunning" least_running: u64;
         /// How long the service would stay below its desired task count, in milliseconds.
         "DipMs" dip_ms: u64;
+        /// Whether it is still below that count at the end of the plan, so that `DipMs` is only a lower bound.
+        "DipLasts" dip_lasts: bool, "omit";
     }
 
     /// A task that could not be scheduled.

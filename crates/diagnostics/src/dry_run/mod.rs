@@ -102,6 +102,8 @@ pub struct ServiceImpact {
     /// The total time during which the number of running tasks is below both `desired_before` and `desired_after`.
     /// Always zero for a job.
     pub degraded_for: Duration,
+    /// Whether the service is still degraded once nothing changes anymore. `degraded_for` then ends at that time.
+    pub stays_degraded: bool,
 }
 
 /// A task that would be unschedulable.

@@ -105,7 +105,9 @@ impl Recorder {
             self.count(&any.service_id, runs(task), at);
         }
         if before.is_none() {
-            let predecessor = self.newest.get(&slot_id(any)).cloned();
+            // A task that never got a node is no predecessor, so look past it.
+            let newest = self.newest.get(&slot_id(any));
+            let predecessor = newest.and_then(|t| self.predecessors.get(&t.id).cloned().unwrap_or(Some(t.clone())));
             self.predecessors.insert(any.id.clone(), predecessor);
         }
         let was_placed = before.is_some_and(|t| t.node_id.is_some());
@@ -137,6 +139,10 @@ impl Recorder {
         agents: &SimulatedAgents,
         at: Duration,
     ) {
+        // No step has mentioned a task that the run created and never placed.
+        if self.predecessors.contains_key(&before.id) {
+            return;
+        }
         let from = before.node_id.clone();
         // A standby is a replacement task that was assigned to a node in advance. Its assignment was already recorded
         // as a restart or move, so the old task needs no separate stop step.

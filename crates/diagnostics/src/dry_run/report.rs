@@ -140,6 +140,8 @@ fn service_impact(base: &Snapshot, run_result: &RunResult, id: &ServiceId, name:
         desired_after,
         min_running: running.iter().map(|(_, n)| *n).min().unwrap_or(0),
         degraded_for: dips.map(|((from, _), to)| to.saturating_sub(*from)).sum(),
+        stays_degraded: matches!(run_result.outcome, DryRunOutcome::Settled | DryRunOutcome::Waiting)
+            && running.last().is_some_and(|(_, n)| *n < required),
     }
 }
 
