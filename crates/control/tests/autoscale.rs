@@ -1,6 +1,7 @@
 //! Tests of autoscaling together with the control loops and users' changes.
 
 use crate::common::*;
+use crate::{volume_holds, volumes};
 use diagnostics::why::explain_service;
 use model::*;
 use std::sync::Arc;
@@ -159,6 +160,39 @@ fn service_sleeps_after_the_clock_was_set_back() {
     let now = web.world.now;
     assert_eq!(steps_at(now.plus(3600 * SECOND), 1.0), 0);
     assert_eq!([0, 5, 10].map(|seconds: u32| steps_at(now.plus(seconds * SECOND), 0.0)), [0, 0, 1]);
+}
+
+#[test]
+fn service_wakes_once_when_its_volume_reaches_another_node() {
+    for rejoins in [true, false] {
+        let (mut world, id, a) = volume_holds::database();
+        world.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(Vec::new()));
+        let ServiceSpec { labels, routes, .. } = routed("min=0,max=1,idle=10s");
+        world.change_service(&id, |spec| (spec.labels, spec.routes) = (labels, routes));
+        world.scale(&id, 0);
+        let mut db = Fixture { world, id, autoscaler: Autoscaler::default() };
+        assert_eq!(db.run(10, None, None), [0]);
+        if rejoins {
+            db.world.node_down(&a);
+            db.world.remove_node(&a);
+            assert_eq!(db.run(10, None, None), [0]);
+            volumes::join(&mut db.world, "a", "a");
+        } else {
+            let moving = volume_holds::hold(&mut db.world, Some("b"));
+            volume_holds::release(&mut db.world, &moving, OperationOutcome::Succeeded);
+        }
+        assert_eq!(db.run(10, None, None), [0, 1]);
+        let woken = db.world.running(&db.id).remove(0);
+        assert_eq!(
+            woken.required_volumes,
+            ["rows".parse().unwrap()],
+            "a pruned volume is not replaced by an empty one"
+        );
+        db.world.scale(&db.id, 0);
+        assert_eq!(db.run(10, None, None), [0]);
+        let tasks: Vec<_> = db.world.tasks(&db.id).iter().map(|task| (task.id.clone(), task.parked)).collect();
+        assert_eq!(tasks, [(woken.id.clone(), Some(Parked::Asleep))]);
+    }
 }
 
 #[test]

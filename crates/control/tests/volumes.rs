@@ -19,7 +19,7 @@ fn world() -> World {
     world
 }
 
-fn join(world: &mut World, hostname: &str, engine_id: &str) -> NodeId {
+pub(crate) fn join(world: &mut World, hostname: &str, engine_id: &str) -> NodeId {
     world.pass(SECOND);
     let id = world.add_node();
     world.change_node(&id, |node| {

@@ -7,7 +7,8 @@ use super::recommendation::{Observation, ProxyCoverage};
 use crate::autoscale_settings::{AutoscalePolicy, set_bounded_count};
 use crate::injected_bugs::InjectedBugs;
 use crate::load::Load;
-use model::{Feature, ScalingStep, Service, ServiceId, Timestamp, UpdateState};
+use crate::volume_location::{Evidence, host, observe, pinned_volumes};
+use model::{Feature, Parked, ScalingStep, Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
@@ -77,6 +78,23 @@ pub fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<Stri
         .then(|| format!("only the built-in proxy can wake the service, and that proxy {}", coverage.gap(service)))
 }
 
+/// Returns the reason to wake a service whose volume has reached another node during its sleep: by a move, by a restore,
+/// or because its host joined again. A node protects a volume from pruning only for a task that fell asleep there.
+fn moved_volume(snapshot: &Snapshot, service: &Service) -> Option<String> {
+    let last_step = service.progress.scaling.last().map(|step| step.at).unwrap_or_default();
+    let mut asleep = snapshot.tasks_of_service(&service.id).filter(|task| task.parked == Some(Parked::Asleep));
+    asleep.find_map(|task| {
+        pinned_volumes(task, &service.spec.mode).find_map(|name| {
+            let volume = observe(snapshot, &name, Evidence::Started);
+            let copy = volume.copy_of(&service.spec.name).filter(|copy| task.node_id.as_ref() != Some(&copy.node))?;
+            let node = snapshot.node(&copy.node).filter(|node| node.is_schedulable())?;
+            // Wake only once for each arrival, because the new task may fail to start.
+            (copy.since.max(node.meta.created_at) > last_step)
+                .then(|| format!("volume {name} has arrived on node {}", host(copy)))
+        })
+    })
+}
+
 /// Returns the highest count that the service may grow to at `now`.
 fn growth_limit(service: &Service, current: u64, now: Timestamp) -> u64 {
     let recent = service.progress.scaling.iter().filter(|step| step.at <= now && now.since(step.at) < GROWTH_PERIOD);
@@ -133,7 +151,8 @@ impl Autoscaler {
             };
             let observation = &*observation.get_or_insert_with(|| Observation::new(snapshot, load, now));
             if current == 0 {
-                let obstacle = sleep_obstacle(observation.coverage, service);
+                let obstacle =
+                    sleep_obstacle(observation.coverage, service).or_else(|| moved_volume(snapshot, service));
                 transactions.extend(obstacle.map(|reason| scale(service, 1, reason, BTreeMap::new(), now)));
                 continue;
             }

@@ -200,15 +200,16 @@ pub(crate) fn retained(context: &ServiceContext<'_>, slot: &Slot) -> Vec<TaskId>
     let is_outdated = |task: &&Task| task.should_run() && !is_same_container(&task.spec, &context.service.spec.task);
     let outdated = slot.present().map(|item| item.task.as_ref()).rfind(is_outdated);
     let not_updated = outdated.and_then(|task| holders(slot, &task.spec).next());
-    let last = started(slot).next().filter(|task| match task.parked {
-        Some(Parked::Asleep) if task.spec.has_local_volumes() => true,
-        parked => parked.is_some() && task.spec.data_binds().next().is_some(),
-    });
+    let last = started(slot).next().filter(|task| task.parked.is_some());
+    let with_binds = last.filter(|task| task.spec.data_binds().next().is_some());
+    // Named volumes outlast their node, because its host can join again.
+    let asleep = last.filter(|task| task.parked == Some(Parked::Asleep) && task.spec.has_local_volumes());
     let has_node = |task: &&Task| task.node_id.as_ref().is_some_and(|id| context.snapshot.node(id).is_some());
-    [current, not_updated, left_behind, last]
+    [current, not_updated, left_behind, with_binds]
         .into_iter()
         .flatten()
         .filter(has_node)
+        .chain(asleep)
         .map(|task| task.id.clone())
         .collect()
 }
