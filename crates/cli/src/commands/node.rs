@@ -329,7 +329,7 @@ async fn note_volumes(ctx: &Context, node: &Node) {
     let names: Vec<&str> = in_use.map(|volume| volume.name.as_str()).collect();
     if !names.is_empty() {
         ctx.note(format_args!(
-            "The drained node still stores these volumes: {}. Swarmlite tries to move them in the background. Before \
+            "The drained node still stores these volumes: {}. Those that can move do so in the background. Before \
              you shut the node down, check with `swarmlite volume ls` that they have moved.",
             names.join(", ")
         ));

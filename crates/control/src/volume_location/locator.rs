@@ -6,7 +6,7 @@
 
 use super::hold::{describe_operation, hold_reason, operation_in_progress};
 use super::observe::{Evidence, observe, on_node_loss, relocate};
-use super::pinned_volumes;
+use super::{is_same_stack, pinned_volumes};
 use crate::backup_settings::{ServiceBackup, SwarmBackup};
 use crate::eligibility::is_down;
 use compact::Sort;
@@ -179,7 +179,7 @@ fn waiting_target(
     locations: &[VolumeLocation],
 ) -> PlacementTarget {
     let Some(first) = locations.first() else { return PlacementTarget::Any };
-    let mut waiting = vec![service.spec.name.clone()];
+    let mut waiting = vec![Some(service.spec.name.clone())];
     if let Some(other) = locations.iter().find(|location| location.copy.node != first.copy.node) {
         return PlacementTarget::Blocked(format!(
             "{first}, but {other}; a task cannot use volumes on two nodes, so run `swarmlite volume move {} {}`, \
@@ -204,7 +204,7 @@ fn waiting_target(
     }
     let mut data_remedy = match obstacle {
         Obstacle::Down | Obstacle::Removed if on_node_loss(snapshot, service) == OnNodeLoss::Restore => {
-            return PlacementTarget::Blocked(match restore_obstacle(snapshot, volume, &first.copy) {
+            return PlacementTarget::Blocked(match restore_obstacle(snapshot, service, volume, &first.copy) {
                 Some(reason) => {
                     let status = obstacle.explain(first, "", &waiting);
                     format!("{status}; the volume cannot be restored automatically: {reason}")
@@ -234,19 +234,46 @@ fn has_backup(snapshot: &Snapshot, volume: &VolumeName) -> bool {
 }
 
 /// Returns the reason why the policy `restore` cannot replace this copy when its node is lost.
-pub fn restore_obstacle(snapshot: &Snapshot, volume: &VolumeName, copy: &VolumeCopy) -> Option<String> {
+pub fn restore_obstacle(
+    snapshot: &Snapshot,
+    service: &Service,
+    volume: &VolumeName,
+    copy: &VolumeCopy,
+) -> Option<String> {
     if SwarmBackup::of(snapshot).is_none() {
         return Some("the swarm has no backup repository".into());
     }
     if !has_backup(snapshot, volume) {
         return Some("it has no backup".into());
     }
+    if let Some(reason) = unpinned_use(snapshot, service, volume, copy) {
+        return Some(reason);
+    }
     let mut services = copy.services.iter().filter_map(|name| snapshot.service_named(name));
     let other = services.find(|s| on_node_loss(snapshot, s) != OnNodeLoss::Restore && mounts_pinned(s, volume))?;
     Some(format!(
-        "service {} also uses it, and its swarmlite.volume.on-node-loss policy is not `restore`",
-        other.spec.name
+        "{} also uses it, and its swarmlite.volume.on-node-loss policy is not `restore`",
+        mention(service, other)
     ))
+}
+
+/// Names a service that mounts this copy of a volume without being pinned to it, which rules out moves and restores.
+pub fn unpinned_use(snapshot: &Snapshot, owner: &Service, volume: &VolumeName, copy: &VolumeCopy) -> Option<String> {
+    let (id, record) = (volume.into(), snapshot.volume(volume));
+    let other = snapshot.services_referencing(&id).find(|service| {
+        service.local_mounts(1).any(|mount| mount.name == *volume && !mount.is_pinned_in(&service.spec.mode))
+            && record.and_then(|record| record.copy_of(&service.spec.name)).is_none_or(|own| own.node == copy.node)
+    })?;
+    Some(format!("{} also mounts it, and is global or has several replicas", mention(owner, other)))
+}
+
+/// Refers to `other` in the status of `service`.
+fn mention(service: &Service, other: &Service) -> String {
+    if is_same_stack(service, other) {
+        format!("service {}", other.spec.name)
+    } else {
+        "a service of another stack".into()
+    }
 }
 
 /// Returns the status text that announces an automatic restore. The text has no countdown, because every change to a
@@ -267,12 +294,15 @@ fn mounts_pinned(service: &Service, volume: &VolumeName) -> bool {
 }
 
 /// Returns the other services that use the copy and wait for its node.
-fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &VolumeLocation) -> Vec<ServiceName> {
+/// A service of another stack is listed without its name.
+fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &VolumeLocation) -> Vec<Option<ServiceName>> {
     let waits = |service: &Service| {
         on_node_loss(snapshot, service) != OnNodeLoss::StartEmpty && mounts_pinned(service, &location.volume)
     };
     let others = location.copy.services.iter().filter(|name| *name != except);
-    others.filter(|name| snapshot.service_named(name).is_some_and(|service| waits(service))).cloned().collect()
+    let is_known = |other: &Service| snapshot.service_named(except).is_some_and(|own| is_same_stack(own, other));
+    let others = others.filter_map(|name| snapshot.service_named(name)).filter(|other| waits(other));
+    others.map(|other| is_known(other).then(|| other.spec.name.clone())).collect()
 }
 
 /// Returns the newest copy that a service still uses and whose node is usable: not removed, down, drained, or excluded
@@ -296,10 +326,13 @@ fn obstacle(snapshot: &Snapshot, spec: &TaskSpec, copy: &VolumeCopy) -> Option<O
     }
 }
 
-fn start_empty_remedy(services: &[ServiceName], data: &str) -> String {
+fn start_empty_remedy(services: &[Option<ServiceName>], data: &str) -> String {
     let command = format!("swarmlite service update --label-add {}=start-empty", OnNodeLoss::LABEL);
-    let names: Vec<&str> = services.iter().take(5).map(ServiceName::as_str).collect();
+    let names: Vec<&str> = services.iter().flatten().take(5).map(ServiceName::as_str).collect();
     match names[..] {
+        _ if services.contains(&None) => {
+            format!(", or start without {data}: `{command} SERVICE` for each service of the volume, in all stacks")
+        }
         [] => String::new(),
         [name] => format!(", or start without {data}: `{command} {name}`"),
         _ => format!(", or start without {data}: `{command} SERVICE` for each of {}, which share it", names.join(", ")),
@@ -363,7 +396,7 @@ impl Obstacle {
     /// Returns the status message of a task that this obstacle blocks. `waiting` lists the services that must switch to
     /// the `start-empty` policy before the task can start on another node. `data_remedy` suggests a move or restore, if
     /// one is possible. It precedes the `start-empty` remedy, which abandons the data.
-    fn explain(self, location: &VolumeLocation, data_remedy: &str, waiting: &[ServiceName]) -> String {
+    fn explain(self, location: &VolumeLocation, data_remedy: &str, waiting: &[Option<ServiceName>]) -> String {
         let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
         let remedy = match self {
             Obstacle::Removed => "join that host to the swarm again",

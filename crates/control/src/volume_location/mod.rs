@@ -12,12 +12,20 @@ mod observe;
 
 pub(crate) use hold::hold_reason;
 pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
-pub use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle};
+pub use locator::{
+    PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle, unpinned_use,
+};
 pub use observe::{Evidence, can_set_aside, observe, on_node_loss};
 
-use model::{Mode, Task, VolumeName};
+use model::{Mode, STACK_LABEL, Service, Task, VolumeName};
 
 /// Returns the volumes of the task's pinned mounts. `mode` is the mode of the task's service.
 pub fn pinned_volumes(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
     task.local_mounts().filter(|mount| mount.is_pinned_in(mode)).map(|mount| mount.name)
+}
+
+/// Returns true if the services are in one stack, or both in none. A task's status names no service of another stack,
+/// because a limited user may read it.
+pub(crate) fn is_same_stack(one: &Service, other: &Service) -> bool {
+    one.spec.labels.get(STACK_LABEL) == other.spec.labels.get(STACK_LABEL)
 }

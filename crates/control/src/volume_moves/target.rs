@@ -6,7 +6,7 @@ use crate::node_fault;
 use crate::planning::{kept_places, preemption};
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::node_name;
-use model::{Feature, Node, NodeId, NodeState, Service, Volume, VolumeOperation};
+use model::{Feature, Node, NodeId, NodeState, Service, UpdateState, Volume, VolumeOperation};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -114,7 +114,14 @@ impl<'a> Targets<'a> {
         let rejections =
             detailed.then(|| self.view.rejections(&request, &TaskDistribution::default(), Some(&node.id), &[]));
         let reason: String = rejections.into_iter().flatten().map(|rejection| rejection.reason).collect();
-        Some(format!("service {} cannot run there ({reason})", service.spec.name))
+        let name = &service.spec.name;
+        let advice = match service.current_update().map(|update| update.state) {
+            Some(UpdateState::Updating | UpdateState::Paused) => {
+                format!(" with its unfinished update, which `swarmlite service rollback {name}` undoes")
+            }
+            _ => String::new(),
+        };
+        Some(format!("service {name} cannot run there ({reason}){advice}"))
     }
 
     fn subject(&self) -> String {

@@ -7,7 +7,9 @@ use super::drain::{current_on, stays_behind};
 use super::record::blocking_manager;
 use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup};
 use crate::eligibility::is_down;
-use crate::volume_location::{PlacementTarget, VolumeLocator, host, node_name, on_node_loss, pinned_volumes};
+use crate::volume_location::{
+    PlacementTarget, VolumeLocator, host, is_same_stack, node_name, on_node_loss, pinned_volumes,
+};
 use compact::Collect;
 use model::{
     Availability, Concurrency, LocalMount, Mode, NodeId, OnNodeLoss, OperationOutcome, Service, ServiceId, ServiceSpec,
@@ -166,15 +168,17 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         }
     }
     // Many ordinary setups share volumes, so warn about sharing only for the change that introduces the mount.
-    let had_mount = |volume: &VolumeName| {
+    let had_mount = |new: &LocalMount| {
         let before = service.previous_spec.clone().map(|spec| Service { spec, ..service.clone() });
         before.is_some_and(|before| {
             before.spec.mode.has_single_slot() == spec.mode.has_single_slot()
-                && before.local_mounts(1).any(|mount| mount.name == *volume && !mount.read_only)
+                && before.local_mounts(1).any(|mount| mount.name == new.name && (new.read_only || !mount.read_only))
         })
     };
-    let introduced = writable().take(LINES_MAX).filter(|mount| !had_mount(&mount.name));
+    let introduced = writable().take(LINES_MAX).filter(|mount| !had_mount(mount));
     warnings.extend(introduced.filter_map(|mount| sharing_warning(snapshot, service, mount)));
+    let introduced = mounts.iter().take(LINES_MAX).filter(|mount| !had_mount(mount));
+    warnings.extend(introduced.filter_map(|mount| mixed_use_warning(snapshot, service, mount)));
     if let Some(mount) = mounts.iter().find(|mount| mount.is_pinned_in(&spec.mode))
         && fails_over_by_default(snapshot, Some(spec))
     {
@@ -219,6 +223,24 @@ fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -
         "services {name} and {} both mount volume {volume} read-write and can write to it concurrently; mount it read-only in one \
          of them unless the applications support this",
         other.spec.name
+    ))
+}
+
+/// A warning if the volume pins one service, and another mounts it on whichever nodes it runs.
+fn mixed_use_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -> Option<String> {
+    let (volume, is_pinned) = (&mount.name, mount.is_pinned_in(&service.spec.mode));
+    let id = ObjectId::from(volume);
+    let node_of = |user: &Service| Some(&snapshot.volume(volume)?.copy_of(&user.spec.name)?.node);
+    let other = snapshot.services_referencing(&id).filter(|other| other.id != service.id).find(|other| {
+        other.local_mounts(1).any(|m| m.name == *volume && m.is_pinned_in(&other.spec.mode) != is_pinned)
+            && node_of(service).zip(node_of(other)).is_none_or(|(one, two)| one == two)
+    })?;
+    let (pinned, spread) = if is_pinned { (service, other.as_ref()) } else { (other.as_ref(), service) };
+    let in_copy = if is_same_stack(pinned, spread) { ", and starts empty in a stack copy" } else { "" };
+    Some(format!(
+        "volume {volume} of service {} cannot be moved or restored{in_copy}, because service {} also mounts it and is \
+         global or has several replicas; remove that mount, or run that service as a single replica",
+        pinned.spec.name, spread.spec.name
     ))
 }
 

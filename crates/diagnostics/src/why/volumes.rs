@@ -6,7 +6,7 @@ use control::backup_settings::{RESTORE_AFTER_DEFAULT, ServiceBackup};
 use control::eligibility::{down_since, is_down};
 use control::planning::slot::Slots;
 use control::volume_location::{
-    Evidence, describe_operation, host, observe, on_node_loss, operation_in_progress, restore_obstacle,
+    Evidence, describe_operation, host, observe, on_node_loss, operation_in_progress, restore_obstacle, unpinned_use,
 };
 use control::volumes::stays_behind;
 use features::backup_health::{self, BackupHealth};
@@ -23,7 +23,8 @@ const DESCRIBED_MAX: usize = 10;
 
 /// Describes the service's pinned volumes, which tie a task to the node that has its data.
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: Timestamp) -> Vec<String> {
-    let on_loss = match on_node_loss(snapshot, service) {
+    let policy = on_node_loss(snapshot, service);
+    let on_loss = match policy {
         OnNodeLoss::Wait => "down, the task waits for it; if it is drained, the volume moves",
         OnNodeLoss::Restore => {
             "down or removed, the volume is restored from its latest backup after the service's restore-after delay; \
@@ -38,6 +39,13 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
     let mut lines = Vec::new();
     for volume in volumes.iter().take(DESCRIBED_MAX).map(|volume| observe(snapshot, volume, Evidence::Started)) {
         let Some(own) = volume.copy_of(&service.spec.name) else { continue };
+        let on_loss =
+            match unpinned_use(snapshot, service, &volume.id, own).filter(|_| policy != OnNodeLoss::StartEmpty) {
+                Some(reason) => {
+                    &format!("down or drained, the task waits for it; the volume cannot be moved or restored: {reason}")
+                }
+                None => on_loss,
+            };
         lines.push(format!("volume {} is on node {}; if that node is {on_loss}", volume.id, host(own)));
         match running_operation(snapshot, &volume.id) {
             Some(line) => lines.push(line),
@@ -118,7 +126,7 @@ fn next_relocation(
     if on_node_loss(snapshot, service) != OnNodeLoss::Restore {
         return None;
     }
-    if let Some(obstacle) = restore_obstacle(snapshot, volume, own) {
+    if let Some(obstacle) = restore_obstacle(snapshot, service, volume, own) {
         return Some(format!("volume {volume} cannot be restored automatically: {obstacle}"));
     }
     let wait = ServiceBackup::of(&service.spec).map_or(RESTORE_AFTER_DEFAULT, |s| s.restore_after);
