@@ -271,6 +271,123 @@ fn paused_node_takes_back_the_task_that_a_backup_stopped() {
 }
 
 #[test]
+fn paused_node_takes_back_unpinned_tasks() {
+    for (mode, limit) in [(Mode::Global, 5), (Mode::Global, 0), (Mode::Replicated { replicas: 3 }, 5)] {
+        let (mut world, _, a) = database();
+        world.set_history_limit(limit);
+        let reader = world.create_service_with("reader", 0, mounting(&["rows"]), |spec| spec.mode = mode.clone());
+        world.run();
+        let spec_on_a = |world: &World| {
+            world.running(&reader).iter().find(|task| task.node_id.as_ref() == Some(&a)).map(|task| task.spec.clone())
+        };
+        let first = spec_on_a(&world).unwrap();
+        world.set_availability(&a, Availability::Pause);
+        back_up(&mut world);
+        assert_eq!(spec_on_a(&world).as_ref(), Some(&first), "{mode:?}, {limit}");
+
+        world.set_image(&reader, "postgres:2");
+        world.run_for(60 * SECOND);
+        back_up(&mut world);
+        assert_eq!(spec_on_a(&world), mode.is_global().then_some(first), "{mode:?}, {limit}");
+        world.set_availability(&a, Availability::Active);
+        world.settle();
+        assert_eq!(world.images(&reader), ["postgres:2"; 3]);
+    }
+}
+
+#[test]
+fn old_version_returns_after_an_eviction_while_an_update_waits() {
+    type NodeEvent = fn(&mut World, &NodeId);
+    let drain: NodeEvent = |world, node| world.set_availability(node, Availability::Drain);
+    let activate: NodeEvent = |world, node| world.set_availability(node, Availability::Active);
+    for (leave, come_back) in [(drain, activate), (World::node_down, World::node_up)] {
+        for (volumes, meanwhile) in [(&[][..], &["postgres"][..]), (&["logs"], &[])] {
+            let (mut world, _, _) = database();
+            let web = world.create_service("web", 1, mounting(volumes));
+            world.run();
+            let home = world.running(&web)[0].node_id.clone().unwrap();
+            world.change_service(&web, |spec| spec.task = Arc::new(with_reservation(mounting(volumes), 0, 1 << 50)));
+            world.run_for(60 * SECOND);
+            leave(&mut world, &home);
+            world.run_for(60 * SECOND);
+            assert_eq!(world.images(&web), meanwhile);
+            if meanwhile.is_empty() && world.snapshot().node(&home).unwrap().spec.availability == Availability::Drain {
+                assert_explains(
+                    &world,
+                    &web,
+                    "with its unfinished update, which `swarmlite service rollback web` undoes",
+                );
+            }
+            come_back(&mut world, &home);
+            world.run_for(60 * SECOND);
+            assert_eq!(world.images(&web), ["postgres"], "{volumes:?}");
+            assert_eq!(world.update_state(&web).unwrap().0, UpdateState::Updating);
+        }
+    }
+}
+
+#[test]
+fn unpinned_reader_is_named_as_the_obstacle_to_moves_and_restores() {
+    let (mut world, db, a) = database();
+    set_label(&mut world, &db, "restore");
+    set_repository(&mut world);
+    record_backup(&mut world);
+    let mut task = mounting(&["rows"]);
+    task.container_mut().unwrap().mounts[0].read_only = true;
+    let reader = world.create_service_with("reader", 0, task, |spec| spec.mode = Mode::Global);
+    assert!(warnings(&world, &reader).contains("volume rows of service db cannot be moved or restored"));
+    world.set_image(&reader, "postgres:2");
+    assert_eq!(warnings(&world, &reader), "");
+    assert_explains(&world, &db, "the task waits for it; the volume cannot be moved or restored: service reader");
+    world.node_down(&a);
+    world.settle();
+    assert_pending(&world, &db, "cannot be restored automatically: service reader also mounts it");
+}
+
+#[test]
+fn status_names_no_service_of_another_stack() {
+    for mode in [Mode::Global, Mode::Replicated { replicas: 1 }] {
+        let (mut world, db, a) = database();
+        set_label(&mut world, &db, "restore");
+        set_repository(&mut world);
+        record_backup(&mut world);
+        world.create_service_with("ops_reader", 0, mounting(&["rows"]), |spec| {
+            (spec.mode, spec.labels) = (mode, [(STACK_LABEL.into(), "ops".into())].into());
+        });
+        world.settle();
+        world.node_down(&a);
+        world.settle();
+        assert_pending(&world, &db, "a service of another stack also");
+        assert!(world.tasks(&db).iter().all(|task| !task.status.err.contains("ops_reader")));
+    }
+}
+
+// Promise: S49
+#[test]
+fn old_version_stays_away_after_the_new_one_ran() {
+    for limit in [0, 1, 2, 5] {
+        let (mut world, _, a) = database();
+        world.set_history_limit(limit);
+        let web = world.create_service("web", 1, only_on("a", image("v1")));
+        world.run();
+        world.change_service(&web, |spec| {
+            spec.task = Arc::new(with_reservation(only_on("a", image("v2")), 0, 1 << 30));
+            spec.update = Some(UpdateConfig { monitor: Some(3600 * SECOND), ..UpdateConfig::default() });
+        });
+        world.run_for(60 * SECOND);
+        assert_eq!(world.images(&web), ["v2"]);
+        world.set_availability(&a, Availability::Drain);
+        world.run_for(60 * SECOND);
+        world.add_node();
+        world.change_node(&a, |node| node.description.as_mut().unwrap().resources.memory_bytes = 1 << 20);
+        world.run_for(60 * SECOND);
+        world.set_availability(&a, Availability::Active);
+        world.run_for(60 * SECOND);
+        assert_eq!(world.images(&web), [""; 0], "{limit}");
+    }
+}
+
+#[test]
 fn backups_neither_use_nor_reset_restart_attempts() {
     let (mut world, db, _) = database();
     set_policy(&mut world, &db, RestartPolicy { max_attempts: Some(1), ..Default::default() });

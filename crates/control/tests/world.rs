@@ -36,6 +36,11 @@ enum Op {
         service: usize,
         kind: u8,
     },
+    /// Reserves either nothing, or more memory than any node has.
+    Reserve {
+        service: usize,
+        too_much: bool,
+    },
     /// Changes a node's label.
     Label {
         node: usize,
@@ -131,6 +136,22 @@ fn op() -> impl Strategy<Value = Op> {
         4 => Just(Op::SavePlan),
         4 => Just(Op::ApplyStalePlan),
     ]
+}
+
+/// Returns operations on one service, whose updates often wait for a node.
+fn waiting_update_op() -> impl Strategy<Value = Vec<Op>> {
+    let change = prop_oneof![
+        3 => (0..4_u8, 0..5_u8).prop_map(|(image, kind)| {
+            vec![Op::Image { service: 0, image }, Op::SetPlacement { service: 0, kind }]
+        }),
+        2 => any::<bool>().prop_map(|too_much| vec![Op::Reserve { service: 0, too_much }]),
+        4 => (0..64_usize).prop_map(|task| vec![Op::EndTask { task, failed: true }]),
+        6 => op().prop_map(|op| vec![op]),
+    ];
+    (change, 0..8_usize).prop_map(|(mut ops, rounds)| {
+        ops.extend(std::iter::repeat_n([Op::Control, Op::Agents, Op::Pass { seconds: 3 }], rounds).flatten());
+        ops
+    })
 }
 
 #[derive(Default)]
@@ -252,6 +273,11 @@ impl Run {
                 _ = pick(services, service)
                     .map(|s| world.change_service(&s, |s| Arc::make_mut(&mut s.task).placement = placement));
             }
+            Op::Reserve { service, too_much } => {
+                let resources = with_reservation(image("v1"), 0, 1 << 50).resources.filter(|_| too_much);
+                _ = pick(services, service)
+                    .map(|s| world.change_service(&s, |s| Arc::make_mut(&mut s.task).resources = resources));
+            }
             Op::Label { node, ssd } => {
                 let value = if ssd { "ssd" } else { "hdd" };
                 _ = pick(nodes, node)
@@ -345,6 +371,22 @@ proptest! {
         for op in ops {
             run.step(&mut world, op);
         }
+        heal_all(&mut world);
+        world.settle();
+    }
+
+    // Promise: S49
+    #[test]
+    fn invariants_hold_while_updates_wait(
+        (nodes, replicas, start_first) in (1..4_usize, 1..4_u64, any::<bool>()),
+        ops in prop::collection::vec(waiting_update_op(), 1..12),
+    ) {
+        let (mut world, mut run) = (World::with_nodes(nodes), Run::default());
+        world.withholds_provisional_stops = true;
+        run.step(&mut world, Op::Create { replicas, kind: 5 });
+        run.step(&mut world, Op::Configure { service: 0, parallelism: 1, action: 0, start_first });
+        world.settle();
+        ops.into_iter().flatten().for_each(|op| run.step(&mut world, op));
         heal_all(&mut world);
         world.settle();
     }

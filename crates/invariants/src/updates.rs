@@ -1,4 +1,4 @@
-//! Checks the invariant for rolling updates and rollbacks (S21).
+//! Checks the invariants for rolling updates and rollbacks (S21 and S49).
 
 use crate::Violation;
 use model::{
@@ -19,6 +19,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
             (None, Some(Object::Task(t))) if t.should_run() && replaces(before, after, t) => {
                 started.entry(t.service_id.clone()).or_default().insert(t.slot_key());
             }
+            (None, Some(Object::Task(t))) => check_old_version(before, after, t, out),
             (Some(Object::Task(b)), Some(Object::Task(a))) if is_running_as_desired(b) && !a.should_run() => {
                 check_stopped(before, after, a, out);
             }
@@ -32,7 +33,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
         else {
             continue;
         };
-        check_replacements(before, after, service, slots.len(), out);
+        check_replacements(before, after, service, &slots, out);
     }
 }
 
@@ -60,6 +61,40 @@ fn check_stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<
             format!("task {} was stopped before its replacement {} was ready", old.id, new.id),
         ));
     }
+}
+
+/// Checks a new task that has an earlier spec than its service. Paused updates and canaries have their own rules.
+// Promise: S49
+fn check_old_version(before: &Snapshot, after: &Snapshot, task: &Task, out: &mut Vec<Violation>) {
+    let (Some(earlier), Some(service)) = (before.service(&task.service_id), after.service(&task.service_id)) else {
+        return;
+    };
+    let is_held = |s: &Service| is_paused(s) || s.progress.canary.is_some() || s.progress.waits.is_some();
+    if is_held(earlier) || is_held(service) || service.spec.mode.is_job() || !is_outdated(earlier, task) {
+        return;
+    }
+    // An update of a global service skips a paused node.
+    if task.for_node.as_ref().and_then(|id| before.node(id)).is_some_and(|n| n.spec.availability == Availability::Pause)
+    {
+        return;
+    }
+    let is_new_version = |t: &Task| t.slot_key() == task.slot_key() && !is_outdated(service, t);
+    let has_run = |t: &Task| t.spec_version == service.spec_version && t.status.running_at.is_some();
+    let waits = |t: &Task| t.should_run() && t.node_id.is_none();
+    let problem = if task.node_id.is_none() {
+        "it has no node"
+    } else if before.tasks_of_service(&service.id).any(|t| is_new_version(t) && has_run(t)) {
+        "the new version has run in its slot"
+    } else if !after.tasks_of_service(&service.id).any(|t| is_new_version(t) && waits(t)) {
+        "no task of the new version waits for a node"
+    } else {
+        return;
+    };
+    out.push(Violation::new("S49", format!("task {} restarts an old version, although {problem}", task.id)));
+}
+
+fn is_paused(service: &Service) -> bool {
+    service.current_update().is_some_and(|u| matches!(u.state, UpdateState::Paused | UpdateState::RollbackPaused))
 }
 
 fn is_same_version(after: Option<&Service>, before: &Service) -> bool {
@@ -110,19 +145,20 @@ fn check_replacements(
     before: &Snapshot,
     after: &Snapshot,
     service: &Service,
-    started: usize,
+    started: &BTreeSet<SlotKey>,
     out: &mut Vec<Violation>,
 ) {
-    let update = service.current_update();
-    if update.is_some_and(|u| matches!(u.state, UpdateState::Paused | UpdateState::RollbackPaused)) {
-        let message = format!("the update of service {} is paused, and replaces {started} tasks", service.id);
+    if is_paused(service) {
+        let message = format!("the update of service {} is paused, and replaces {} tasks", service.id, started.len());
         out.push(Violation::new("S21", message));
     }
-    let parallelism = config(service, update).parallelism;
-    let in_flight = slots_in_flight(after, service);
+    let parallelism = config(service, service.current_update()).parallelism;
+    let (earlier, in_flight) = (slots_in_flight(before, service), slots_in_flight(after, service).len());
     // Report only a commit that increases the count. A slot that is already in flight may get another new task, for
-    // example when start-first falls back to stop-first for lack of capacity.
-    if parallelism != 0 && in_flight > parallelism && in_flight > slots_in_flight(before, service) {
+    // example when start-first falls back to stop-first for lack of capacity. If another slot restarts after a crash in
+    // the same commit, that increase is not the update's.
+    let has_grown = in_flight > earlier.len() && !started.is_subset(&earlier);
+    if parallelism != 0 && in_flight as u64 > parallelism && has_grown {
         let message = format!(
             "{in_flight} tasks of service {} are being replaced, but the parallelism is {parallelism}",
             service.id
@@ -137,9 +173,9 @@ fn config(service: &Service, update: Option<&UpdateStatus>) -> UpdateConfig {
     configured.clone().unwrap_or_default()
 }
 
-/// Counts the slots in which the update has created a new task that has not run yet. A new task that ran and then
+/// Returns the slots in which the update has created a new task that has not run yet. A new task that ran and then
 /// failed does not count, because the restart policy handles it.
-fn slots_in_flight(after: &Snapshot, service: &Service) -> u64 {
+fn slots_in_flight(after: &Snapshot, service: &Service) -> BTreeSet<SlotKey> {
     let mut new = BTreeSet::new();
     let mut old = BTreeSet::new();
     let mut ran = BTreeSet::new();
@@ -153,7 +189,7 @@ fn slots_in_flight(after: &Snapshot, service: &Service) -> u64 {
             ran.insert(key);
         }
     }
-    new.into_iter().filter(|k| old.contains(k) && !ran.contains(k)).count() as u64
+    new.into_iter().filter(|k| old.contains(k) && !ran.contains(k)).collect()
 }
 
 fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {

@@ -1,5 +1,5 @@
-//! Tests the invariant checks for rolling updates (S21) and canary deployments (S46). The checks must report each
-//! violation and accept valid commits.
+//! Tests the invariant checks for rolling updates (S21, S49) and canary deployments (S46). The checks must report
+//! each violation and accept valid commits.
 
 use model::*;
 use std::sync::Arc;
@@ -101,7 +101,7 @@ impl Fixture {
         self.store.apply(self.index, &transaction).expect("the transaction has no preconditions");
         let Some(Event::Commit(commit)) = stream.try_next() else { panic!("nothing was changed") };
         let all = check_commit(&before, &commit, &self.store.snapshot());
-        all.into_iter().filter(|v| ["S21", "S46"].contains(&v.invariant)).map(|v| v.message).collect()
+        all.into_iter().filter(|v| ["S21", "S46", "S49"].contains(&v.invariant)).map(|v| v.message).collect()
     }
 }
 
@@ -122,6 +122,27 @@ fn stop_before_replacement_is_ready_is_a_violation() {
     let stopped = Task { desired: TaskState::Shutdown, ..task(1, 1, TaskState::Running) };
     let found = Fixture::new(service(2)).commit(vec![put(stopped), put(task(1, 2, TaskState::Preparing))]);
     assert!(matches!(&found[..], [only] if only.contains("was stopped before its replacement")), "{found:?}");
+}
+
+// Promise: S49
+#[test]
+fn old_version_restarts_only_beside_a_waiting_task() {
+    let ended = |version| Task { desired: TaskState::Shutdown, ..task(1, version, TaskState::Failed) };
+    let restarted = Task { id: id('r'), ..task(1, 1, TaskState::Assigned) };
+    let waiting = Task { id: id('w'), node_id: None, ..task(1, 2, TaskState::Pending) };
+    let mut has_run = ended(2);
+    has_run.status.running_at = Some(Timestamp(1));
+    for (history, new, problem) in [
+        (vec![waiting.clone()], restarted.clone(), None),
+        (vec![], restarted.clone(), Some("no task of the new version waits for a node")),
+        (vec![waiting.clone(), has_run], restarted.clone(), Some("the new version has run in its slot")),
+        (vec![waiting], Task { node_id: None, ..restarted }, Some("it has no node")),
+    ] {
+        let mut fixture = Fixture::new(in_state(UpdateState::Updating));
+        fixture.commit(history.into_iter().chain([ended(1)]).map(put).collect());
+        let found = fixture.commit(vec![put(new)]);
+        assert_eq!(found.first().and_then(|message| message.split("although ").nth(1)), problem);
+    }
 }
 
 #[test]

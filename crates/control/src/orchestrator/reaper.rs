@@ -1,10 +1,10 @@
 //! The task reaper: deletes the tasks that are no longer needed.
 
 use crate::eligibility::{down_since, is_down};
+use crate::orchestrator::{paused_update, restart, update};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::volumes::local_data;
-use crate::{orchestrator::restart, orchestrator::update};
 use compact::{Collect, Sort};
 use model::{Task, TaskId, TaskState, UpdateState, limits};
 use std::collections::BTreeSet;
@@ -84,6 +84,7 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
         if slot.items.len() > limit.max(1) {
             evidence.extend(local_data::retained(context, slot));
             evidence.extend(interrupted_task(slot));
+            evidence.extend(started_new_task(context, slot));
         }
         let counted = restart::history_needed(context, slot).min(share);
         prune_slot(slot, limit.max(counted), &evidence, counted > 0);
@@ -94,6 +95,14 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
 fn interrupted_task(slot: &Slot) -> Option<TaskId> {
     let is_waiting = slot.is_wanted() && slot.present().filter(|i| i.is_wanted()).all(SlotTask::is_unplaced);
     slot.present().rfind(|i| is_waiting && i.was_stopped_for_volume()).map(|i| i.task.id.clone())
+}
+
+/// Returns the last up-to-date task that started, while the slot is between two tasks and has an outdated one. It shows
+/// that the old version must not start again.
+fn started_new_task(context: &ServiceContext<'_>, slot: &Slot) -> Option<TaskId> {
+    let last = slot.present().rfind(|i| paused_update::may_have_started(&i.task)).filter(|i| !i.is_wanted())?;
+    let is_needed = slot.is_wanted() && !last.is_dirty(context) && slot.present().any(|i| i.is_dirty(context));
+    is_needed.then(|| last.task.id.clone())
 }
 
 /// Returns the tasks that must not be pruned, because the updater needs them to evaluate the slot. Without them, the

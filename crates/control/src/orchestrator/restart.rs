@@ -1,6 +1,6 @@
 //! The restart supervisor: replaces tasks that ended or lost their node, and starts replacements once they may run.
 
-use crate::eligibility::{down_since, is_down};
+use crate::eligibility::{Eligibility, down_since, eligibility, is_down};
 use crate::orchestrator::{enforce, failover, paused_update};
 use crate::planning::context::ServiceContext;
 use crate::planning::placement_rule::PlacementRule;
@@ -36,8 +36,9 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
         if failover::returned_node(context.snapshot, slot).is_some() {
             continue;
         }
-        let Some(newest) = slot.newest().filter(|_| context.accepts_tasks(&slot.key)) else { continue };
-        let repeated = paused_update::task_to_repeat(context, slot);
+        let resumed = task_to_resume(context, slot);
+        let Some(newest) = slot.newest().filter(|_| context.accepts_tasks(&slot.key)).or(resumed) else { continue };
+        let repeated = resumed.or_else(|| paused_update::task_to_repeat(context, slot));
         let newest = repeated.unwrap_or(newest);
         if !may_restart(slot, newest) {
             continue;
@@ -55,6 +56,16 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             paused_update::repeat(context, &old, new.edit());
         }
     }
+}
+
+/// Returns the task of a global service that a volume operation stopped on a paused node. That node takes the same
+/// version back, although it accepts no other task.
+fn task_to_resume<'s>(context: &ServiceContext<'_>, slot: &'s Slot) -> Option<&'s SlotTask> {
+    let node = context.snapshot.node(slot.key.node().filter(|_| slot.key.run.is_none())?)?;
+    let keeps_tasks = node.spec.availability == Availability::Pause
+        && eligibility(context.snapshot, &node.id, &context.service.spec.task) == Eligibility::KeepExisting;
+    let last = slot.newest().filter(|item| keeps_tasks && item.was_stopped_for_volume());
+    last.filter(|item| paused_update::has_its_payloads(context, &item.task))
 }
 
 /// Shuts down the tasks that have ended or cannot stay on their node.

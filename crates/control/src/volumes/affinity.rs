@@ -62,11 +62,15 @@ pub(crate) fn paused_node(context: &ServiceContext<'_>, slot: &Slot) -> Option<N
     let is_there = |name: VolumeName| {
         snapshot.volume(&name).and_then(|volume| volume.copy_of(&spec.name)).is_some_and(|copy| copy.node == node.id)
     };
+    let ran_elsewhere_since = |SlotTask { task, .. }: &SlotTask| {
+        task.has_started() && task.node_id != last.task.node_id && task.meta.created_at > last.task.meta.created_at
+    };
     let resumes = node.spec.availability == Availability::Pause
         && node.status.state == NodeState::Ready
+        && next.task.spec.is_allowed_on(node)
+        && !slot.present().any(ran_elsewhere_since)
         && last.was_stopped_for_volume()
         && last.task.desired == TaskState::Shutdown
-        && pinned_volumes(&next.task, &spec.mode).next().is_some()
         && pinned_volumes(&next.task, &spec.mode).all(is_there)
         && hold_reason(snapshot, &next.task).is_none();
     resumes.then(|| node.id.clone())
@@ -228,9 +232,9 @@ impl Affinity {
             (Affinity::Blocked(reason), _) => {
                 ScheduleResult { assignments: Vec::new(), unplaced_reason: Some(reason.clone()) }
             }
+            (Affinity::Inactive(node), _) => view.place_on_drained(node, &request, spread, old),
             (_, Some(node)) => view.place_on(node, &request, spread, old),
             (Affinity::None, None) => place_anywhere(view, spread),
-            (Affinity::Inactive(node), None) => view.place_on_drained(node, &request, spread, old),
             (Affinity::Required(location), None) => {
                 let placed = view.place_on(&location.copy.node, &request, spread, old);
                 let explain = |reason: UnplacedReason| UnplacedReason::other(location.rejected(&reason.message));

@@ -1,9 +1,10 @@
 //! Restarts a slot's old version while the update's new task fits on no node. The old task would have kept running
-//! during that wait, so a crash or a volume operation must not leave the slot without a task.
+//! during that wait, so a crash, an eviction or a volume operation must not leave the slot without a task.
 //!
 //! The new task always gets the first try. If the old version restarts, the new task goes on waiting beside it.
 
 use super::{place_in_batches, place_slot};
+use crate::eligibility::is_down;
 use crate::orchestrator::{failover, paused_update, restart, standby};
 use crate::planning::context::{ServiceContext, effective_config};
 use crate::planning::placement_rule::PlacementRule;
@@ -11,7 +12,7 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots};
 use crate::scheduler::TaskDistribution;
 use crate::volume_location::hold_on;
-use model::{Task, TaskState, UpdateOrder};
+use model::{Availability, StopReason, Task, TaskState, UpdateOrder};
 use std::sync::Arc;
 
 /// The rule that restarts the old version.
@@ -49,7 +50,7 @@ fn task_to_restart(context: &mut ServiceContext<'_>, slot: &Slot) -> Option<(Arc
     let old = slot.present().rfind(|i| has_started(i) || i.task.node_id.is_some() && i.is_dirty(context))?;
     let is_due = old.is_dirty(context)
         && old.task.desired == TaskState::Shutdown
-        && (old.was_stopped_for_volume() || old.ended_on_its_own())
+        && (old.ended_on_its_own() || was_evicted(context, &old.task))
         && slot.present().any(|item| has_started(item) && item.task.spec_version == old.task.spec_version)
         && restart::may_restart(slot, old)
         && paused_update::has_its_payloads(context, &old.task)
@@ -64,6 +65,21 @@ fn task_to_restart(context: &mut ServiceContext<'_>, slot: &Slot) -> Option<(Arc
     let delay = restart::restart_delay(context.service, failures);
     let has_waited = !old.ended_on_its_own() || context.has_elapsed(old.task.status.at, delay);
     has_waited.then(|| (old.task.clone(), failures))
+}
+
+/// Returns true if the task had to leave its node or its volume. The update itself also stops tasks, to resolve a
+/// deadlock over ports or addresses, and restarting one of those would bring the deadlock back.
+fn was_evicted(context: &ServiceContext<'_>, task: &Task) -> bool {
+    let node = task.node_id.as_ref().and_then(|id| context.snapshot.node(id));
+    let update = context.service.current_update();
+    // After the update, the new constraints apply to old tasks too, and would evict the restarted one.
+    if task.status.stop_reason() == Some(StopReason::NodeUnsuitable) {
+        return update.is_some_and(|u| u.state.is_in_progress());
+    }
+    let since = update.map(|u| u.started_at).unwrap_or_default().max(task.meta.created_at);
+    task.status.stop_reason().is_some()
+        || is_down(node)
+        || node.is_some_and(|n| n.spec.availability == Availability::Drain || n.status.takes_tasks_since > since)
 }
 
 /// Starts a task with the spec of `old`, if it fits on a node. The slot's last task must be the waiting one.
