@@ -73,7 +73,7 @@ impl Users {
     pub(crate) fn prepare(&mut self, context: Context, shell: &mut Shell) -> Outcome<Option<Command>> {
         let (action, name) = (context.action, &context.action.stack);
         self.revisions += 1;
-        if [Copy, CopyWithData, ExpiringCopy].contains(&action.kind)
+        if action.kind.creates_copy()
             && let Some(original) = self.files.get(original_name(name))
         {
             self.files.insert(name.clone(), Stack { name: name.clone(), ..original.clone() });
@@ -107,7 +107,7 @@ fn edit(stack: &mut Stack, action: &Action, revision: u32) -> bool {
         (0..stack.services.len()).filter(|index| qualifies(&stack.services[*index])).collect();
     candidates.sort_by_key(|index| stack.services[*index].name != action.service);
     match (action.kind, candidates.first().copied()) {
-        (Deploy | Copy | CopyWithData | ExpiringCopy, _) => {}
+        (kind, _) if kind == Deploy || kind.creates_copy() => {}
         (NewSecret, _) => stack.secret_revision = revision,
         (NewRelease, Some(index)) => {
             for (position, service) in stack.services.iter_mut().enumerate() {

@@ -95,7 +95,6 @@ impl Feature {
             Sleep => Some(Route),
             Visit => Some(Sleep),
             Hang | SlowStart => Some(HealthCheck),
-
             _ => None,
         }
     }
@@ -130,6 +129,10 @@ impl Feature {
         let backups = [BackupSchedule, BackupLive, BackupCommand];
         let processes = [Exec, Crash, Hang, SlowStart, OddOutput, PowerCut, Reboot, HelperCrash, StoppedEngine];
         [&traffic[..], &data, &backups, &processes].iter().any(|group| group.contains(&self))
+    }
+
+    pub(crate) fn creates_copy(self) -> bool {
+        matches!(self, Copy | CopyWithData | ExpiringCopy)
     }
 
     /// Returns the step that gives this one something to work on.

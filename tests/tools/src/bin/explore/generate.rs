@@ -164,7 +164,7 @@ impl Generator {
 /// Returns whether a step applies to a stack or to its copy. Copies have no backups.
 fn name_for(kind: Feature, stack: &str) -> String {
     match kind {
-        Copy | CopyWithData | ExpiringCopy => copy_name(stack),
+        _ if kind.creates_copy() => copy_name(stack),
         Backup | Restore | Drill => original_name(stack).into(),
         _ => stack.into(),
     }

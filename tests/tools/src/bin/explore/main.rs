@@ -16,7 +16,6 @@ mod events;
 mod faults;
 mod features;
 mod finding;
-
 mod generate;
 mod histories;
 mod options;
@@ -130,7 +129,6 @@ async fn run_job(options: &Options, totals: &Mutex<Totals>, deadline: Instant) -
         println!("seed {seed}: {verdict}, after {} steps and {} s", report.steps, started.elapsed().as_secs());
         let is_new = {
             let mut totals = lock(totals);
-
             report.met.values().for_each(|met| totals.coverage.record(met));
             let is_new = totals.findings.iter().all(|(_, known)| known.check != verdict);
             totals.findings.extend(report.finding.clone().map(|finding| (seed, finding)));

@@ -14,6 +14,7 @@ pub(crate) const USAGE: &str = "cargo xtask explore [OPTION…]
   --jobs N            number of swarms that run at once (default: 3)
   --reduce-minutes N  time for reducing the first finding of each check (default: 10)
   --replay FILE       run a saved scenario instead of generating any
+  --output DIR        where findings are saved (default: target/explore)
   --soak              run all scenarios on one swarm of five nodes, and check its memory too";
 
 pub(crate) struct Options {
@@ -54,12 +55,15 @@ impl Options {
                 "--minutes" => time = Some(minutes(number(value()?)?)),
                 "--embedded" => options.engine.is_embedded = true,
                 "--engine-config" => options.engine.args = vec!["--config-file".into(), value()?],
-                "--jobs" => options.jobs = number(value()?)?.clamp(1, 50) as usize,
+                "--jobs" => match number(value()?)? {
+                    jobs @ 1..=50 => options.jobs = jobs as usize,
+                    jobs => return Err(format!("--jobs must be between 1 and 50, not {jobs}")),
+                },
                 "--reduce-minutes" => options.reduce_time = minutes(number(value()?)?),
                 "--replay" => options.replay = Some(value()?.into()),
                 "--soak" => options.is_soak = true,
                 "--output" => options.output = value()?.into(),
-                _ => return Err(USAGE.into()),
+                _ => return Err(format!("unknown option `{flag}`\n{USAGE}")),
             }
         }
         options.time = time.unwrap_or(minutes(if options.is_soak { 120 } else { 30 }));

@@ -13,7 +13,7 @@ use crate::shell::{COMMAND_TIMEOUT, Client, Output, RunningCommand, Shell};
 use crate::snapshot::{Service, Snapshot, items, text};
 use crate::swarm::{Swarm, owner};
 use crate::{events, faults};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -212,14 +212,13 @@ impl Run<'_> {
         if matches!(command.goal, Goal::Deployed { .. }) && output.code == Some(0) && step.timing.is_none() {
             self.unchanged.insert(action.stack.clone());
         }
+        let may_have_expired = before.expires_soon(&action.stack) || output.text.contains("stack copy expired");
         if is_alone && is_refused {
             outcomes::check_unchanged("commands/refusal", &output, before, &after)?;
             plan.map_or(Ok(()), |plan| plans::check_refusal(&plan, &output))?;
         } else if is_alone && was_unchanged && action.kind == Deploy && !is_stuck {
             outcomes::check_unchanged("commands/repetition", &output, before, &after)?;
-        } else if let Some(plan) =
-            plan.filter(|_| is_alone && !before.expires_soon(&action.stack) && !self.lacks_volume(&after))
-        {
+        } else if let Some(plan) = plan.filter(|_| is_alone && !may_have_expired && !self.lacks_volume(&after)) {
             plans::check(&plan, &output, before, &after)?;
         }
         Ok((after, is_refused))
@@ -254,7 +253,7 @@ impl Run<'_> {
 
     /// Waits for a command, and checks its exit code.
     async fn finish_alone(&mut self, running: RunningCommand, command: &Command, before: &Snapshot) -> Checked<Output> {
-        let mut samples = VecDeque::new();
+        let mut samples = Vec::new();
         let output = {
             let mut finished = std::pin::pin!(running.finish(self.patience()));
             loop {

@@ -18,6 +18,16 @@ pub(crate) fn save(
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).map_err(failed)?;
     let finding = report.finding.as_ref().map(ToString::to_string).unwrap_or("nothing found".into());
+    let engine = match &options.engine {
+        engine if engine.is_embedded => " --embedded",
+        engine if engine.args.is_empty() => "",
+        _ => " --newer-engine",
+    };
+    let finding = format!(
+        "{finding}\n\nTo run it again:\ncargo xtask explore --binary {}{engine} --replay {}/scenario.json\n",
+        swarmlite_tests::node::binary().display(),
+        dir.display()
+    );
     let (size, script) = (scenario.size, report.shell.script.join("\n"));
     let script = format!(
         "# Managers: {}, workers: {}. Set each node's variable to its API address.\n{script}\n",
@@ -36,8 +46,5 @@ pub(crate) fn save(
     for (node, log) in logs {
         std::fs::write(dir.join(format!("{node}.log")), log).map_err(failed)?;
     }
-    Ok(format!(
-        "{script}\n{finding}\n\nTo run it again, use the same binary and engine, and add `--replay {}/scenario.json`.",
-        dir.display()
-    ))
+    Ok(format!("{script}\n{finding}"))
 }

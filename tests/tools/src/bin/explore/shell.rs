@@ -110,7 +110,8 @@ impl Shell {
     /// Logs the output of a command, and checks that it has no panic and no secret.
     pub(crate) fn review(&mut self, output: &Output) -> Checked {
         let lines = output.text.lines().map(|line| format!("\n        {}", line.chars().take(400).collect::<String>()));
-        self.remark(&format!("`{}` ended with {:?}{}", output.line, output.code, lines.take(80).collect::<String>()));
+        let end = output.code.map_or("was killed".into(), |code| format!("exited with {code}"));
+        self.remark(&format!("`{}` {end}{}", output.line, lines.take(80).collect::<String>()));
         check_text(&format!("`{}`", output.line), &output.text)
     }
 

@@ -74,7 +74,7 @@ impl Progress<'_> {
             return fail("commands/task-starts", task.describe(service));
         }
         if is_complete(self.now, service) {
-            return Ok(true);
+            return Ok(!self.sleeps_with_unmounted_volume(service));
         }
         let is_held = service.tasks.iter().any(|task| !task.has_ended() && is_on_faulty_node(task))
             || self.waits_for_dependency(service)
@@ -102,6 +102,13 @@ impl Progress<'_> {
         fail("commands/converges", format!("{name} does not converge: {update}\n{}", tasks.join("\n")))
     }
 
+    /// The swarm takes a moment to protect a sleeping service's volume on a new node.
+    fn sleeps_with_unmounted_volume(&self, service: &Service) -> bool {
+        let running = || self.now.containers().filter(|container| container.is_running);
+        let is_mounted = |name: &String| running().flat_map(|c| items(&c.json["Mounts"])).any(|m| m["Name"] == **name);
+        service.can_sleep() && !service.volumes(1).iter().all(is_mounted)
+    }
+
     fn waits_for_dependency(&self, service: &Service) -> bool {
         let names = service.label("swarmlite.depends-on").split(',').filter_map(|entry| entry.split(':').next());
         let is_ready = |other: &Service| is_complete(self.now, other) && other.replicas() != Some(0);
@@ -123,7 +130,12 @@ impl Progress<'_> {
     /// Returns whether a node could certainly run a task.
     fn fits(&self, service: &Service, task: &Task, node: usize) -> bool {
         let host = &self.now.nodes[node];
-        let is_here = |other: &&Task| other.node == Some(node) && !other.has_ended() && other.id != task.id;
+        // An update stops the slot's old task first if that makes room, except for a canary.
+        let makes_room = |other: &Task| {
+            let is_in_slot = other.json["ServiceID"] == task.json["ServiceID"] && other.slot == task.slot;
+            other.id == task.id || (is_in_slot && service.label("swarmlite.update.canary").is_empty())
+        };
+        let is_here = |other: &&Task| other.node == Some(node) && !other.has_ended() && !makes_room(other);
         let neighbors = service.tasks.iter().filter(is_here).count() as u64;
         let limit = service.template()["Placement"]["MaxReplicas"].as_u64().filter(|limit| *limit > 0);
         let has_host_port =
