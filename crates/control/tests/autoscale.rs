@@ -26,13 +26,17 @@ fn routed(options: &str) -> ServiceSpec {
     ServiceSpec { routes: vec!["a.org".parse().unwrap()], ..spec(options) }
 }
 
+fn enable_proxy(world: &mut World) {
+    world.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(Vec::new()));
+    let mut ingress = testing::network("ingress");
+    ingress.spec.ingress = true;
+    world.commit(|t| _ = t.create(ingress));
+}
+
 impl Fixture {
     fn new(spec: ServiceSpec) -> Fixture {
         let mut world = World::with_nodes(1);
-        world.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(Vec::new()));
-        let mut ingress = testing::network("ingress");
-        ingress.spec.ingress = true;
-        world.commit(|t| _ = t.create(ingress));
+        enable_proxy(&mut world);
         let id: ServiceId = world.id().parse().unwrap();
         world.apply(&service::create(&world.snapshot(), id.clone(), spec, world.now).unwrap()).unwrap();
         world.run_for(10 * SECOND);
@@ -166,7 +170,7 @@ fn service_sleeps_after_the_clock_was_set_back() {
 fn service_wakes_once_when_its_volume_reaches_another_node() {
     for rejoins in [true, false] {
         let (mut world, id, a) = volume_holds::database();
-        world.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(Vec::new()));
+        enable_proxy(&mut world);
         let ServiceSpec { labels, routes, .. } = routed("min=0,max=1,idle=10s");
         world.change_service(&id, |spec| (spec.labels, spec.routes) = (labels, routes));
         world.scale(&id, 0);
@@ -176,13 +180,14 @@ fn service_wakes_once_when_its_volume_reaches_another_node() {
             db.world.node_down(&a);
             db.world.remove_node(&a);
             assert_eq!(db.run(10, None, None), [0]);
-            volumes::join(&mut db.world, "a", "a");
+            let again = volumes::join(&mut db.world, "a", "a");
+            db.world.change_node(&again, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
         } else {
             let moving = volume_holds::hold(&mut db.world, Some("b"));
             volume_holds::release(&mut db.world, &moving, OperationOutcome::Succeeded);
         }
         assert_eq!(db.run(10, None, None), [0, 1]);
-        let woken = db.world.running(&db.id).remove(0);
+        let woken = db.world.running(&db.id).pop().unwrap_or_else(|| panic!("{}", db.why()));
         assert_eq!(
             woken.required_volumes,
             ["rows".parse().unwrap()],
