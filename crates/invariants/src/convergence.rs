@@ -251,7 +251,7 @@ fn may_end(tasks: &[&Arc<Task>]) -> bool {
 const UPDATE_HISTORY_MAX: u64 = 5;
 
 /// S30: each slot keeps a bounded number of finished tasks. The bound is the cluster's history limit, or more if the
-/// restart policy or an update in progress needs more. This holds after the task reaper has deleted old tasks, not at
+/// restart policy or an unfinished update needs more. This holds after the task reaper has deleted old tasks, not at
 /// every commit.
 // Promise: S30
 pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
@@ -260,7 +260,10 @@ pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
     let mut violations = Vec::new();
     for service in snapshot.services() {
         let attempts = service.spec.task.restart_policy().max_attempts.unwrap_or(0);
-        let updating = service.current_update().is_some_and(|update| update.state.is_in_progress());
+        // An update that has paused, or has tolerated a failure, is unfinished in the slots that run an old task.
+        let is_old = |task: &Arc<Task>| task.should_run() && task.spec_version < service.spec_version;
+        let keeps_old = || snapshot.tasks_of_service(&service.id).any(is_old);
+        let updating = service.current_update().is_some_and(|update| update.state.is_in_progress() || keeps_old());
         let keep = limit.max(if attempts == 0 { 0 } else { attempts.saturating_add(1) });
         let keep = keep.max(if updating { UPDATE_HISTORY_MAX } else { 1 });
         // The last tasks that have a slot's anonymous volumes are kept in addition.

@@ -69,6 +69,8 @@ fn could_stay(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
     let is_replacement =
         |other: &&Task| other.should_run() || task.failover.lost_at.is_some_and(|at| other.meta.created_at >= at);
     let suits = |node: &Node| node.spec.availability != Availability::Drain && task.spec.is_allowed_on(node);
+    // A node that fails during a start-first update has two tasks of the slot, and keeps only one.
+    let is_kept = |other: &Task| other.is_stop_provisional() && after.task(&other.id).is_some_and(|t| t.should_run());
     [before, after].iter().all(|state| state.service(&task.service_id).is_some_and(|service| is_plain(service)))
         && before.manager_known_to_lack(Feature::KeptTasks).is_none()
         && task.job_iteration.is_none()
@@ -76,6 +78,7 @@ fn could_stay(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
         && task.spec.placement.as_ref().is_none_or(|placement| placement.max_replicas == 0)
         && task.attachments.iter().all(|attachment| before.network(&attachment.network).is_some())
         && node_of(before, task).is_some_and(suits)
+        && !others_in_slot(before, task).any(is_kept)
         && !others_in_slot(before, task).filter(is_replacement).any(has_run)
 }
 
