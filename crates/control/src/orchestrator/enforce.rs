@@ -15,7 +15,7 @@ pub(crate) fn must_leave(snapshot: &Snapshot, service: &Service, task: &Task) ->
     }
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
     let Some(node) = node.filter(|n| n.spec.availability == Availability::Active) else { return false };
-    !meets_placement(service, task, node) || !has_capacity(snapshot, task, node)
+    !meets_placement(snapshot, service, task, node) || !has_capacity(snapshot, task, node)
 }
 
 /// Returns true if the node satisfies the spec's constraints and platforms.
@@ -30,14 +30,18 @@ fn satisfies(spec: &TaskSpec, node: &Node) -> bool {
 /// A constraint that was added after the task was created does not evict the task immediately, because the updater
 /// replaces such tasks a few at a time. Once the update has finished, a remaining task is evicted if a change to its
 /// node leaves the constraint unmet. For a job, a new constraint applies only to future runs.
-fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
+fn meets_placement(snapshot: &Snapshot, service: &Service, task: &Task, node: &Node) -> bool {
     if satisfies(&service.spec.task, node) {
         return true;
     }
     let is_finished = |u: &UpdateStatus| matches!(u.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let updating = service.current_update().is_some_and(|u| !is_finished(u));
     let node_changed_after_service = node.meta.version > service.meta.version;
-    satisfies(&task.spec, node) && (service.spec.mode.is_job() || updating || !node_changed_after_service)
+    // An update has no status until its restarted old task runs. Evicting that task would only restart it again.
+    let is_waiting =
+        || snapshot.unplaced_tasks().any(|t| t.service_id == service.id && t.slot_key() == task.slot_key());
+    satisfies(&task.spec, node)
+        && (service.spec.mode.is_job() || updating || !node_changed_after_service || is_waiting())
 }
 
 /// Returns true if the node still has enough resources for the task's reservations, after subtracting the reservations

@@ -100,8 +100,10 @@ fn interrupted_task(slot: &Slot) -> Option<TaskId> {
 /// Returns the last up-to-date task that started, while the slot is between two tasks and has an outdated one. It shows
 /// that the old version must not start again.
 fn started_new_task(context: &ServiceContext<'_>, slot: &Slot) -> Option<TaskId> {
-    let last = slot.present().rfind(|i| paused_update::may_have_started(&i.task)).filter(|i| !i.is_wanted())?;
-    let is_needed = slot.is_wanted() && !last.is_dirty(context) && slot.present().any(|i| i.is_dirty(context));
+    let last = slot.present().rfind(|i| !i.is_wanted() && paused_update::may_have_started(&i.task))?;
+    let state = slot.present().filter(|i| i.is_wanted()).map(|i| i.task.status.state).max()?;
+    let is_needed =
+        state < TaskState::Running && !last.is_dirty(context) && slot.present().any(|i| i.is_dirty(context));
     is_needed.then(|| last.task.id.clone())
 }
 

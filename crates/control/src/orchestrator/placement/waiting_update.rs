@@ -3,7 +3,7 @@
 //!
 //! The new task always gets the first try. If the old version restarts, the new task goes on waiting beside it.
 
-use super::{place_in_batches, place_slot};
+use super::{distribution, place_in_batches, place_slot, vacated_nodes};
 use crate::eligibility::is_down;
 use crate::orchestrator::{failover, paused_update, restart, standby};
 use crate::planning::context::{ServiceContext, effective_config};
@@ -24,19 +24,34 @@ impl PlacementRule for OldVersion {
         context: &mut ServiceContext<'_>,
         slots: &mut Slots,
         planner: &mut Planner<'_>,
-        spread: &mut TaskDistribution,
+        _spread: &mut TaskDistribution,
     ) {
         // A canary deployment restarts the stable tasks with their own spec.
         let has_canaries = context.snapshot.service(&context.service.id).is_some_and(|s| s.progress.canary.is_some());
         if has_canaries || context.service.spec.mode.is_job() {
             return;
         }
-        for slot in slots.values_mut() {
-            if let Some((old, failures)) = task_to_restart(context, slot) {
-                restart_old(context, slot, &old, failures, planner, spread);
+        let due: Vec<_> = slots.values().map(|slot| task_to_restart(context, slot)).collect();
+        if due.iter().all(Option::is_none) {
+            return;
+        }
+        let mut spread = current_distribution(context, slots);
+        for (slot, due) in slots.values_mut().zip(due) {
+            if let Some((old, failures)) = due {
+                restart_old(context, slot, &old, failures, planner, &mut spread);
             }
         }
     }
+}
+
+/// Counts the tasks for the old version's limit per node. The counts for new tasks omit the old ones that they replace.
+fn current_distribution(context: &ServiceContext<'_>, slots: &Slots) -> TaskDistribution {
+    let (snapshot, mut spread) = (context.snapshot, distribution(context, slots, &Slots::new()));
+    for slot in slots.values() {
+        vacated_nodes(snapshot, slot).chain(failover::returned_node(snapshot, slot)).for_each(|node| spread.add(node));
+        standby::doubled_node(slot).into_iter().for_each(|node| spread.subtract(node));
+    }
+    spread
 }
 
 /// Returns the outdated task that is due for a restart, and the slot's count of consecutive failures.
