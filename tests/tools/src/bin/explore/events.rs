@@ -28,9 +28,11 @@ pub(crate) async fn perform(
         kind if kind.scope() == Scope::Fault => {
             let Some(fault) = faults::choose(swarm, kind, action.node) else { return Ok(false) };
             // This is how an operator learns what the loss of a node would cost.
-            let simulate = format!("simulate --kill {}", swarm.name(fault.node));
-            let simulation = shell.query(Client::Administrator, swarm.manager(0), &simulate).await?;
-            ledger.read_warnings(&simulation.text, Warning::OnAnotherNode);
+            for node in faults::lost_nodes(swarm, fault) {
+                let simulate = format!("simulate --kill {}", swarm.name(node));
+                let simulation = shell.query(Client::Administrator, swarm.manager(0), &simulate).await?;
+                ledger.read_warnings(&simulation.text, Warning::OnAnotherNode);
+            }
             faults::inject(swarm, shell, fault, action.variant).await?;
         }
         Heal if swarm.fault.is_some() => faults::heal(swarm, shell).await?,

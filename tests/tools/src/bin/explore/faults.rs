@@ -40,6 +40,15 @@ pub(crate) fn choose(swarm: &Swarm, kind: Feature, node: usize) -> Option<Fault>
     (is_possible && swarm.fault.is_none()).then_some(Fault { kind, node })
 }
 
+/// Returns the nodes that the leader may take for lost. An isolated single manager still leads, and loses all others.
+pub(crate) fn lost_nodes(swarm: &Swarm, fault: Fault) -> Vec<usize> {
+    if [Partition, OneWayLink].contains(&fault.kind) && swarm.managers.iter().eq([&fault.node]) {
+        (0..swarm.cluster.nodes.len()).filter(|node| *node != fault.node).collect()
+    } else {
+        vec![fault.node]
+    }
+}
+
 pub(crate) async fn inject(swarm: &mut Swarm, shell: &mut Shell, fault: Fault, variant: usize) -> Checked {
     let (Fault { kind, node }, name) = (fault, swarm.name(fault.node));
     shell.record(format!("# {kind:?} on {name}"));
