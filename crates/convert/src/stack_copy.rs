@@ -4,7 +4,7 @@ use crate::time;
 use crate::volume::volume_backup;
 use compact::Collect;
 use docker_api::{GoDuration, StackCopyRequest};
-use features::stack_copies::CopyRequest;
+use features::stack_copies::{CopyRequest, expected_expiry};
 use model::{CopiedData, CopiedVolume, CopyPhase, StackCopy, VolumeName};
 
 /// Converts the request that begins a deployment. A negative time limit becomes zero, which is rejected later.
@@ -33,7 +33,7 @@ pub fn stack_copy(stack: &str, copy: &StackCopy) -> docker_api::StackCopy {
         phase: phase.to_owned(),
         created_at: time(copy.created_at),
         ttl: copy.ttl.map(GoDuration::from),
-        expires_at: copy.expires_at.map(time),
+        expires_at: expected_expiry(copy).map(time),
         volumes: copy.volumes.iter().map(|(name, volume)| copied_volume(copy, name, volume)).collect(),
         shared: copy.shared.iter().cloned().collect(),
         cron: copy.runs_cron,

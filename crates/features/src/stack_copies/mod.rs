@@ -21,7 +21,7 @@ pub use pass::{Inputs, SearchScope, Step};
 pub use removal::record_sweep;
 pub use request::{CopyError, CopyRequest, is_expired, prepare, remove, start};
 pub use search::record_search;
-pub use timer::{Deadlines, Timer};
+pub use timer::{Deadlines, Timer, expected_expiry};
 
 use model::{Cluster, CopyPhase, StackCopy};
 use pass::{Pass, store_copy};

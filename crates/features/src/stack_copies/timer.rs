@@ -3,7 +3,7 @@
 //! The wall clock matters only when a leader takes over, to find out how much of the lifetime remains.
 
 use crate::volume_operations::CLOCK_JUMP_MIN;
-use model::{StackCopy, Timestamp};
+use model::{CopyPhase, StackCopy, Timestamp};
 use std::time::Duration;
 
 /// How long a client may take to build the images and create the services of a copy.
@@ -33,6 +33,12 @@ pub struct Timer {
     reading: (Timestamp, Duration),
     expiry: Option<Duration>,
     deployment_end: Duration,
+}
+
+/// Returns when a copy expires unless a client acts first. An unfinished deployment postpones the recorded time.
+pub fn expected_expiry(copy: &StackCopy) -> Option<Timestamp> {
+    let at = copy.expires_at?;
+    Some(if copy.phase == CopyPhase::Deploying { at.max(copy.renewed_at.plus(DEPLOYMENT_TIMEOUT)) } else { at })
 }
 
 impl Timer {
@@ -93,6 +99,15 @@ mod tests {
         let copy = copy(100);
         let mut timer = Timer::new(is_inherited);
         readings.map(|(now, elapsed)| timer.read(&copy, at(now), Duration::from_secs(elapsed)).is_expired)
+    }
+
+    #[test]
+    fn unfinished_deployment_postpones_the_expected_expiry() {
+        let expiry = |phase, seconds| expected_expiry(&StackCopy { phase, ..copy(seconds) });
+        assert_eq!(expiry(CopyPhase::Deployed, 10), Some(at(1010)));
+        assert_eq!(expiry(CopyPhase::Deploying, 10), Some(at(4600)));
+        assert_eq!(expiry(CopyPhase::Deploying, 7200), Some(at(8200)));
+        assert_eq!(expected_expiry(&StackCopy::default()), None);
     }
 
     #[test]

@@ -102,7 +102,9 @@ pub(crate) async fn wake(stack: &str, now: &Snapshot, swarm: &Swarm, shell: &mut
 async fn idle(now: &Snapshot, swarm: &Swarm, shell: &mut Shell) -> Checked<bool> {
     let remaining = |now: &Snapshot| -> Vec<String> {
         let awake = now.services.iter().filter(|s| s.can_sleep() && s.running().count() > 0 && is_complete(now, s));
-        let expiring = now.copies.iter().map(|copy| text(&copy["Name"])).filter(|name| now.expires_soon(name));
+        // The time limit counts from the end of the deployment, which a step may have interrupted.
+        let deployed = now.copies.iter().filter(|copy| copy["Phase"] != "deploying");
+        let expiring = deployed.map(|copy| text(&copy["Name"])).filter(|name| now.expires_soon(name));
         awake.map(|service| service.name.as_str()).chain(expiring).map(String::from).collect()
     };
     if swarm.fault.is_some() || remaining(now).is_empty() {

@@ -177,7 +177,12 @@ impl Snapshot {
             Some(field(11..13)? * 60 + field(14..16)?)
         };
         let period = |copy: &Value| Some((minute(&copy["ExpiresAt"])? - minute(&copy["CreatedAt"])?).rem_euclid(1440));
-        self.copies.iter().any(|copy| copy["Name"] == stack && period(copy).is_some_and(|minutes| minutes < 59))
+        // Not every release reports the time limit itself.
+        let is_short = |copy: &Value| match copy["TTL"].as_u64() {
+            Some(nanos) => Duration::from_nanos(nanos) < Duration::from_hours(1),
+            None => period(copy).is_some_and(|minutes| minutes < 59),
+        };
+        self.copies.iter().any(|copy| copy["Name"] == stack && is_short(copy))
     }
 
     /// Returns whether an alert names a node, service or volume.
