@@ -180,8 +180,9 @@ impl AdaptiveClock {
     /// Records a response to a request that was sent at `since` with the timeout `limit`.
     pub(crate) fn on_response(&mut self, clock: Duration, since: AdaptiveInstant, limit: Duration) {
         let waited = self.advance(clock) - since;
-        // A wait that spans a local stall says nothing about the peers.
-        if !limit.is_zero() && self.grace_until <= since.running {
+        // A wait that spans a local stall says nothing about the peers. Neither does one that took the whole limit:
+        // openraft and the transport both apply the limit, so the "response" is the transport's own timeout.
+        if waited < limit && self.grace_until <= since.running {
             self.raise(self.factor * 1.25 * waited.as_secs_f64() / limit.as_secs_f64(), MAX_SLOWDOWN);
         }
     }
@@ -344,6 +345,15 @@ mod tests {
         }
         let factor = member.adaptive.factor;
         assert!((1.1..1.3).contains(&factor), "{factor}");
+    }
+
+    #[test]
+    fn timeout_of_the_transport_is_not_a_slow_response() {
+        let mut member = TestMember::new();
+        let since = member.adaptive.advance(member.clock);
+        member.run_for(ms(150));
+        member.adaptive.on_response(member.clock, since, ms(150));
+        assert_eq!(member.adaptive.factor, 1.0);
     }
 
     // Promise: raft-patience
