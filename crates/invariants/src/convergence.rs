@@ -207,7 +207,8 @@ fn is_explained(snapshot: &Snapshot, task: &Task) -> bool {
     task.node_id.is_none() && !task.status.err.is_empty() && !waits_despite_free_address(snapshot, task)
 }
 
-fn task_divergence(snapshot: &Snapshot, service: &Service, task: &Task, paused: bool) -> Option<String> {
+/// Returns true if an update has no reason to replace the task.
+fn is_current(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let mut spec = task.spec.as_ref().clone();
     let target = &service.spec.task;
     spec.set_registry_auth(target.registry_auth().cloned()); // new credentials do not replace a task
@@ -215,11 +216,14 @@ fn task_divergence(snapshot: &Snapshot, service: &Service, task: &Task, paused: 
     if node.is_some_and(|n| target.is_allowed_on(n)) {
         spec.placement.clone_from(&target.placement); // new placement rules do not replace a task whose node satisfies them
     }
-    let current = spec.is_equivalent_to(target) && are_same_ports(&task.host_ports, &service.host_ports());
+    spec.is_equivalent_to(target) && are_same_ports(&task.host_ports, &service.host_ports())
+}
+
+fn task_divergence(snapshot: &Snapshot, service: &Service, task: &Task, paused: bool) -> Option<String> {
     let (state, desired) = (task.status.state, task.desired);
     if (state, desired) != (TaskState::Running, TaskState::Running) {
         Some(format!("task {} is {state}, but should be {desired} ({})", task.id, task.status.err))
-    } else if !current && !paused {
+    } else if !paused && !is_current(snapshot, service, task) {
         Some(format!("task {} is outdated", task.id))
     } else {
         None
@@ -259,30 +263,36 @@ pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
     let Ok(limit) = u64::try_from(limit) else { return Vec::new() };
     let mut violations = Vec::new();
     for service in snapshot.services() {
-        let attempts = service.spec.task.restart_policy().max_attempts.unwrap_or(0);
-        // An update that has paused, or has tolerated a failure, is unfinished in the slots that run an old task.
-        let is_old = |task: &Arc<Task>| task.should_run() && task.spec_version < service.spec_version;
-        let keeps_old = || snapshot.tasks_of_service(&service.id).any(is_old);
-        let updating = service.current_update().is_some_and(|update| update.state.is_in_progress() || keeps_old());
-        let keep = limit.max(if attempts == 0 { 0 } else { attempts.saturating_add(1) });
-        let keep = keep.max(if updating { UPDATE_HISTORY_MAX } else { 1 });
-        // The last tasks that have a slot's anonymous volumes are kept in addition.
-        let has_volumes = snapshot.tasks_of_service(&service.id).any(|task| !task.anonymous_volumes().is_empty());
-        let keep = keep.saturating_add(if has_volumes { 3 } else { 0 });
-        // A slot's canaries and its stable tasks have separate histories.
-        let keep = service.progress.canary.as_ref().map_or(keep, |canary| {
-            let attempts = canary.stable.task.restart_policy().max_attempts.unwrap_or(0);
-            keep.max(attempts.saturating_add(1)).saturating_mul(2)
-        });
-        let mut dead: BTreeMap<SlotKey, u64> = BTreeMap::new();
+        let mut slots: BTreeMap<SlotKey, Vec<&Arc<Task>>> = BTreeMap::new();
         for task in snapshot.tasks_of_service(&service.id) {
-            *dead.entry(task.slot_key()).or_default() +=
-                u64::from(!task.should_run() && task.status.state.is_terminal());
+            slots.entry(task.slot_key()).or_default().push(task);
         }
-        for (slot, dead) in dead.into_iter().filter(|(_, d)| *d > keep) {
-            let message = format!("{slot} of service {} keeps {dead} dead tasks, of {keep} allowed", service.id);
-            violations.push(Violation::new("S30", message));
+        for (slot, tasks) in slots {
+            let dead = tasks.iter().filter(|task| !task.should_run() && task.status.state.is_terminal()).count() as u64;
+            let keep = history_bound(snapshot, service, &tasks, limit);
+            if dead > keep {
+                let message = format!("{slot} of service {} keeps {dead} dead tasks, of {keep} allowed", service.id);
+                violations.push(Violation::new("S30", message));
+            }
         }
     }
     violations
+}
+
+/// Returns how many finished tasks the slot with these tasks may keep.
+fn history_bound(snapshot: &Snapshot, service: &Service, tasks: &[&Arc<Task>], limit: u64) -> u64 {
+    let attempts = service.spec.task.restart_policy().max_attempts.unwrap_or(0);
+    // An update that has paused, or has tolerated a failure, is unfinished in the slots that run an outdated task.
+    let keeps_old = || tasks.iter().any(|task| task.should_run() && !is_current(snapshot, service, task));
+    let updating = service.current_update().is_some_and(|update| update.state.is_in_progress() || keeps_old());
+    let keep = limit.max(if attempts == 0 { 0 } else { attempts.saturating_add(1) });
+    let keep = keep.max(if updating { UPDATE_HISTORY_MAX } else { 1 });
+    // The last tasks that have a slot's anonymous volumes are kept in addition.
+    let has_volumes = tasks.iter().any(|task| !task.anonymous_volumes().is_empty());
+    let keep = keep.saturating_add(if has_volumes { 3 } else { 0 });
+    // A slot's canaries and its stable tasks have separate histories.
+    service.progress.canary.as_ref().map_or(keep, |canary| {
+        let attempts = canary.stable.task.restart_policy().max_attempts.unwrap_or(0);
+        keep.max(attempts.saturating_add(1)).saturating_mul(2)
+    })
 }

@@ -78,8 +78,9 @@ pub fn sleep_obstacle(coverage: ProxyCoverage, service: &Service) -> Option<Stri
         .then(|| format!("only the built-in proxy can wake the service, and that proxy {}", coverage.gap(service)))
 }
 
-/// Returns the reason to wake a service whose volume has reached another node during its sleep: by a move, by a restore,
-/// or because its host joined again. A node protects a volume from pruning only for a task that fell asleep there.
+/// Returns the reason to wake a service whose volume has reached another node during its sleep: by a move, by a
+/// restore, or because its host joined again. A node protects a volume from pruning only for a task that fell asleep
+/// there.
 fn moved_volume(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let last_step = service.progress.scaling.last().map(|step| step.at).unwrap_or_default();
     let mut asleep = snapshot.tasks_of_service(&service.id).filter(|task| task.parked == Some(Parked::Asleep));
