@@ -212,7 +212,8 @@ impl Run<'_> {
         if matches!(command.goal, Goal::Deployed { .. }) && output.code == Some(0) && step.timing.is_none() {
             self.unchanged.insert(action.stack.clone());
         }
-        let may_have_expired = before.expires_soon(&action.stack) || output.text.contains("stack copy expired");
+        let may_have_expired = before.expires_soon(&action.stack)
+            || (action.kind == ExpiringCopy && after.services_of(&action.stack).next().is_none());
         if is_alone && is_refused {
             outcomes::check_unchanged("commands/refusal", &output, before, &after)?;
             plan.map_or(Ok(()), |plan| plans::check_refusal(&plan, &output))?;

@@ -8,9 +8,9 @@ use swarmlite_tests::node::memory;
 use swarmlite_tests::{Cluster, Outcome};
 
 /// A script that counts a host's kernel objects and the resources of each Swarmlite process. It prints `NAME COUNT`
-/// lines.
+/// lines. It skips the chain `INPUT`, which iptables creates for the first one-way link and never removes.
 const COUNT_SCRIPT: &str = r#"
-echo "rules $(nft list ruleset 2>/dev/null | wc -l)"
+echo "rules $(nft list ruleset 2>/dev/null | sed '/chain INPUT {/,/}/d' | grep -c .)"
 echo "links $(ip -o link | wc -l)"
 echo "routes $(ip route show table all | wc -l)"
 echo "neighbours $(ip neigh show nud permanent | wc -l)"
