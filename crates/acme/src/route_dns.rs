@@ -19,7 +19,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use store::{ProposeError, Snapshot, StoreClient, Transaction};
 use tokio::sync::{Mutex, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The interval between two selections of nodes.
 const SELECT_INTERVAL: Duration = Duration::from_millis(250);
@@ -171,8 +171,9 @@ impl<'a> Driver<'a> {
         // that a failover does not depend on a resolver.
         let mut records: Option<Box<dyn Records>> = None;
         let (mut failures, mut store_failures, mut rechecks) = (0_u32, 0_u32, 0_u32);
+        let mut last_request = Instant::now();
         loop {
-            let delay = match self.attempt(name, &mut records).await {
+            let delay = match self.attempt(name, &mut records, &mut last_request).await {
                 Ok(()) => {
                     let delay = doubled(RECHECK_DELAY.saturating_mul(name_count), rechecks).min(RECHECK_DELAY_MAX);
                     (failures, store_failures, rechecks) = (0, 0, rechecks.saturating_add(1));
@@ -209,7 +210,12 @@ impl<'a> Driver<'a> {
     }
 
     /// Reads the records of a name, and changes them if necessary.
-    async fn attempt(&self, name: &str, cached: &mut Option<Box<dyn Records>>) -> Result<(), AttemptError> {
+    async fn attempt(
+        &self,
+        name: &str,
+        cached: &mut Option<Box<dyn Records>>,
+        last_request: &mut Instant,
+    ) -> Result<(), AttemptError> {
         let records = match cached.take() {
             Some(records) => records,
             None => {
@@ -219,8 +225,10 @@ impl<'a> Driver<'a> {
         };
         let records = cached.insert(records);
         let found = call("read the address records of", name, records.read()).await?;
-        let plan = |state: &Snapshot, now| route_dns::plan(state, name, &found, now, InjectedBugs::default());
+        let quiet = last_request.elapsed();
+        let plan = |state: &Snapshot, now| route_dns::plan(state, name, &found, now, quiet, InjectedBugs::default());
         let Some(change) = self.commit(plan).await? else { return Ok(()) };
+        *last_request = Instant::now();
         call("change the address records of", name, records.change(&change)).await?;
         tracing::info!(name, published = ?change.keep, removed = ?change.remove, "changed the DNS records of a name");
         let confirm = |state: &Snapshot, now| storing(route_dns::confirm(state, name, &change, now));

@@ -77,7 +77,7 @@ impl SimDns {
         bugs: InjectedBugs,
     ) {
         let now = || Timestamp::from_unix(clock.unix_now());
-        let mut judge = ProbeJudge::default();
+        let (mut judge, mut last_request) = (ProbeJudge::default(), world.elapsed());
         loop {
             sleep(PASS_INTERVAL).await;
             let state = store.local();
@@ -92,13 +92,14 @@ impl SimDns {
             }
             let records = self.records.lock().clone();
             let Ok(state) = store.current().await else { continue };
-            let plan = route_dns::plan(&state, NAME, &records, now(), bugs);
+            let plan = route_dns::plan(&state, NAME, &records, now(), world.elapsed() - last_request, bugs);
             if let Some(transaction) = plan.transaction
                 && store.propose(transaction).await.is_err()
             {
                 continue;
             }
             let Some(change) = plan.change else { continue };
+            last_request = world.elapsed();
             if self.request(world, change.clone()).await {
                 let confirmation = route_dns::confirm(&store.local(), NAME, &change, now());
                 if let Some(transaction) = confirmation {

@@ -60,11 +60,15 @@ pub fn wanted_addresses(state: &RouteDnsState) -> Option<BTreeSet<IpAddr>> {
 }
 
 /// Plans the next step for `name`, whose current addresses at the provider are `records`.
+///
+/// `quiet` is the time since this leader started or last requested a change, on a monotonic clock. It keeps a jump of
+/// the wall clock from ending a claim while a request may still land.
 pub fn plan(
     snapshot: &Snapshot,
     name: &str,
     records: &BTreeSet<IpAddr>,
     now: Timestamp,
+    quiet: Duration,
     bugs: InjectedBugs,
 ) -> RecordPlan {
     let Some(cluster) = snapshot.cluster() else { return RecordPlan::default() };
@@ -87,8 +91,7 @@ pub fn plan(
                 AddressClaim::Wanted | AddressClaim::Removing => AddressClaim::Removed(now),
             };
         }
-        let is_expired =
-            |claim: AddressClaim| matches!(claim, AddressClaim::Removed(at) if now.since(at) >= CLAIM_RETENTION);
+        let is_expired = |claim: AddressClaim| matches!(claim, AddressClaim::Removed(at) if now.since(at).min(quiet) >= CLAIM_RETENTION);
         published.claims.retain(|_, claim| !is_expired(*claim));
         for address in wanted.iter().filter(|address| !records.contains(*address) || bugs.adopt_dns_records.is_on()) {
             if published.claims.len() < ADDRESSES_MAX {

@@ -17,6 +17,7 @@ const TTL: Duration = Duration::from_secs(60);
 struct Swarm {
     store: Store,
     now: Timestamp,
+    quiet: Duration,
     records: BTreeSet<IpAddr>,
     lost: BTreeSet<NodeId>,
     is_provider_down: bool,
@@ -43,7 +44,7 @@ impl Swarm {
             transaction.create(node);
         }
         let (records, lost) = (BTreeSet::new(), BTreeSet::new());
-        let swarm = Swarm { store: Store::new(), now, records, lost, is_provider_down: false };
+        let swarm = Swarm { store: Store::new(), now, quiet: Duration::ZERO, records, lost, is_provider_down: false };
         swarm.commit(Some(transaction));
         swarm
     }
@@ -67,7 +68,7 @@ impl Swarm {
     /// Selects the nodes and commits the plan, but does not call the provider.
     fn decide(&self) -> Option<RecordChange> {
         self.commit(select_nodes(&self.snapshot(), &self.lost, self.now));
-        let step = plan(&self.snapshot(), NAME, &self.records, self.now, InjectedBugs::default());
+        let step = plan(&self.snapshot(), NAME, &self.records, self.now, self.quiet, InjectedBugs::default());
         self.commit(step.transaction);
         step.change
     }
@@ -78,9 +79,11 @@ impl Swarm {
             if let Some(change) = self.decide().filter(|_| !self.is_provider_down) {
                 self.records = &(&self.records | &change.keep) - &change.remove;
                 assert!(!self.records.is_empty());
+                self.quiet = Duration::ZERO;
                 self.commit(confirm(&self.snapshot(), NAME, &change, self.now));
             }
             self.now = self.now.plus(Duration::from_secs(1));
+            self.quiet += Duration::from_secs(1);
         }
         self.records.clone()
     }
@@ -267,6 +270,9 @@ fn claim_covers_a_request_that_lands_late() {
     let delayed = swarm.decide().unwrap();
     swarm.set_state(1, NodeState::Down);
     assert_eq!(swarm.run(200), v4(&[2]));
+    // A jump of the clock does not end the claim.
+    swarm.now = swarm.now.plus(Duration::from_secs(600));
+    swarm.run(1);
     swarm.records.extend(delayed.keep);
     assert_eq!(swarm.run(1), v4(&[2]));
     swarm.run(300);
