@@ -35,6 +35,10 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
     let broken = || before.services.iter().chain(&after.services).filter(|service| service.has_broken_release());
     let is_unaffected =
         |service: &&Service| !broken().any(|other| other.stack == service.stack || other.reservation() > 0);
+    // A plan cannot know that the autoscaler will free a reservation.
+    let has_shrunk = |old: &Service| after.service(&old.name).is_some_and(|new| new.replicas() < old.replicas());
+    let has_more_room =
+        before.services.iter().any(|old| old.is_autoscaled() && old.reservation() > 0 && has_shrunk(old));
     for service in after.services.iter().filter(is_predictable).filter(is_unaffected) {
         let (name, old) = (&service.name, before.service(&service.name).filter(|old| old.id == service.id));
         if old.is_some_and(|old| !is_complete(before, old)) {
@@ -45,7 +49,7 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
             return wrong("plans/converges", format!("{name} did not converge ({waiting:?})"));
         }
         let is_unplaced = unplaced.iter().any(|row| is_in(row.first(), service));
-        if is_unplaced && after.services.iter().all(|service| is_complete(after, service)) {
+        if is_unplaced && !has_more_room && after.services.iter().all(|service| is_complete(after, service)) {
             return wrong("plans/no-place", format!("all tasks of {name} run"));
         }
         let running: BTreeSet<&str> = service.running().map(|task| task.id.as_str()).collect();
