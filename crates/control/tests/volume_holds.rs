@@ -10,6 +10,7 @@ use std::sync::Arc;
 use store::Transaction;
 use swarmlite_control::backup_settings::{self, REPOSITORY_LABEL, SCHEDULE_LABEL, SECRET_LABEL};
 use swarmlite_control::change::{self, Rejection};
+use swarmlite_control::volume_moves::{Targets, group::Group};
 
 /// Creates a cluster in which a database service runs on node `a` with the volume `rows`. Unlike in
 /// [`volumes::database`], all nodes run a release that can move volumes.
@@ -534,4 +535,19 @@ fn backup_secret_cannot_be_removed() {
     assert_eq!(backup_settings::credentials(&snapshot).unwrap().repository.password, "x");
     let removal = change::secret::remove(&snapshot, &snapshot.dependency(&id).unwrap(), world.now);
     assert!(matches!(removal, Err(Rejection::InUse(reason)) if reason.is_backup_secret));
+}
+
+#[test]
+fn move_respects_the_replicas_per_node() {
+    for (max_replicas, fits) in [(1, false), (2, true)] {
+        let (mut world, ..) = database();
+        let mut task = mounting(&["etcd-{{.Task.Slot}}"]);
+        task.placement.get_or_insert_default().max_replicas = max_replicas;
+        let etcd = world.create_service("etcd", world.node_ids().len() as u64, task);
+        world.settle();
+        let (snapshot, source) = (world.snapshot(), world.running(&etcd)[0].node_id.clone());
+        let group = Group::of(&snapshot, &"etcd-1".parse().unwrap(), source.as_ref()).unwrap();
+        let target = Targets::new(&snapshot, &group, source.as_ref(), |_| true).choose(&[].into());
+        assert_eq!(target.is_ok(), fits, "{target:?}");
+    }
 }

@@ -41,7 +41,7 @@ impl<'a> Targets<'a> {
             let is_own = other.volumes.keys().any(|name| group.volumes.contains(name));
             let Some(target) = other.target.as_ref().filter(|_| !is_own) else { continue };
             for service in Group::of_operation(snapshot, other).unwrap_or_default().services {
-                place(&mut view, service, target);
+                place(&mut view, service, target, TaskDistribution::default());
             }
         }
         let volumes = group.volumes.iter().map(|name| locate(snapshot, name)).collect();
@@ -108,11 +108,15 @@ impl<'a> Targets<'a> {
             tasks.any(|t| t.service_id == service.id && t.holds_resources() && t.node_id.as_ref() == Some(&node.id))
         };
         let mut arriving = self.group.services.iter().filter(|service| !runs_there(service));
-        let service = arriving.find(|service| !place(&mut self.view, service, &node.id))?;
+        // Other replicas count toward `max_replicas_per_node`.
+        let replicas = |service: &Service| {
+            let tasks = self.snapshot.tasks_on_node(&node.id).filter(|task| task.service_id == service.id);
+            TaskDistribution::of(tasks.map(AsRef::as_ref), service.spec_version, service.meta.updated_at)
+        };
+        let service = arriving.find(|service| !place(&mut self.view, service, &node.id, replicas(service)))?;
         let ports = service.host_ports();
         let request = TaskRequirements::new(&service.spec.task, &ports);
-        let rejections =
-            detailed.then(|| self.view.rejections(&request, &TaskDistribution::default(), Some(&node.id), &[]));
+        let rejections = detailed.then(|| self.view.rejections(&request, &replicas(service), Some(&node.id), &[]));
         let reason: String = rejections.into_iter().flatten().map(|rejection| rejection.reason).collect();
         let name = &service.spec.name;
         let advice = match service.current_update().map(|update| update.state) {
@@ -131,10 +135,10 @@ impl<'a> Targets<'a> {
 }
 
 /// Reserves capacity for one task of the service on the node. Returns false if it does not fit.
-fn place(view: &mut ClusterView, service: &Service, node: &NodeId) -> bool {
+fn place(view: &mut ClusterView, service: &Service, node: &NodeId, mut replicas: TaskDistribution) -> bool {
     let ports = service.host_ports();
     let request = TaskRequirements::new(&service.spec.task, &ports);
-    !view.place_on(node, &request, &mut TaskDistribution::default(), &[]).assignments.is_empty()
+    !view.place_on(node, &request, &mut replicas, &[]).assignments.is_empty()
 }
 
 /// Checks that the node can answer requests about its volumes.
