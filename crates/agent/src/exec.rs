@@ -206,6 +206,17 @@ async fn execute(
             transfers::copy_files(&**engine, &container.id, request, from_manager, messages).await?;
             Body::End(proto::End {})
         }
+        Some(What::Attach(request)) => {
+            let io = engine.attach_streams(&own_container(node, &request.container_id).await?.id).await?;
+            let _disconnected = messages.send(message(Body::Started(proto::Started {}))).await;
+            forward_io(io, from_manager, messages).await?;
+            Body::End(proto::End {})
+        }
+        Some(What::ResizeContainer(request)) => {
+            let container = own_container(node, &request.container_id).await?;
+            engine.resize_terminal(&container.id, request.size.map(calls::size_from_proto).unwrap_or_default()).await?;
+            Body::Resized(proto::Resized {})
+        }
         Some(What::Start(request)) => {
             own_exec(node, &request.exec_id).await?;
             let size = request.size.map(calls::size_from_proto);

@@ -68,6 +68,7 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
         memory_swappiness: resources.memory_swappiness,
         log_driver: task.spec.log_driver.clone().or_else(default_log_driver),
         rotates_logs: task.inherited.as_ref().is_some_and(|i| i.rotates_logs),
+        stdin_once: task.one_off().is_some(),
         ports: task.host_ports.clone(),
         networks: Vec::new(),
         files: Vec::new(),

@@ -111,9 +111,12 @@ pub(crate) async fn serve(
 fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
     use VolumeRequest as R;
     match request {
-        R::Progress { .. } | R::CheckTasks { .. } | R::Pull { .. } | R::RunCommand { .. } | R::ListOfStack { .. } => {
-            Vec::new()
-        }
+        R::Progress { .. }
+        | R::CheckTasks { .. }
+        | R::FindPaths { .. }
+        | R::Pull { .. }
+        | R::RunCommand { .. }
+        | R::ListOfStack { .. } => Vec::new(),
         R::Inspect { volumes, .. } => volumes.iter().collect(),
         R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
         R::Activate { volume, staging } => vec![volume, &staging.name],
@@ -143,6 +146,7 @@ async fn execute(
         VolumeRequest::CheckTasks { tasks } => {
             start_check::obstacles(context, &tasks).await.map(VolumeResponse::Obstacles)
         }
+        VolumeRequest::FindPaths { paths } => start_check::existing(context, paths).await.map(VolumeResponse::Paths),
         VolumeRequest::Progress { operation } => Ok(VolumeResponse::Progress(calls.fences.progress(&operation))),
         VolumeRequest::Pull { images } => pull(context, &images).await.map(done),
         VolumeRequest::Stage { volume, staging, labels, required_bytes, required_files } => {

@@ -27,7 +27,7 @@ fn config() -> PayloadId {
 }
 
 fn file(path: &str, uid: u32, mode: u32) -> FileTarget {
-    FileTarget { path: path.parse().unwrap(), uid, gid: uid + 1, mode: mode.try_into().unwrap() }
+    FileTarget { path: path.parse().unwrap(), uid, gid: uid + 1, mode: mode.try_into().unwrap(), is_directory: false }
 }
 
 fn reference(n: u8, version: u64, target: FileTarget) -> SecretReference {

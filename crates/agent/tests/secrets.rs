@@ -35,7 +35,13 @@ fn set_payloads(fixture: &Fixture, ids: &[PayloadId]) {
 
 /// Makes a task use the test config and the given version of the test secret.
 fn with_secret(mut task: Task, version: u64) -> Task {
-    let file = |path: &str| FileTarget { path: path.parse().unwrap(), uid: 1, gid: 2, mode: FileMode::DEFAULT };
+    let file = |path: &str| FileTarget {
+        path: path.parse().unwrap(),
+        uid: 1,
+        gid: 2,
+        mode: FileMode::DEFAULT,
+        is_directory: false,
+    };
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
     container.secrets = vec![SecretReference {
         secret_id: "s".repeat(25).parse().unwrap(),

@@ -5,12 +5,13 @@
 //! and the last argument is the value of the first path parameter: an object's ID or name, as the client sent it.
 
 use crate::access::rights::Permission;
-use crate::engine_proxy::{archive, port_forward, secret_variables};
+use crate::engine_proxy::{archive, one_off, port_forward, secret_variables};
 use crate::extensions::drills;
 use crate::extensions::pushed_images;
 use crate::extensions::stack_copies;
 use crate::extensions::stats;
-use crate::extensions::volumes::{operations, records, unrecorded};
+use crate::extensions::stop::{self, StopTarget};
+use crate::extensions::volumes::{host_paths, operations, records, unrecorded};
 use crate::extensions::{access, access_log, route_dns, route_list};
 use crate::extensions::{alerts, bulk, stack_deploy, stack_history};
 use crate::handlers::logs::LogTarget;
@@ -213,6 +214,26 @@ pub static TABLE: &[ApiRoute] = &[
         Box::pin(service_update::renew_registry_auth(api, r, id))
     }),
     plannable("POST", "/swarmlite/services/{id}/promote", Deploy, |api, r, id| Box::pin(canary::promote(api, r, id))),
+    plannable("POST", "/swarmlite/services/{id}/stop", Deploy, |api, r, id| {
+        Box::pin(stop::stop(api, r, StopTarget::Service(id)))
+    }),
+    plannable("POST", "/swarmlite/services/{id}/start", Deploy, |api, r, id| {
+        Box::pin(stop::start(api, r, StopTarget::Service(id)))
+    }),
+    plannable("POST", "/swarmlite/stacks/{id}/stop", Deploy, |api, r, id| {
+        Box::pin(stop::stop(api, r, StopTarget::Stack(id)))
+    }),
+    plannable("POST", "/swarmlite/stacks/{id}/start", Deploy, |api, r, id| {
+        Box::pin(stop::start(api, r, StopTarget::Stack(id)))
+    }),
+    // The transactions of a one-off command also need the role `deploy`.
+    plannable("POST", "/swarmlite/services/{id}/run", Exec, |api, r, id| Box::pin(one_off::create(api, r, id))),
+    unaudited(streaming(write("POST", "/swarmlite/runs/{id}/attach", Exec, |api, r, id| {
+        Box::pin(one_off::attach(api, r, id))
+    }))),
+    unaudited(write("POST", "/swarmlite/runs/{id}/renew", Exec, |api, r, id| Box::pin(one_off::renew(api, r, id)))),
+    unaudited(write("POST", "/swarmlite/runs/{id}/resize", Exec, |api, r, id| Box::pin(one_off::resize(api, r, id)))),
+    unaudited(write("POST", "/swarmlite/host-paths", Admin, |api, r, _| Box::pin(host_paths::find(api, r)))),
     // The handler writes the audit entries, and leaves out repetitions.
     unaudited(streaming(write("POST", "/swarmlite/services/{id}/port-forward", Exec, |api, r, id| {
         Box::pin(port_forward::connect(api, r, id))

@@ -136,7 +136,7 @@ pub(crate) fn cannot_read(path: &Path, reason: impl std::fmt::Display) -> CliErr
     CliError::text(format!("cannot read {}: {reason}", path.display()))
 }
 
-fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
+pub(crate) fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
     result.map_err(|e| match e.kind() {
         std::io::ErrorKind::BrokenPipe => CliError::Silent(EXIT_PIPE),
         _ => CliError::text(format!("cannot write the output: {e}")),

@@ -182,3 +182,22 @@ async fn concurrent_deployments_are_both_recorded() {
     let kinds = swarm.ok("stack history --format {{.Kind}} shop", "").await.stdout;
     assert_eq!(kinds.matches("deploy").count(), 3, "{kinds}");
 }
+
+// Promise: stop-start
+#[tokio::test]
+async fn stopped_stack_stays_stopped_through_deployments_and_rollbacks() {
+    let swarm = Swarm::start("127.67.48.21").await;
+    let running =
+        async || swarm.ok("stack ps --format {{.CurrentState}} shop", "").await.stdout.matches("Running").count();
+    swarm.deploy(1).await;
+    assert_eq!(swarm.run("stack stop --plan shop", "").await.code, Some(2));
+    swarm.ok("stack stop shop", "").await;
+    swarm.ok("stack stop --plan shop", "").await;
+    swarm.deploy(2).await;
+    assert_eq!((swarm.roll_back().await, running().await), (1, 0));
+    swarm.ok("service start shop_db", "").await;
+    assert_eq!(running().await, 1);
+    swarm.ok("stack start shop", "").await;
+    assert_eq!(running().await, 2);
+    assert_eq!(swarm.run("stack stop other", "").await.code, Some(1));
+}

@@ -233,6 +233,17 @@ fn route_fires_only_for_lasting_errors() {
     }
 }
 
+// Promise: stop-start
+#[test]
+fn stop_resolves_the_alert_of_a_route() {
+    let mut world = routing_world();
+    let id = routed(&mut world, &[RULE, ("routers.a.middlewares", "missing")]);
+    assert_eq!(messages(&mut world, 120), ["+route-failing"]);
+    crate::stop::stop(&mut world, &[&id]);
+    world.run();
+    assert_eq!(messages(&mut world, 600), ["-route-failing"]);
+}
+
 #[test]
 fn blocked_route_fires_without_requests() {
     let unknown_middleware = [RULE, ("routers.a.middlewares", "missing")];

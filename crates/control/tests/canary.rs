@@ -383,10 +383,11 @@ fn with_secret(update_by: &str) -> Fixture {
     let (mut world, stored) = (World::with_nodes(3), testing::secret("key"));
     let (new, data) = (Dependency::new(stored.id.clone().into(), stored.spec), Data::of_secret(&b"one"[..]).unwrap());
     world.apply(&secret::create(&world.snapshot(), new, data, world.now).unwrap()).unwrap();
+    let path = "key".parse().unwrap();
     let reference = SecretReference {
         secret_id: stored.id,
         secret_name: "key".parse().unwrap(),
-        target: FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+        target: FileTarget { path, uid: 0, gid: 0, mode: FileMode::DEFAULT, is_directory: false },
         given: DataSelection::default(),
         variables: Default::default(),
     };

@@ -109,7 +109,13 @@ impl Database {
             Place::Bind => Some(mount(MountKind::Bind, path, path)),
         };
         let secret = testing::secret("backup");
-        let target = FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: 0o400.try_into().unwrap() };
+        let target = FileTarget {
+            path: "key".parse().unwrap(),
+            uid: 0,
+            gid: 0,
+            mode: 0o400.try_into().unwrap(),
+            is_directory: false,
+        };
         let given = DataSelection::default();
         let secrets = vec![SecretReference {
             secret_id: secret.id,

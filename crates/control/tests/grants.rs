@@ -72,7 +72,13 @@ fn reference(id: &SecretId) -> SecretReference {
     SecretReference {
         secret_id: id.clone(),
         secret_name: "s".parse().unwrap(),
-        target: FileTarget { path: id.as_str().parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+        target: FileTarget {
+            path: id.as_str().parse().unwrap(),
+            uid: 0,
+            gid: 0,
+            mode: FileMode::DEFAULT,
+            is_directory: false,
+        },
         given: DataSelection::default(),
         variables: Default::default(),
     }

@@ -30,7 +30,13 @@ fn receiving(variables: usize) -> TaskSpec {
     task.container_mut().unwrap().secrets = vec![SecretReference {
         secret_id: testing::secret("db").id,
         secret_name: "db".parse().unwrap(),
-        target: FileTarget { path: "db".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+        target: FileTarget {
+            path: "db".parse().unwrap(),
+            uid: 0,
+            gid: 0,
+            mode: FileMode::DEFAULT,
+            is_directory: false,
+        },
         given: DataSelection::default(),
         variables: (0..variables).map(|n| format!("V{n}")).collect(),
     }];

@@ -331,6 +331,7 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::ExpireBackups { verify: true, .. } => "verify-and-expire",
         VolumeRequest::ExpireBackups { .. } => "expire",
         VolumeRequest::ListOfStack { .. } | VolumeRequest::RemoveOfStack { .. } => "of-stack",
+        VolumeRequest::FindPaths { .. } => "find-paths",
     }
 }
 

@@ -2,6 +2,7 @@
 //! cluster (`World`). The cluster's invariants must hold at every commit, and the cluster must converge once the faults
 //! stop.
 use crate::common::*;
+use crate::stop;
 use model::*;
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -64,6 +65,10 @@ enum Op {
     RemoveService {
         service: usize,
     },
+    /// `service stop`, or `service start` for a stopped service.
+    StopOrStart {
+        service: usize,
+    },
     AddNode,
     NodeDown {
         node: usize,
@@ -120,6 +125,7 @@ fn op() -> impl Strategy<Value = Op> {
             Op::Configure { service, parallelism, action, start_first }
         }),
         1 => i.clone().prop_map(|service| Op::RemoveService { service }),
+        3 => i.clone().prop_map(|service| Op::StopOrStart { service }),
         1 => Just(Op::AddNode),
         2 => i.clone().prop_map(|node| Op::NodeDown { node }),
         2 => i.clone().prop_map(|node| Op::NodeUp { node }),
@@ -302,6 +308,11 @@ impl Run {
                 _ = pick(services, service).map(|s| world.change_service(&s, |s| s.update = Some(update)));
             }
             Op::RemoveService { service } => _ = pick(services, service).map(|s| world.remove_service(&s)),
+            Op::StopOrStart { service } => match pick(services, service) {
+                Some(id) if world.service(&id).is_stopped() => stop::start(world, &[&id]),
+                Some(id) => stop::stop(world, &[&id]),
+                None => {}
+            },
             Op::AddNode if nodes.len() < 8 => _ = world.add_node(),
             Op::NodeDown { node } => _ = pick(nodes, node).map(|n| world.node_down(&n)),
             Op::NodeUp { node } => _ = pick(nodes, node).map(|n| world.node_up(&n)),
@@ -352,6 +363,7 @@ impl Run {
 fn heal_all(world: &mut World) {
     world.all_images_succeed = true;
     world.offline.clear();
+    world.snapshot().services().for_each(|service| stop::start(world, &[&service.id]));
     for node in world.node_ids() {
         world.node_up(&node);
         world.set_availability(&node, Availability::Active);

@@ -50,6 +50,9 @@ fn to_docker_error(reason: Rejection) -> Failure {
             Failure::invalid(format_args!("cannot autoscale service {service}: {reason}"))
         }
         Rejection::Platform(reason) => Failure::invalid(reason),
+        Rejection::OneOff(name) => Failure::invalid(format_args!(
+            "service {name} is a one-off command and cannot be changed; end it with `swarmlite service rm {name}`"
+        )),
         Rejection::Canary(reason) => Failure::invalid(reason),
         Rejection::SecretVariable { service, reason } => {
             Failure::invalid(format_args!("invalid secret variable of service {service}: {reason}"))

@@ -162,7 +162,8 @@ fn file_target(kind: &str, name: &str, file: docker_api::FileTarget) -> Result<F
         path: file.name.parse().map_err(Failure::invalid)?,
         uid: number("UID", &file.uid)?,
         gid: number("GID", &file.gid)?,
-        mode: FileMode::try_from(file.mode).map_err(Failure::invalid)?,
+        mode: FileMode::try_from(file.mode & !docker_api::FileTarget::DIRECTORY).map_err(Failure::invalid)?,
+        is_directory: file.mode & docker_api::FileTarget::DIRECTORY != 0,
     })
 }
 
@@ -195,7 +196,7 @@ fn file_out(f: &FileTarget) -> docker_api::FileTarget {
         name: f.path.to_string(),
         uid: f.uid.to_string(),
         gid: f.gid.to_string(),
-        mode: f.mode.bits(),
+        mode: f.mode.bits() | if f.is_directory { docker_api::FileTarget::DIRECTORY } else { 0 },
     }
 }
 

@@ -43,6 +43,8 @@ pub fn service(s: &model::Service) -> Service {
         previous_spec: s.previous_spec.as_ref().map(service_spec_out),
         update_status: update_status.map(docker_api::UpdateStatus::unambiguous),
         service_status: None,
+        is_stopped: s.is_stopped(),
+        one_off_of: s.progress.one_off.as_ref().map(|job| job.of.to_string()).unwrap_or_default(),
         job_status: s.progress.job.map(|job| {
             // A scheduled job does not run when it is created.
             let has_run = s.spec.cron.is_none() || s.progress.cron.as_ref().is_some_and(|cron| cron.started.is_some());

@@ -132,6 +132,7 @@ fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> Se
         name: s.spec.name.to_string(),
         mode: s.spec.mode.as_str().into(),
         replicas: s.spec.replicas(),
+        is_stopped: s.is_stopped(),
         completions: progress.map(|(total, ..)| total),
         completed: progress.map_or(0, |(_, completed, _)| completed),
         failed: progress.map_or(0, |(.., failed)| failed),

@@ -4,6 +4,7 @@ mod checks;
 mod dry_run;
 mod image;
 pub(super) mod rollback;
+mod sent_files;
 mod undo;
 
 use crate::compare::{is_equivalent, is_stable_spec};
@@ -289,7 +290,8 @@ impl<'a> Deployment<'a> {
     /// Creates a deployment that prunes nothing and has no local images.
     async fn new(ctx: &'a dyn Context, stack: &'a str, options: Options) -> Result<Deployment<'a>, CommandError> {
         let filter = filters_query(&[("label".to_owned(), format!("{STACK_LABEL}={stack}"))]);
-        let existing: Vec<Service> = ctx.client().get("/services", &filter).await?;
+        let mut existing: Vec<Service> = ctx.client().get("/services", &filter).await?;
+        existing.retain(|service| service.one_off_of.is_empty());
         Ok(Deployment {
             ctx,
             stack,
@@ -339,11 +341,15 @@ impl<'a> Deployment<'a> {
         }
         let (is_first, mut created) = (steps.is_first, Vec::new());
         let restored = self.restores.map(|number| (number, steps.deployed.clone()));
+        let earlier_files = self.earlier_files(&steps).await?;
         if let Err(error) = self.apply(stack, steps, &mut created).await {
             return Err(self.after_failure(error, is_first, created).await);
         }
         if let Some((number, restored)) = restored {
             self.record_rollback(number, restored).await?;
+        }
+        if let Err(error) = self.remove_unused_files(earlier_files).await {
+            self.ctx.warn(&format!("Note: failed to remove the old files of stack {}: {error}", self.stack));
         }
         Ok(())
     }

@@ -34,6 +34,7 @@ pub use copy::{CopyFlags, copy_urls, find_copy, list_copies, load_project};
 pub use deployment::rollback::rollback;
 pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, deploy};
 pub use error::CommandError;
+pub use grant::is_limited;
 pub use inline::{deploy_inline, rollback_inline};
 pub use record::{DeployedSpecs, RecordedVersion, VersionKind, VersionStamp};
 pub use record::{newly_recorded, record_name, recorded_versions};

@@ -291,7 +291,13 @@ mod tests {
         spec.container_mut().unwrap().secrets.push(SecretReference {
             secret_id: id(secret),
             secret_name: "s".parse().unwrap(),
-            target: FileTarget { path: "s".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+            target: FileTarget {
+                path: "s".parse().unwrap(),
+                uid: 0,
+                gid: 0,
+                mode: FileMode::DEFAULT,
+                is_directory: false,
+            },
             given: DataSelection { version: Some(1), signal: None, templating: None },
             variables: Default::default(),
         });

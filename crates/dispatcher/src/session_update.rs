@@ -110,6 +110,7 @@ fn affects_routes(delta: &Delta) -> bool {
                 networks,
                 canaries,
                 service.progress.is_authenticator,
+                service.progress.stop.as_ref().map(|stop| stop.page.clone()),
             ))
         }
         _ => None,
@@ -187,7 +188,11 @@ mod tests {
         let routed = |host: &str| vec![host.parse().unwrap()];
         let mut certificate = testing::secret("a.org");
         certificate.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), "a.org".into());
-        let steps: [(&str, Change, &[u64]); 15] = [
+        let stopped = |page: &str| {
+            let stop = model::ServiceStop { at: Timestamp(1), spec_version: 0, page: page.into(), start: None };
+            service(|s| (s.spec.routes, s.progress.stop) = (routed("b.org"), Some(stop.into())))
+        };
+        let steps: [(&str, Change, &[u64]); 17] = [
             ("a node joins", node(1, |_| {}), &[1, 2]),
             ("a second node joins", node(2, |_| {}), &[1, 2]),
             ("the cluster changes", Change::Put(cluster.into()), &[1, 2]),
@@ -200,6 +205,8 @@ mod tests {
             ("the service becomes an authenticator", service(|s| s.progress.is_authenticator = true), &[1, 2]),
             ("the service gets a route", service(|s| s.spec.routes = routed("a.org")), &[1, 2]),
             ("the route changes", service(|s| s.spec.routes = routed("b.org")), &[1, 2]),
+            ("the service is stopped", stopped(""), &[1, 2]),
+            ("its maintenance page changes", stopped("Closed"), &[1, 2]),
             ("a certificate is created", Change::Put(certificate.into()), &[1, 2]),
             ("the service is removed", Change::Remove(testing::service("web").id.into()), &[1, 2]),
             ("the manager is removed", Change::Remove(id::<NodeId>(2).into()), &[1, 2]),

@@ -54,7 +54,7 @@ fn config(n: u64) -> PayloadId {
 }
 
 fn target(name: String) -> FileTarget {
-    FileTarget { path: name.parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT }
+    FileTarget { path: name.parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT, is_directory: false }
 }
 
 /// Adds references to these payloads to a task.

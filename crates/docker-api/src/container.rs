@@ -266,3 +266,10 @@ bodies! {
         "Mode" mode: u32;
     }
 }
+
+// === impl FileTarget ===
+
+impl FileTarget {
+    /// Go's `fs.ModeDir`. In Swarmlite, this bit of the mode says that the data is the tar archive of a directory.
+    pub const DIRECTORY: u32 = 1 << 31;
+}

@@ -35,8 +35,10 @@ mod exec;
 mod extensions;
 mod go;
 mod host_ip;
+mod host_paths;
 mod image;
 mod import;
+mod lifecycle;
 mod login;
 mod network;
 mod node;
@@ -83,8 +85,10 @@ pub use extensions::{
 pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};
 pub use host_ip::{HOST_IP_LABEL, InvalidHostIp, host_prefix, parse_host_ip};
+pub use host_paths::{HostPaths, HostPathsRequest};
 pub use image::is_reference;
 pub use import::{ImportRequest, ImportedService, ImportedTask};
+pub use lifecycle::{RunRequest, StopRequest};
 pub use login::{LoginCreateRequest, LoginCreateResponse, LoginSummary};
 pub use network::{
     ConfigFrom, ContainerCreate, Endpoint, EndpointIpamConfig, EndpointResource, EndpointSettings, EndpointSpec,

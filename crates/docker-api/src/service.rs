@@ -27,6 +27,10 @@ bodies! {
         "ServiceStatus" service_status: Option<ServiceStatus>, "omit";
         /// The job's progress. Present only for jobs.
         "JobStatus" job_status: Option<JobStatus>, "omit";
+        /// Swarmlite only: whether a user has stopped the service.
+        "Stopped" is_stopped: bool, "omit";
+        /// Swarmlite only: for the job of a one-off command, the name of the service whose settings it has.
+        "OneOffOf" one_off_of: String, "omit";
     }
 
     /// The desired state of a service.

@@ -68,6 +68,8 @@ bodies! {
         "Mode" mode: String;
         /// The desired number of tasks, or `null` if it depends on the nodes.
         "Replicas" replicas: Option<u64>;
+        /// Whether a user has stopped the service.
+        "Stopped" is_stopped: bool, "omit";
         /// For a job, the number of tasks that must complete in the current iteration. Otherwise `null`.
         "Completions" completions: Option<u64>, "omit";
         /// For a job, the number of completed tasks.

@@ -115,6 +115,12 @@ pub trait Execs: Send + Sync + 'static {
     async fn exec_inspect(&self, exec: &str) -> Result<Option<ExecState>, EngineError>;
     /// Resizes the terminal of an exec instance.
     async fn exec_resize(&self, exec: &str, size: TerminalSize) -> Result<(), EngineError>;
+    /// Connects to the streams of a container's main process, which need not have started.
+    async fn attach_streams(&self, container: &str) -> Result<ExecIo, EngineError>;
+
+    /// Resizes the terminal of a container's main process.
+    async fn resize_terminal(&self, container: &str, size: TerminalSize) -> Result<(), EngineError>;
+
     /// Opens a TCP connection to a port of a running container, from inside its network namespace. Fails with
     /// [`EngineError::Rejected`] if nothing listens on the port.
     async fn connect_to_port(&self, container: &str, port: u16) -> Result<seams::BoxStream, EngineError>;

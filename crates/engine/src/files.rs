@@ -24,6 +24,8 @@ pub struct HostFile {
     pub gid: u32,
     /// Its permissions.
     pub mode: u32,
+    /// Whether the content is a tar archive, which is mounted as a directory. It is never updated in place.
+    pub is_directory: bool,
     /// The content. `None` keeps the current content, and is an error if the file does not exist yet.
     pub data: Option<Data>,
 }

@@ -28,6 +28,8 @@ pub struct NewContainer {
     /// Whether to enable log rotation, overriding `log_driver`. This flag is ignored if the engine has a custom logging
     /// configuration.
     pub rotates_logs: bool,
+    /// Whether standard input ends with the input of the first attached client.
+    pub stdin_once: bool,
     /// Ports to publish on the node.
     pub ports: Vec<PortConfig>,
     /// The networks to join; the engine's default if empty. Creation attaches only the first. The caller must connect

@@ -93,6 +93,7 @@ fn describe(old: Option<&Object>, new: &Object) -> Option<Subject> {
     let details = match (old, new) {
         (Some(Object::Cluster(old)), Object::Cluster(new)) => return cluster_change(old, new),
         (Some(Object::Service(old)), Object::Service(new)) => service_changes(old, new),
+        (None, Object::Service(new)) if new.progress.one_off.is_some() => vec![program(&new.spec), image(&new.spec)],
         (None, Object::Service(new)) => vec![image(&new.spec)],
         (Some(Object::Node(old)), Object::Node(new)) => node_changes(old, new),
         (old, Object::Image(new)) => {
@@ -114,6 +115,12 @@ fn describe(old: Option<&Object>, new: &Object) -> Option<Subject> {
         },
     };
     Some(Subject { object: object?, stack: stack_of(new).to_owned(), detail: details.join(", ") })
+}
+
+/// Names the program of a one-off command. Its arguments are left out, because they can contain passwords.
+fn program(spec: &ServiceSpec) -> String {
+    let first = spec.task.container().and_then(|container| container.command.first().or(container.args.first()));
+    first.and_then(|word| word.split([' ', '=']).next()).unwrap_or("default command").to_owned()
 }
 
 fn image(spec: &ServiceSpec) -> String {

@@ -73,6 +73,9 @@ pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
 }
 
 fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>) {
+    if service.holds_back_tasks() {
+        return out.extend(running_despite_stop(snapshot, service));
+    }
     let before = out.len();
     check_slots(snapshot, service, out);
     let of_service = &mut out[before..];
@@ -90,6 +93,20 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     if service.spec.mode.is_job() && of_service.iter().any(|u| u.explained) {
         of_service.iter_mut().filter(|u| u.slot.is_none()).for_each(|u| u.explained = true);
     }
+}
+
+/// Finds a task that a stopped service still runs.
+fn running_despite_stop(snapshot: &Snapshot, service: &Service) -> Option<Divergence> {
+    let mut tasks = snapshot.tasks_of_service(&service.id).filter(|_| service.is_stopped());
+    let task = tasks.find(|task| !task.is_held_back() && runs_somewhere(snapshot, task))?;
+    let message = format!("task {} is {}, but the service is stopped", task.id, task.status.state);
+    Some(Divergence {
+        service: service.id.clone(),
+        slot: Some(task.slot_key()),
+        message,
+        explained: false,
+        awaits_update: false,
+    })
 }
 
 fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>) {

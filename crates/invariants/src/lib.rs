@@ -1,7 +1,7 @@
 //! The system's invariants, as pure checks on snapshots and commits.
 //!
 //! **Owns** the invariants that are visible in the replicated state. Each has an ID, which the documentation also uses.
-//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39 and S45–S49. The liveness invariants are
+//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39 and S45–S50. The liveness invariants are
 //! L4, L5 and L9 ([`check_converged`]), and L12 ([`check_network_view`]). The simulation runs the checks at every step.
 //! The chaos tests run them at the end of a test.
 //!
@@ -66,10 +66,11 @@ impl fmt::Display for Violation {
 
 /// Checks the invariants of one commit: S12 (identity), S13 and S14 (task states), S17 (slots), S19, S20 and S48
 /// (placement), S21 and S49 (updates), S25 (removed nodes), S38 and S39 (volume operations), S45 (autoscaling), S46
-/// (canaries) and S47 (failover). `before` and `after` are the states before and after the commit.
+/// (canaries), S47 (failover) and S50 (stops). `before` and `after` are the states before and after the commit.
 pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
     let mut violations = Vec::new();
     tasks::check_commit(before, commit, &mut violations);
+    tasks::check_held_back(commit, after, &mut violations);
     slots::check_commit(commit, after, &mut violations);
     slots::check_predecessors_ended(before, commit, after, &mut violations);
     placement::check_commit(commit, after, &mut violations);

@@ -89,7 +89,7 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
     placed.for_each(|(n, t)| nodes.entry(n).or_default().push(t));
     for (id, tasks) in nodes {
         match after.node(id) {
-            Some(node) => check_node(after, node, &tasks, out),
+            Some(node) => check_node(commit, after, node, &tasks, out),
             None => out.push(Violation::new("S18", format!("a task was placed on node {id}, which is gone"))),
         }
     }
@@ -134,11 +134,21 @@ pub(crate) fn check_kept_places(before: &Snapshot, after: &Snapshot, out: &mut V
     }
 }
 
-fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
+/// Returns true if a task of the same slot was stopped on the same node with its service. The commit may delete it.
+fn follows_stop(commit: &Commit, after: &Snapshot, task: &Task) -> bool {
+    let changed =
+        commit.deltas.iter().filter_map(|d| if let Some(Object::Task(t)) = &d.before { Some(t) } else { None });
+    after.tasks_of_slot(task).chain(changed).any(|old| {
+        (&old.service_id, old.slot_key(), &old.node_id) == (&task.service_id, task.slot_key(), &task.node_id)
+            && old.status.stop_reason() == Some(model::StopReason::ServiceStopped)
+    })
+}
+
+fn check_node(commit: &Commit, after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
     let id = &node.id;
     let takes_them = match node.spec.availability {
         Availability::Active => true,
-        Availability::Pause => placed.iter().all(|t| may_resume(after, t, node)),
+        Availability::Pause => placed.iter().all(|t| may_resume(after, t, node) || follows_stop(commit, after, t)),
         Availability::Drain => placed.iter().all(|t| may_await_move(after, t, node)),
     };
     if node.status.state != NodeState::Ready || !takes_them {

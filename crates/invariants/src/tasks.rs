@@ -1,6 +1,6 @@
 //! Checks the invariants of the task lifecycle. A task keeps its identity (S12). Its state changes are valid (S13) and
 //! never go backward (S14). It has a node exactly when it has been assigned (S15). Its desired and observed states have
-//! permitted values (S16).
+//! permitted values (S16). It does not start while its service holds it back (S50).
 
 use crate::Violation;
 use model::{NodeState, Task, TaskState};
@@ -13,6 +13,21 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, out: &mut Vec<Vio
             (Some(Object::Task(b)), Some(Object::Task(a))) => check_changed(b, a, out),
             (Some(Object::Task(t)), None) => check_removed(before, t, out),
             _ => {}
+        }
+    }
+}
+
+/// S50: no task of a stopped service, or of a one-off command without a client, is told to run.
+// Promise: S50
+pub(crate) fn check_held_back(commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
+    let is_released = |task: &Task| task.should_run() && !task.is_held_back();
+    for delta in &commit.deltas {
+        if let Some(Object::Task(task)) = &delta.after
+            && is_released(task)
+            && !matches!(&delta.before, Some(Object::Task(earlier)) if is_released(earlier))
+            && after.service(&task.service_id).is_some_and(|service| service.holds_back_tasks())
+        {
+            out.push(Violation::new("S50", format!("task {} starts, although its service holds it back", task.id)));
         }
     }
 }

@@ -30,7 +30,13 @@ fn spec(version: Option<u64>, signal: Option<&str>) -> Arc<TaskSpec> {
     spec.container_mut().unwrap().secrets = vec![SecretReference {
         secret_id: id('k'),
         secret_name: "key".parse().unwrap(),
-        target: FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+        target: FileTarget {
+            path: "key".parse().unwrap(),
+            uid: 0,
+            gid: 0,
+            mode: FileMode::DEFAULT,
+            is_directory: false,
+        },
         given: DataSelection { version, signal: signal.and_then(Signal::parse), templating: None },
         variables: Default::default(),
     }];

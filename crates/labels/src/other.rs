@@ -1,8 +1,8 @@
-//! The labels of nodes, secrets, volumes and containers.
+//! The labels of nodes, secrets, configs, volumes and containers.
 
 use crate::label::InBundle::{Hidden, Shown};
 use crate::label::InCopy::{Custom, Kept, NotInStack, Removed};
-use crate::label::Object::{Container, Node, Secret, Volume};
+use crate::label::Object::{Config, Container, Node, Secret, Volume};
 use crate::label::SetBy::{Admin, Swarmlite, Writer};
 use crate::label::ValueType::{Choice, List, Text};
 use crate::label::{Flag, declare};
@@ -49,6 +49,13 @@ declare! {
             objects: &[Volume], value: Text, flag: Flag::None,
             set_by: Writer, in_copy: Custom, in_bundle: Hidden,
             description: "The [stack copy](../guides/stack-copies.md) that created the volume (set by `stack deploy`)",
+            default: "None",
+        }
+        RELATIVE_MOUNT = "swarmlite.relative-mount" {
+            objects: &[Config, Volume], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Hidden,
+            description: "The source of the [relative mount](compose.md#relative-mounts) that the object stands for \
+                (set by `stack deploy`)",
             default: "None",
         }
         CONTAINER_NODE = "com.swarmlite.node" {

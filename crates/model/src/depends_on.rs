@@ -52,7 +52,8 @@ impl Service {
 
     /// Returns the dependencies that the service is waiting for.
     pub fn pending_dependencies(&self) -> impl Iterator<Item = &ServiceName> {
-        self.progress.waits.iter().flat_map(|_| self.spec.after.keys())
+        let waits = self.progress.waits.is_some() || self.starts_after_dependencies();
+        self.spec.after.keys().filter(move |_| waits)
     }
 
     /// Returns the spec and every spec that the service can still roll back to.

@@ -75,7 +75,10 @@ features! {
     InternalErrors: 5, "alerts about panics and hangs";
     NewerProtectedFields: 5, "the newer stored fields that protect data";
     CopyNames: 5, "keeping the names of a stack copy inside the copy";
+    OneOffCommands: 5, "one-off commands";
     ProxyProbes: 5, "probes of the proxy nodes";
+    RelativeMounts: 5, "sending the files of relative mounts";
+    ServiceStops: 5, "stopping services";
     StackVolumes: 5, "finding the volumes of a stack by their label";
 }
 

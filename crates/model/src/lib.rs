@@ -51,6 +51,7 @@ mod native_route;
 mod network;
 mod node;
 mod normalize;
+mod one_off;
 mod packed_endpoint;
 mod placement;
 mod policy;
@@ -68,6 +69,7 @@ mod secret;
 mod service;
 mod stack_copy;
 mod start_fault;
+mod stop;
 mod task;
 mod task_cause;
 mod template;
@@ -132,6 +134,7 @@ pub use node::{
     Platform, Resources, Role,
 };
 pub use normalize::are_same_ports;
+pub use one_off::{OneOffJob, OneOffTask};
 pub use packed_endpoint::{EndpointGroup, PackedEndpoint};
 pub use placement::{GenericRequest, GenericResource, Placement, Preference};
 pub use policy::{
@@ -163,6 +166,7 @@ pub use service::{
 };
 pub use stack_copy::{CopiedData, CopiedVolume, CopyPhase, StackCopies, StackCopy};
 pub use start_fault::{StartFailures, StartFault};
+pub use stop::{ServiceStop, StartOrder};
 pub use task::{ContainerStatus, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use task_cause::TaskCause;
 pub use template::{InvalidTemplate, Template, TemplateValue};

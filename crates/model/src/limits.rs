@@ -163,6 +163,8 @@ pub const DEPENDENCY_NAME_CHARS_MAX: usize = 64;
 /// The maximum number of secrets and configs of a service. Each is a file, and possibly a mount, on the node. Docker
 /// has no limit.
 pub const DEPENDENCIES_PER_SERVICE_MAX: usize = 256;
+/// The maximum size of a stopped service's maintenance page. Every proxy receives it with the routes.
+pub const MAINTENANCE_PAGE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of versions of a secret or config that tasks use at one time. A further update must wait until
 /// one of the versions is no longer in use.
 pub const DATA_VERSIONS_MAX: usize = 16;

@@ -72,6 +72,15 @@ pub struct ServiceProgress {
     /// The autoscaler's most recent steps, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scaling: Vec<crate::ScalingStep>,
+    /// A user's request to keep the service from running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stop: Option<Box<crate::ServiceStop>>,
+    /// When a user last started the service after a stop. An outage counts from then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumed_at: Option<Timestamp>,
+    /// Present if the service is the job of a one-off command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<Box<crate::OneOffJob>>,
 }
 
 /// A run of a job. Every update of the service starts another.

@@ -70,6 +70,9 @@ pub struct FileTarget {
     pub gid: u32,
     /// The permissions.
     pub mode: FileMode,
+    /// Whether the data is a tar archive, which the container receives as a directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_directory: bool,
 }
 
 /// A file's permissions: at most `0o7777`.
@@ -306,7 +309,9 @@ impl ContainerSpec {
             taken.insert(file.path.clone(), file);
         }
         for (path, file) in &taken {
-            if let Some(other) = ancestors(path).find_map(|dir| taken.get(dir)) {
+            // A file can be mounted into a directory. Below the secrets directory, it would be written into it.
+            let is_obstacle = |other: &&DependencyFile<'_>| !other.target.is_directory || is_below(path, SECRETS_DIR);
+            if let Some(other) = ancestors(path).find_map(|dir| taken.get(dir).filter(is_obstacle)) {
                 return Err(file.overlap_error(format!("{} at '{}'", other.describe(), other.path)));
             }
             for mount in &self.mounts {
@@ -315,7 +320,8 @@ impl ContainerSpec {
                 // whole, and each file outside it is mounted individually. A second mount at `protected` would hide the
                 // file. A mount below `protected` would have no directory to be mounted on.
                 let protected = if is_below(path, SECRETS_DIR) { SECRETS_DIR } else { path };
-                if target == protected || is_below(target, protected) {
+                let has_mount_points = file.target.is_directory && protected == path;
+                if target == protected || is_below(target, protected) && !has_mount_points {
                     return Err(file.overlap_error(format!("the mount at '{}'", mount.target)));
                 }
             }

@@ -109,6 +109,9 @@ pub struct Inherited {
     /// Whether the node skips the pull if it has the image. Set for the first task after a migration from Docker Swarm.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub prefers_local_image: bool,
+    /// Present if the task is a one-off command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<crate::OneOffTask>,
 }
 
 /// The observed state of a task, with details.
@@ -186,6 +189,8 @@ pub enum StopReason {
     /// The task belongs to a stack copy, and another service needs its resources. It is replaced regardless of its
     /// restart policy.
     Preempted,
+    /// A user has stopped the task's service. The task is replaced regardless of its restart policy.
+    ServiceStopped,
 }
 
 /// The state of a task, in lifecycle order. The names match SwarmKit's.
@@ -311,6 +316,7 @@ impl TaskStatus {
             TaskCause::NodeUnsuitable => Some(StopReason::NodeUnsuitable),
             TaskCause::VolumeOperation => Some(StopReason::VolumeOperation),
             TaskCause::Preempted => Some(StopReason::Preempted),
+            TaskCause::ServiceStopped => Some(StopReason::ServiceStopped),
             _ => None,
         }
     }
@@ -328,6 +334,9 @@ impl TaskStatus {
                 "stopping for a volume operation",
                 "stopped to move, back up or restore its volume",
             ),
+            StopReason::ServiceStopped => {
+                (TaskCause::ServiceStopped, "stopping with its service", "the service was stopped")
+            }
             StopReason::Preempted => (
                 TaskCause::Preempted,
                 "stopping to free reserved resources",

@@ -12,6 +12,8 @@ pub enum TaskCause {
     VolumeOperation,
     /// The task was stopped for [`crate::StopReason::Preempted`].
     Preempted,
+    /// The task was stopped for [`crate::StopReason::ServiceStopped`].
+    ServiceStopped,
     /// The task ran in a Docker swarm until the migration interrupted it.
     Migration,
     /// The task could run on any node, but nodes are full, or none is available.

@@ -52,6 +52,11 @@ pub enum VolumeRequest {
         /// Tasks like those that the node would receive.
         tasks: Vec<Task>,
     },
+    /// Returns the [`VolumeResponse::Paths`] that a container could bind. Only nodes that read format 5 understand it.
+    FindPaths {
+        /// Absolute paths on the engine's host.
+        paths: Vec<String>,
+    },
     /// Returns the [`VolumeResponse::Progress`] of the request that the node is running for an operation.
     Progress {
         /// The operation.
@@ -259,6 +264,8 @@ pub enum VolumeResponse {
     Progress(Option<TransferProgress>),
     /// For each task that could not start, the service and the reason.
     Obstacles(Vec<String>),
+    /// The requested paths that exist.
+    Paths(Vec<String>),
     /// The staging volume.
     Staged(StagingVolume),
     /// A pass or a restore has completed.

@@ -153,6 +153,10 @@ fn call_to_proto(call: ExecCall) -> What {
                 }),
             },
         }),
+        ExecCall::Attach { container } => What::Attach(pb::Inspect { container_id: container }),
+        ExecCall::ResizeContainer { container, size } => {
+            What::ResizeContainer(pb::ResizeContainer { container_id: container, size: Some(size_to_proto(size)) })
+        }
         ExecCall::InspectExec { exec } => What::Look(pb::Look { exec_id: exec }),
         ExecCall::Resize { exec, size: new_size } => {
             What::Resize(pb::Resize { exec_id: exec, size: Some(size_to_proto(new_size)) })

@@ -18,7 +18,7 @@ use crate::rate_limit::{InFlightLimiter, RateLimiter};
 use crate::reachability::Prober;
 use crate::record::RequestRecord;
 use crate::resolver::is_acme_challenge;
-use crate::response::{Body, payload_too_large, text_response};
+use crate::response::{Body, maintenance, payload_too_large, text_response};
 use crate::snapshot::{RouteMatch, RoutingSnapshot};
 use crate::sticky::Session;
 use crate::target::{InvalidTarget, RequestTarget};
@@ -213,7 +213,8 @@ impl Forwarder {
             None => self.forward(request, target, &found, context, &mut passed).await,
         };
         if let Some(meter) = found.meter.filter(|_| !context.record.is_counted()) {
-            self.metrics.record(meter, since, response.status().is_server_error());
+            let is_error = response.status().is_server_error() && found.maintenance_page().is_none();
+            self.metrics.record(meter, since, is_error);
         }
         let mut response = self.finish_response(&snapshot, &passed, response).await;
         if let Some(cors) = cors {
@@ -278,7 +279,7 @@ impl Forwarder {
         if let Some(head) = &mut passed.request {
             head.headers.clone_from(request.headers());
         }
-        if let Some(response) = early_response {
+        if let Some(response) = early_response.or_else(|| found.maintenance_page().map(maintenance)) {
             discard(request, &self.connections);
             return response;
         }

@@ -1,4 +1,4 @@
-//! Responses that the proxy generates itself. Their body is one line of text and never echoes client input.
+//! Responses that the proxy generates itself. Their body never echoes client input.
 
 use crate::backend;
 use bytes::Bytes;
@@ -6,6 +6,10 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHE
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::{Either, Full};
 use routes::Redirect;
+
+const MAINTENANCE_PAGE: &str = "<!doctype html><html lang=\"en\"><meta name=\"viewport\" content=\"width=device-width\">\
+    <title>Down for maintenance</title><body style=\"font-family: sans-serif; text-align: center; margin-top: 30vh\">\
+    <h1>Down for maintenance</h1><p>Please try again later.</p></body></html>";
 
 /// The body of a backend's response or of one that the proxy generates.
 pub(crate) type Body = Either<backend::BackendBody, Full<Bytes>>;
@@ -21,6 +25,14 @@ pub(crate) fn text_response(status: StatusCode, text: &str) -> Response<Body> {
     if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
         headers.insert(RETRY_AFTER, HeaderValue::from_static("5"));
     }
+    response
+}
+
+/// Builds the response of a stopped service. An empty `page` selects the default.
+pub(crate) fn maintenance(page: &str) -> Response<Body> {
+    let page = if page.is_empty() { MAINTENANCE_PAGE } else { page.trim_end() };
+    let mut response = text_response(StatusCode::SERVICE_UNAVAILABLE, page);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     response
 }
 

@@ -220,6 +220,16 @@ impl RoutedService {
     }
 }
 
+// === impl RouteMatch ===
+
+impl RouteMatch<'_> {
+    /// Returns the maintenance page if the route's service is stopped, and no service that shares the route has a task.
+    pub(crate) fn maintenance_page(&self) -> Option<&str> {
+        let (routes, at) = self.origin;
+        routes.input.services.get(at).filter(|_| self.backends.members.is_empty())?.maintenance_page.as_deref()
+    }
+}
+
 // === impl RoutingSnapshot ===
 
 impl RoutingSnapshot {

@@ -50,6 +50,8 @@ pub struct ServiceInput {
     pub limits: RouteLimits,
     /// Whether the service scales to zero. A request to such a service starts it again.
     pub can_sleep: bool,
+    /// Present if the service is stopped: the HTML with which its routes answer, or empty for the default page.
+    pub maintenance_page: Option<String>,
 }
 
 impl ServiceInput {

@@ -15,6 +15,7 @@ const PORT: &str = "swarmlite.route.port";
 const TIMEOUT: &str = labels::ROUTE_TIMEOUT;
 const BODY_MAX: &str = labels::ROUTE_BODY_MAX;
 const WAKE: &str = "swarmlite.route.wake";
+const MAINTENANCE_PAGE: &str = "swarmlite.route.maintenance-page";
 const INACTIVE: &str = "swarmlite.route.inactive.";
 const BACKEND: &str = "swarmlite.route.backend.";
 const AUTHENTICATOR: &str = "swarmlite.route.authenticator.";
@@ -75,6 +76,7 @@ fn encode_service(service: &ServiceInput, is_guarded: bool) -> Labels {
     labels.extend(service.port.map(|port| (PORT.to_owned(), port.to_string())));
     labels.extend(service.limits.timeout.map(|limit| (TIMEOUT.to_owned(), format!("{}ms", limit.as_millis()))));
     labels.extend(service.limits.body_bytes.map(|limit| (BODY_MAX.to_owned(), limit.to_string())));
+    labels.extend(service.maintenance_page.clone().map(|page| (MAINTENANCE_PAGE.to_owned(), page)));
     if is_guarded {
         labels = with_prefix(&labels, GUARDED);
     }
@@ -95,6 +97,7 @@ fn decode_service(all: &Labels, is_guarded: bool) -> ServiceInput {
         port: text(PORT).parse().ok(),
         limits: RouteLimits { body_bytes: text(BODY_MAX).parse().ok(), timeout: millis.map(Duration::from_millis) },
         can_sleep: all.contains_key(WAKE),
+        maintenance_page: labels.get(MAINTENANCE_PAGE).cloned(),
         ..ServiceInput::from_traefik(&labels)
     }
 }
@@ -143,6 +146,7 @@ mod tests {
             port: Some(3000),
             limits: RouteLimits { body_bytes: Some(0), timeout: Some(Duration::from_millis(1500)) },
             can_sleep: true,
+            maintenance_page: None,
             ..ServiceInput::from_traefik(&labels("Traefik.http.routers.a.rule=Host(`c.org`)\nteam=web"))
         };
         let mut unreachable = ServiceInput::from_traefik(&labels(

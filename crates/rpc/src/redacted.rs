@@ -166,6 +166,8 @@ impl fmt::Debug for call::What {
             What::Start(start) => start.fmt(f),
             What::Connect(connect) => connect.fmt(f),
             What::Archive(archive) => write!(f, "Archive({})", archive.container_id),
+            What::Attach(attach) => write!(f, "Attach({})", attach.container_id),
+            What::ResizeContainer(resize) => resize.fmt(f),
             What::Look(look) => look.fmt(f),
             What::Resize(resize) => resize.fmt(f),
             What::SavedLogs(query) => write!(f, "SavedLogs({} bytes)", query.len()),

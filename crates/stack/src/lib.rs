@@ -35,8 +35,8 @@ mod write;
 mod yaml;
 
 pub use convert::{
-    BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, Origin, SECRET_ENV_LABEL, STACK_LABEL,
-    Stack, StackService, convert, convert_with,
+    BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, Origin, RelativeSource,
+    SECRET_ENV_LABEL, STACK_LABEL, Stack, StackService, convert, convert_with,
 };
 pub use document::Source;
 pub use file_source::FileSource;

@@ -136,11 +136,16 @@ impl Snapshot {
     }
 
     /// Returns true if the state has fields of format 5 that must not be dropped: without them, a stack copy could write
-    /// to the volumes or the database of its original.
+    /// to the volumes or the database of its original, a stopped service would start, a one-off command would stay, or a
+    /// directory would be mounted as its archive.
     pub fn needs_format_5(&self) -> bool {
-        self.cluster().is_some_and(|cluster| {
-            !cluster.expired_copies.is_empty() || cluster.stack_copies.values().any(|copy| !copy.shared.is_empty())
-        })
+        let has_directory =
+            |spec: &model::ServiceSpec| spec.task.dependency_files().any(|file| file.target.is_directory);
+        self.services()
+            .any(|s| s.progress.stop.is_some() || s.progress.one_off.is_some() || s.specs().any(has_directory))
+            || self.cluster().is_some_and(|cluster| {
+                !cluster.expired_copies.is_empty() || cluster.stack_copies.values().any(|copy| !copy.shared.is_empty())
+            })
     }
 
     /// Returns the features that a manager needs in order to hold this state without endangering data, newest first.

@@ -137,8 +137,9 @@ fn snapshot_has_a_newer_format_only_if_needed_and_every_manager_reads_it() {
     assert_eq!(format(sample::volumes::objects_with_operation(), 5), 3);
     assert_eq!([3, 4, 5].map(|reads| format(sample::faults::objects(), reads)), [3, 4, 5]);
 
-    let with_copies = |is_shared: bool, has_expired: bool| {
+    let with_copies = |is_shared: bool, has_expired: bool, has_stop: bool| {
         let mut objects = sample::faults::objects();
+        objects.retain(|object| has_stop || !matches!(object, Object::Service(_)));
         for object in &mut objects {
             let Object::Cluster(cluster) = object else { continue };
             let cluster = std::sync::Arc::make_mut(cluster);
@@ -147,7 +148,7 @@ fn snapshot_has_a_newer_format_only_if_needed_and_every_manager_reads_it() {
         }
         format(objects, 5)
     };
-    assert_eq!([with_copies(false, false), with_copies(true, false), with_copies(false, true)], [4, 5, 5]);
+    assert_eq!([0, 1, 2, 3].map(|case| with_copies(case == 1, case == 2, case == 3)), [4, 5, 5, 5]);
 }
 
 #[test]

@@ -10,12 +10,12 @@ use crate::history::{Invocation, Operation, Outcome, WriteId};
 use crate::layer3::Bug;
 use crate::rng::SeededRand;
 use control::change::service::{self, ServiceUpdate};
-use control::change::{Rejection, network};
+use control::change::{Rejection, network, stop};
 use model::{
     Availability, Concurrency, ContainerSpec, CronSpec, DependencyCondition, EndpointSpec, FailureAction, Mode, Mount,
     Network, NetworkId, NetworkRequest, NetworkSpec, NetworkTarget, Node, OnNodeLoss, Placement, Preference,
-    ResourceRequirements, Resources, RestartPolicy, Service, ServiceName, ServiceSpec, SubnetSpec, TaskSpec, Timestamp,
-    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, testing,
+    ResourceRequirements, Resources, RestartPolicy, Service, ServiceName, ServiceSpec, StartOrder, SubnetSpec,
+    TaskSpec, Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, testing,
 };
 use seams::RandExt as _;
 use std::collections::BTreeMap;
@@ -76,6 +76,8 @@ impl User {
                 self.rebalance(&world).await;
             } else if self.rand.chance(60) {
                 self.change_network(&world).await;
+            } else if self.rand.chance(30) {
+                self.stop_or_start(&world).await;
             } else if let Some(name) = self.rand.pick(&names) {
                 self.random_operation(&world, name).await;
             }
@@ -229,6 +231,25 @@ impl User {
             })
             .await;
         world.event(&self.name, format_args!("spreads all services anew -> {:?}", result.flatten().flatten()));
+    }
+
+    /// Starts the stopped services, or stops a service if there are none.
+    async fn stop_or_start(&self, world: &Arc<World>) {
+        let name = *self.rand.pick(&SERVICE_NAMES).expect("the list is not empty");
+        let result = self
+            .on_random_manager(world, |process| async move {
+                let snapshot = process.client.current().await.ok()?;
+                let stopped: Vec<&Service> =
+                    snapshot.services().map(AsRef::as_ref).filter(|s| s.is_stopped()).collect();
+                let tx = if stopped.is_empty() {
+                    stop::stop(&snapshot, &[snapshot.service_named(&name.parse().ok()?)?], None, process.wall()).ok()?
+                } else {
+                    stop::start(&stopped, StartOrder::AfterDependencies, process.wall())
+                };
+                process.client.propose(tx).await.ok().map(|_| stopped.len())
+            })
+            .await;
+        world.event(&self.name, format_args!("stops {name}, or starts this many -> {:?}", result.flatten().flatten()));
     }
 
     /// Creates or removes a network, as the API does.

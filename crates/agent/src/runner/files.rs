@@ -79,7 +79,7 @@ fn host_files(
             }
         };
         let (uid, gid, mode) = (file.target.uid, file.target.gid, file.target.mode.bits());
-        files.push(HostFile { path: file.path, uid, gid, mode, data });
+        files.push(HostFile { path: file.path, uid, gid, mode, is_directory: file.target.is_directory, data });
     }
     Ok(Some(files))
 }

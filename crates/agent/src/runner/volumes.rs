@@ -5,7 +5,7 @@
 //! Within one replica slot, the managers coordinate when the old task stops and the new task starts. There is no such
 //! coordination when a service is removed and created again, so the agent has to check. It queries the engine for a
 //! volume's writers, because a restarted agent has no record of removed tasks. A task waits only for containers that
-//! are being stopped, so tasks cannot deadlock.
+//! are being stopped, or that run and cannot share a volume with a one-off command, so tasks cannot deadlock.
 
 use super::{Runner, TaskDirective};
 use crate::{names, step};
@@ -17,6 +17,11 @@ use std::time::Duration;
 
 /// The interval at which a waiting task checks its volumes again.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns true if either task is a one-off command, and no user has allowed them to write to a volume together.
+fn is_exclusive(one: &Task, other: &Task) -> bool {
+    [one, other].into_iter().filter_map(Task::one_off).map(|command| command.shares_volumes).max() == Some(false)
+}
 
 // === impl Runner ===
 
@@ -125,6 +130,7 @@ impl Runner {
             let is_running = writer.phase == ContainerPhase::Running;
             match self.worker.task(&id) {
                 Some(owner) if owner.is_active() && is_running && owner.service_id == task.service_id => return None,
+                Some(owner) if is_running && is_exclusive(task, &owner) => found = Some(writer),
                 Some(owner) if owner.is_active() => {}
                 // The writer's task is stopped or removed. Wait if its container is still running. Also wait if the
                 // task was `Starting`, because the engine may yet start the container.

@@ -2,7 +2,8 @@
 
 use crate::runner::substitute_api_socket;
 use crate::{AgentContext, names};
-use model::{Task, TemplateContext, VolumeFailure};
+use engine::NewContainer;
+use model::{ContainerSpec, Mount, MountKind, Task, TemplateContext, VolumeFailure};
 
 /// Describes each task that could not start. The task's image is not checked.
 pub(super) async fn obstacles(context: &AgentContext, tasks: &[Task]) -> Result<Vec<String>, VolumeFailure> {
@@ -24,4 +25,18 @@ pub(super) async fn obstacles(context: &AgentContext, tasks: &[Task]) -> Result<
         obstacles.extend(obstacle.map(|reason| format!("service {}: {reason}", task.service_name)));
     }
     Ok(obstacles)
+}
+
+/// Returns the paths that the engine would accept as the source of a bind mount.
+pub(super) async fn existing(context: &AgentContext, paths: Vec<String>) -> Result<Vec<String>, VolumeFailure> {
+    let mut found = Vec::new();
+    for path in paths {
+        let mount = Mount { kind: MountKind::Bind, source: path.clone(), target: "/path".into(), ..Mount::default() };
+        let spec = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
+        let probe = NewContainer { name: "swarmlite-path-check".into(), spec, ..NewContainer::default() };
+        if context.engine.start_obstacle(&probe).await?.is_none() {
+            found.push(path);
+        }
+    }
+    Ok(found)
 }

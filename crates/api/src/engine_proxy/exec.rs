@@ -154,13 +154,7 @@ pub(crate) async fn inspect_exec(api: &Api, mut request: Request, id: &str) -> R
 pub(crate) async fn resize(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
     let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
     authorize_exec(api, &id).await?;
-    let number = |name: &str| {
-        request.query.get(name).parse::<u16>().map_err(|_| {
-            let shown: String = request.query.get(name).chars().take(64).collect();
-            Failure::bad_request(format_args!("invalid terminal size {name}={shown:?}: use a number up to 65535"))
-        })
-    };
-    let size = TerminalSize { height: number("h")?, width: number("w")? };
+    let size = requested_size(&request)?;
     let call = ExecCall::Resize { exec: id.exec.clone(), size };
     match api.exec(id.node.clone(), call).await.map_err(|e| with_swarm_exec_id(e, &id))? {
         ExecResponse::Resized => Ok(empty()),
@@ -308,7 +302,7 @@ fn new_exec(sent: ExecCreateRequest, container: &str, path: &Path) -> Result<New
     if sent.cmd.is_empty() {
         return Err(Failure::bad_request(format_args!("No exec command specified for container {container}")));
     }
-    check_strings(&sent)?;
+    check_strings(sent.cmd.iter().chain(&sent.env).chain([&sent.working_dir, &sent.user, &sent.detach_keys]))?;
     let sized = path.version.is_none_or(|v| v >= CONSOLE_SIZE_SINCE);
     Ok(NewExec {
         size: size_of(&sent.console_size, sized && sent.tty)?,
@@ -325,8 +319,7 @@ fn new_exec(sent: ExecCreateRequest, container: &str, path: &Path) -> Result<New
     })
 }
 
-fn check_strings(sent: &ExecCreateRequest) -> Result<(), Failure> {
-    let texts = sent.cmd.iter().chain(&sent.env).chain([&sent.working_dir, &sent.user, &sent.detach_keys]);
+pub(super) fn check_strings<'a>(texts: impl Iterator<Item = &'a String> + Clone) -> Result<(), Failure> {
     let bytes: usize = texts.clone().map(|s| s.len() + 1).sum();
     if bytes > EXEC_BYTES_MAX {
         return Err(Failure::bad_request(format_args!(
@@ -337,6 +330,17 @@ fn check_strings(sent: &ExecCreateRequest) -> Result<(), Failure> {
         return Err(Failure::bad_request("the command or its environment contains a NUL byte, which is not allowed"));
     }
     Ok(())
+}
+
+/// Reads the size in the query of a request to resize a terminal.
+pub(super) fn requested_size(request: &Request) -> Result<TerminalSize, Failure> {
+    let number = |name: &str| {
+        request.query.get(name).parse::<u16>().map_err(|_| {
+            let shown: String = request.query.get(name).chars().take(64).collect();
+            Failure::bad_request(format_args!("invalid terminal size {name}={shown:?}: use a number up to 65535"))
+        })
+    };
+    Ok(TerminalSize { height: number("h")?, width: number("w")? })
 }
 
 /// Parses Docker's `ConsoleSize`: rows, then columns.

@@ -6,6 +6,7 @@ pub(crate) mod containers;
 pub(crate) mod engine_info;
 pub(crate) mod exec;
 pub(crate) mod hang;
+pub(crate) mod one_off;
 pub(crate) mod port_forward;
 pub(crate) mod proxy;
 pub(crate) mod secret_variables;

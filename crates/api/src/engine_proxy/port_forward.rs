@@ -51,8 +51,8 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     let (name, stack, candidates) = {
         let state = api.local_view(Purpose::Listing).await?;
         let service = lookup::service(&state, target)?;
-        if service.spec.replicas() == Some(0) {
-            return Err(scaled_to_zero(service));
+        if service.is_stopped() || service.spec.replicas() == Some(0) {
+            return Err(runs_no_task(service));
         }
         let stack = service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default();
         (service.spec.name.to_string(), stack, candidates(&state, service, &slot))
@@ -97,9 +97,11 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     Err(Failure::new(503, unavailable))
 }
 
-fn scaled_to_zero(service: &Service) -> Failure {
+fn runs_no_task(service: &Service) -> Failure {
     let name = &service.spec.name;
-    let message = if control::autoscale::can_sleep(&service.spec) {
+    let message = if service.is_stopped() {
+        format!("service {name} is stopped; run `swarmlite service start {name}` first")
+    } else if control::autoscale::can_sleep(&service.spec) {
         format!(
             "service {name} is asleep, and a forwarded connection does not wake it; send a request to its route, or \
              raise its autoscaling `min` to 1"

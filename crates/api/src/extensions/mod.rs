@@ -22,6 +22,7 @@ pub(crate) mod stack_copies;
 pub(crate) mod stack_deploy;
 pub(crate) mod stack_history;
 pub(crate) mod stats;
+pub(crate) mod stop;
 pub(crate) mod tokens;
 pub(crate) mod volumes;
 pub(crate) mod watch;

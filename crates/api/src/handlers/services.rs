@@ -117,6 +117,10 @@ pub(crate) async fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Optio
 
 fn warnings_about(state: &Snapshot, id: &ServiceId) -> Vec<String> {
     let mut found = control::routing::warnings(state, id);
+    let stopped = state.service(id).filter(|service| service.is_stopped()).map(|service| &service.spec.name);
+    found.extend(stopped.map(|name| {
+        format!("service {name} is stopped, so this version runs only after `swarmlite stack start` or `service start`")
+    }));
     found.extend(state.service(id).and_then(|s| change::service::port_warning(&s.spec, s.previous_spec.as_ref())));
     let newlines = |s: &model::Service| change::secret_env::newline_warnings(state, &s.spec, s.previous_spec.as_ref());
     found.extend(state.service(id).into_iter().flat_map(|s| newlines(s)));

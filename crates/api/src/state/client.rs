@@ -92,7 +92,7 @@ impl Api {
 
     /// Returns the audit entries that a transaction of this request carries.
     pub(crate) fn audit_entries(&self, state: &Snapshot, tx: &Transaction, node: &str) -> Vec<PackedAuditEntry> {
-        if !features::audit::is_kept(state) {
+        if !features::audit::is_kept(state) || features::one_off::is_renewal(state, tx) {
             return Vec::new();
         }
         let request = self.1.audit.lock();

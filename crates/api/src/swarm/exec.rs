@@ -57,6 +57,18 @@ pub enum ExecCall {
         /// The new size.
         size: TerminalSize,
     },
+    /// Connects to the streams of a container's main process. The response is [`ExecResponse::Started`].
+    Attach {
+        /// The container's id.
+        container: String,
+    },
+    /// Resizes the terminal of a container's main process.
+    ResizeContainer {
+        /// The container's id.
+        container: String,
+        /// The new size.
+        size: TerminalSize,
+    },
     /// Connects to a TCP port of a container. The response is [`ExecResponse::Started`]. An empty chunk of its output
     /// means that the container has closed its sending side. The output ends when both directions have ended.
     Connect {

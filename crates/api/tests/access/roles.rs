@@ -28,6 +28,7 @@ const PLAN: &str = "
 const PLANNABLE: &str = "
     POST /services/create /services/X/update /secrets/create /secrets/X/update /configs/create /configs/X/update
          /swarmlite/services/X/promote /swarmlite/services/X/registry-auth
+         /swarmlite/services/X/stop /swarmlite/services/X/start /swarmlite/stacks/X/stop /swarmlite/stacks/X/start
     DELETE /services/X /secrets/X /configs/X";
 const DEPLOY: &str = "
     POST /networks/create /swarmlite/images /swarmlite/images/missing-chunks
@@ -38,7 +39,10 @@ const DEPLOY: &str = "
 const LOGS: &str = "GET /services/X/logs /tasks/X/logs /swarmlite/stacks/X/logs";
 const EXEC: &str = "
     GET /exec/X/json
-    POST /containers/X/exec /exec/X/start /exec/X/resize /swarmlite/services/X/port-forward";
+    POST /containers/X/exec /exec/X/start /exec/X/resize /swarmlite/services/X/port-forward
+         /swarmlite/runs/X/attach /swarmlite/runs/X/renew /swarmlite/runs/X/resize";
+/// A dry run of this needs the role `plan`. A real request needs `--exec`, and then `deploy` for its change.
+const RUN: &str = "POST /swarmlite/services/X/run";
 
 /// Parses lists in which each method precedes its paths.
 fn routes(lists: &[&str]) -> BTreeSet<String> {
@@ -78,7 +82,8 @@ async fn each_role_reaches_exactly_its_routes() {
             let (has_logs, has_exec) = (!logs.is_empty(), !exec.is_empty());
             let name = format!("{role}-logs-{has_logs}-exec-{has_exec}");
             team.grant(&name, json!({"Role": role, "Stacks": ["shop"], "Logs": has_logs, "Exec": has_exec})).await;
-            let reached = ["", in_dry_run].map(|more| &routes(&lists) | &routes(&[logs, exec, more]));
+            let reached = [("", has_exec), (in_dry_run, role != "view")]
+                .map(|(more, runs)| &routes(&lists) | &routes(&[logs, exec, more, if runs { RUN } else { "" }]));
             cases.push((team.user(&name), reached));
         }
     }
@@ -98,5 +103,26 @@ async fn each_role_reaches_exactly_its_routes() {
             let (name, open, closed) = (&user.caller.name, &reached - &expected, &expected - &reached);
             assert!(reached == expected, "{name}{query}: wrongly open {open:?}, wrongly closed {closed:?}");
         }
+    }
+}
+
+// Promise: access-roles, service-run, stop-start
+#[tokio::test(start_paused = true)]
+async fn commands_and_stops_need_the_role_deploy_for_their_stack() {
+    let (team, ..) = Team::with_stacks().await;
+    let body = json!({});
+    let job = team.world.post("/swarmlite/services/shop_web/run", &body).await.ok(201).json();
+    for role in ["view", "deploy"] {
+        team.grant(role, json!({"Role": role, "Stacks": ["shop"], "Exec": true})).await;
+    }
+    for (role, path, expected) in [
+        ("view", "services/shop_web/run".to_owned(), 403..=403),
+        ("view", format!("runs/{}/resize", job["ID"].as_str().unwrap()), 403..=403),
+        ("deploy", "services/shop_web/run".to_owned(), 201..=201),
+        ("deploy", format!("services/{}_web/run", super::OTHER), 403..=404),
+        ("deploy", format!("stacks/{}/stop", super::OTHER), 404..=404),
+    ] {
+        let status = team.user(role).open("POST", &format!("/swarmlite/{path}"), Some(&body)).await.status();
+        assert!(expected.contains(&status.as_u16()), "{role} {path}: {status}");
     }
 }

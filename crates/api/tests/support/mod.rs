@@ -252,6 +252,12 @@ impl Swarm for FakeSwarm {
             ExecCall::Start { exec, start } => {
                 ExecResponse::Started(engine.exec_start(&exec, start).await.map_err(exec_error)?.map(tunnel))
             }
+            ExecCall::Attach { container } => {
+                ExecResponse::Started(Some(tunnel(engine.attach_streams(&container).await.map_err(exec_error)?)))
+            }
+            ExecCall::ResizeContainer { container, size } => {
+                engine.resize_terminal(&container, size).await.map(|()| ExecResponse::Resized).map_err(exec_error)?
+            }
             ExecCall::Connect { container, port } => transfers::connect(&engine, &container, port).await?,
             ExecCall::Archive { container, path, action } => {
                 transfers::archive(engine, container, path, action).await?

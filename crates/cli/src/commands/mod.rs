@@ -28,6 +28,7 @@ pub(crate) mod service;
 pub(crate) mod simulate;
 pub(crate) mod stack;
 pub(crate) mod stats;
+mod stop;
 pub(crate) mod swarm;
 pub(crate) mod swarm_ca;
 mod swarm_policy;

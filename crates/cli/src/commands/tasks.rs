@@ -152,6 +152,11 @@ pub(crate) fn without_digest(image: &str) -> &str {
     }
 }
 
+/// Returns whether the task may still have a running container.
+pub(crate) fn is_alive(task: &Task) -> bool {
+    !["complete", "shutdown", "failed", "rejected", "remove", "orphaned"].contains(&task.status.state.as_str())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -107,6 +107,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("stack logs", "Search the last hour of all services", "--since 1h --grep timeout shop"),
     example("stack rollback", "Undo the last deployment, and wait for the result", "--wait shop"),
     example("stack rollback", "Show what a return to version 4 would change", "--to 4 --plan shop"),
+    example("stack stop", "Take a stack offline, and show visitors your own page", "--page maintenance.html shop"),
     example("stack rm", "Remove a stack, and wait until its tasks have stopped", "--detach=false shop"),
     example("stack rm", "Remove a stack, and delete the data in its volumes", "--volumes shop"),
     example(
@@ -143,6 +144,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("service cp", "Copy a directory from the second replica of the service web", "web.2:/etc/nginx ./conf"),
     example("service cp", "Copy a file to the first running task", "dump.sql db:/tmp"),
     example("service exec", "Open a shell in the second replica of the service web", "-it web.2 sh"),
+    example("service run", "Open a console with the settings of the service shop_web", "-it shop_web rails console"),
     example("service why", "Find out why replicas are missing or an update is stuck", "web"),
     example("task why", "Diagnose a task by the ID that 'swarmlite service ps' shows", "u4k2v9x1c7mq"),
     example("network create", "Create a network that connects services across nodes", "--driver overlay backend"),

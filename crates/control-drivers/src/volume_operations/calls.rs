@@ -265,8 +265,20 @@ impl Attempt<'_> {
             let request = VolumeRequest::RunCommand { task: task.id.clone(), command: command.to_owned() };
             return self.call(self.source()?, request).await.map(drop);
         }
-        // A service that is scaled to 0 does not write, so its files are consistent without the command.
-        if self.snapshot.service_named(service).is_none_or(|s| s.spec.mode == Mode::Replicated { replicas: 0 }) {
+        let mut running =
+            unfinished_tasks(self.snapshot, self.operation).filter(|task| task.status.state == TaskState::Running);
+        if let Some(task) = running.find(|task| task.service_name == *service || task.one_off().is_some()) {
+            return Err(VolumeFailure::transient(format!(
+                "task {} uses the volume, but cannot run the backup command; try again when it has ended",
+                task.name()
+            )));
+        }
+        // A service that is stopped or scaled to 0 does not write, so its files are consistent without the command.
+        if self
+            .snapshot
+            .service_named(service)
+            .is_none_or(|s| s.is_stopped() || s.spec.mode == Mode::Replicated { replicas: 0 })
+        {
             return Ok(());
         }
         Err(VolumeFailure::transient(format!(

@@ -130,7 +130,8 @@ impl Autoscaler {
     /// Returns a transaction for each sleeping service that a request is waiting for.
     pub fn wake(snapshot: &Snapshot, load: &Load, now: Timestamp) -> Vec<Transaction> {
         let mut transactions = Vec::new();
-        for service in snapshot.services().filter(|service| service.spec.replicas() == Some(0)) {
+        for service in snapshot.services().filter(|service| service.spec.replicas() == Some(0) && !service.is_stopped())
+        {
             if AutoscalePolicy::of(&service.spec).is_some() && load.demand(&service.id, now).waiting > 0 {
                 transactions.push(scale(service, 1, "a request is waiting".into(), BTreeMap::new(), now));
             }
@@ -155,6 +156,9 @@ impl Autoscaler {
                 let obstacle =
                     sleep_obstacle(observation.coverage, service).or_else(|| moved_volume(snapshot, service));
                 transactions.extend(obstacle.map(|reason| scale(service, 1, reason, BTreeMap::new(), now)));
+                continue;
+            }
+            if service.holds_back_tasks() {
                 continue;
             }
             let mut history = earlier

@@ -96,7 +96,7 @@ fn task(state: &Snapshot, service: &Service, past: PastTask, now: Timestamp) -> 
         slot: past.slot,
         for_node: past.node.clone().filter(|_| mode.is_global()),
         job_iteration: service.progress.job.map(|job| job.iteration),
-        inherited: inherit::inherited(state, &service.spec),
+        inherited: inherit::inherited(state, service),
         spec: service.spec.task.clone(),
         spec_version: service.spec_version,
         host_ports: service.host_ports(),

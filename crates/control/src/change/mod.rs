@@ -20,6 +20,7 @@ pub mod registry_auth;
 pub mod secret;
 pub mod service;
 pub mod stack_copy;
+pub mod stop;
 pub mod token;
 
 mod host_ip;

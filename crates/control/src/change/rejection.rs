@@ -123,6 +123,8 @@ pub enum Rejection {
     },
     /// A node lacks a feature that the change needs.
     UpgradeRequired(UpgradeRequired),
+    /// The service is the job of a one-off command, which can only be removed.
+    OneOff(ServiceName),
     /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
     TooOldToManage(NodeId),
     /// The swarm has the maximum number of join tokens. The permanent worker and manager tokens do not count.

@@ -1,6 +1,6 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
-use super::{PortTaken, Rejection, allow_from, host_ip, image, names, network, secret_env, stack_copy};
+use super::{PortTaken, Rejection, allow_from, host_ip, image, names, network, secret_env, stack_copy, stop};
 use crate::autoscale;
 use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
@@ -9,7 +9,7 @@ use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depe
 use compact::Collect;
 use model::limits::GOSSIP_PORT;
 use model::{
-    CertificateOrder, Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, PortConfig, Protocol,
+    CertificateOrder, Cluster, ContainerSpec, DependencyRef, Feature, HostAccess, JobRun, Meta, PortConfig, Protocol,
     PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec,
     Timestamp, UpdateState,
 };
@@ -55,14 +55,18 @@ pub fn free_name(state: &Snapshot, rng: &dyn Rand) -> ServiceName {
 /// Fails if the name is taken, or if the spec references missing objects, conflicts with another service or violates a
 /// policy.
 pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Result<Transaction, Rejection> {
-    let (mut tx, service) = build(state, id, spec, now)?;
+    let (mut tx, mut service) = build(state, id, spec, now)?;
+    stop::follow_stack(state, &mut service, now);
     tx.create(service);
     Ok(tx)
 }
 
 /// Validates a new service. Returns a transaction that holds only the commit-time checks, together with the service.
 /// The caller must add the service to the transaction.
-pub(super) fn build(
+///
+/// # Errors
+/// Fails in the same cases as [`create`].
+pub fn build(
     state: &Snapshot,
     id: ServiceId,
     spec: ServiceSpec,
@@ -147,6 +151,9 @@ fn build_update(
     now: Timestamp,
 ) -> Result<Transaction, Rejection> {
     let ServiceUpdate { version, spec, rollback } = request;
+    if service.progress.one_off.is_some() {
+        return Err(Rejection::OneOff(service.spec.name.clone()));
+    }
     if !spec.mode.is_same_kind(&service.spec.mode) {
         return Err(Rejection::ModeChange);
     }
@@ -213,7 +220,7 @@ fn build_update(
         depends_on::defer_change(Some(service), &mut new);
         // If an update paused after its canaries were promoted, resume it without new canaries. A new canary deployment
         // would treat the failed spec as the stable one.
-        if may_start_canaries && !resumes || service.progress.canary.is_some() {
+        if may_start_canaries && !resumes && service.progress.stop.is_none() || service.progress.canary.is_some() {
             canary::on_update(service, &mut new, now);
         }
         canary::check_reachable(&new).map_err(Rejection::Canary)?;
@@ -405,6 +412,11 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
     }
     if let Some(container) = spec.task.container() {
         check_dependencies_exist(state, container)?;
+    }
+    if spec.task.dependency_files().any(|file| file.target.is_directory)
+        && let Some(node) = state.nodes().find(|node| node.is_known_to_lack(Feature::RelativeMounts))
+    {
+        return Err(Rejection::UpgradeRequired(Feature::RelativeMounts.missing_on(node)));
     }
     secret_env::check_spec(state, spec)?;
     data_versions::check_references(tx, spec);

@@ -79,7 +79,13 @@ pub fn service_inputs<'a>(snapshot: &'a Snapshot, policy: &RoutePolicy) -> Vec<(
 
 /// Returns the input for a service's routes, with its `forwardauth` hosts resolved.
 pub fn resolved_input(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> ServiceInput {
-    ServiceInput { authenticators: resolutions(resolver.of(service)), ..spec_input(service.effective_spec(), policy) }
+    let maintenance_page =
+        service.progress.stop.as_ref().filter(|_| service.spec.has_routes()).map(|stop| stop.page.clone());
+    ServiceInput {
+        authenticators: resolutions(resolver.of(service)),
+        maintenance_page,
+        ..spec_input(service.effective_spec(), policy)
+    }
 }
 
 /// Returns each service that has routing labels, paired with the parsed labels. Inactive routes are omitted.

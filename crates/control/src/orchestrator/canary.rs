@@ -9,7 +9,7 @@
 
 use crate::canary::CanaryPolicy;
 use crate::canary::lifecycle::{self, FAILED};
-use crate::orchestrator::{data_versions, failover, placement, reaper, rebalance, replicated, restart, update};
+use crate::orchestrator::{data_versions, failover, placement, reaper, rebalance, replicated, restart, stop, update};
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, Slot, SlotTask, Slots, StopMode};
@@ -77,6 +77,8 @@ pub(crate) fn reconcile(
     if let Some(policy) = &policy {
         let running = wanted().filter(|i| i.task.status.state == TaskState::Running).count() as u64;
         canary.running_since = canary.running_since.or((running >= policy.count).then_some(now));
+        // The analysis starts over after a stop.
+        canary.running_since.take_if(|_| service.progress.stop.is_some());
         lifecycle::set_progress(&mut changed, policy, &canary, now);
     }
     if canary.is_withdrawn || canary.running_since.is_none() || failure.is_some() {
@@ -148,6 +150,7 @@ fn maintain_stable(context: &mut ServiceContext<'_>, slots: &mut Slots) -> bool 
     failover::resolve(context, slots);
     data_versions::update_in_place(context, slots);
     let more = replicated::scale(context, slots);
+    stop::suspend(context, slots);
     restart::replace(context, slots);
     // A slot runs at most two tasks: here, a stable task and a canary. To make room for the canary, finish or cancel
     // any replacement that an earlier update or rebalance began.
@@ -173,6 +176,7 @@ fn first_failure(context: &ServiceContext<'_>, canaries: &Slots) -> Option<Strin
 fn maintain_canaries(context: &mut ServiceContext<'_>, canaries: &mut Slots, stable: &Slots, count: usize) {
     failover::resolve(context, canaries);
     data_versions::update_in_place(context, canaries);
+    stop::suspend(context, canaries);
     let mut keys: Vec<&SlotKey> = stable.values().filter(|slot| slot.is_occupied()).map(|slot| &slot.key).collect();
     keys.sort_compact_by_key(|key| !canaries.get(*key).is_some_and(Slot::is_wanted));
     let selected: BTreeSet<&SlotKey> = keys.into_iter().take(count).collect_set();

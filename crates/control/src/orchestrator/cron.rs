@@ -40,6 +40,9 @@ pub(crate) fn advance(snapshot: &Snapshot, service: &Service, slots: &Slots, now
         });
         return CronOutcome { service: stale, wake_at: None };
     };
+    if service.progress.stop.is_some() {
+        return CronOutcome { service: None, wake_at: None };
+    }
     let mut state = current_state(service, cron, now);
     let oldest = Timestamp(now.0.saturating_sub(u64::try_from(cron.missed_run_window.as_nanos()).unwrap_or(u64::MAX)));
     skip_missed(cron, &mut state, oldest);

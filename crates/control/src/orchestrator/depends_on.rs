@@ -33,6 +33,8 @@ pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
         None => Some(PendingChange { before: None }),
         // Each update of a job starts a new run, so the job waits like a new service.
         Some(_) if new.spec.mode.is_job() => Some(PendingChange { before: None }),
+        // No earlier version runs meanwhile, and the start of the stack follows the dependencies.
+        Some(old) if old.progress.stop.is_some() && old.progress.waits.is_none() => None,
         // The deferred change was reverted.
         Some(_) if earlier.is_some_and(|earlier| is_same_as(&earlier.spec)) => {
             new.previous_spec = earlier.and_then(|earlier| earlier.previous_spec.clone());
@@ -168,7 +170,7 @@ pub fn unmet_dependency(snapshot: &Snapshot, service: &Service) -> Option<String
     service.spec.after.iter().find_map(|(name, until)| check_dependency(snapshot, name, *until))
 }
 
-fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCondition) -> Option<String> {
+pub(super) fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCondition) -> Option<String> {
     let Some(service) = snapshot.service_named(name) else {
         return Some(format!("waiting for service {name}, which does not exist"));
     };
@@ -217,6 +219,12 @@ fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCo
     let condition = if until == DependencyCondition::Running { "is running" } else { "has completed" };
     let tasks = pluralize(required, "task", "tasks");
     let has_failed = run.is_some() && !slots.is_empty() && !slots.iter().any(|slot| slot.is_wanted());
-    let failure = if has_failed { "; it has failed and will not be retried" } else { "" };
+    let failure = if has_failed {
+        "; it has failed and will not be retried"
+    } else if service.is_stopped() {
+        "; it is stopped"
+    } else {
+        ""
+    };
     Some(format!("waiting until service {name} {condition} ({satisfied} of {tasks}{failure})"))
 }

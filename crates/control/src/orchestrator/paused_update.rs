@@ -17,7 +17,7 @@ pub(crate) fn task_to_repeat<'s>(context: &ServiceContext<'_>, slot: &'s Slot) -
     let newest = slot.newest()?;
     // The stable tasks of a canary deployment are planned as a paused service that already has the spec that worked.
     let has_canaries = context.snapshot.service(&context.service.id).is_some_and(|s| s.progress.canary.is_some());
-    if has_canaries && !newest.was_stopped_for_volume() {
+    if has_canaries && !newest.was_suspended() {
         return None;
     }
     // Tasks are sorted by spec version, so the update's failed tasks can come after the task that ran last.

@@ -106,11 +106,13 @@ fn place_slot<'s>(
 ) {
     let view = planner.view();
     // Only resources on schedulable nodes matter, because nothing is placed on the others. The exception is a task
-    // with volumes, which can restart on a drained or paused node.
-    let mut old: Vec<HeldResources> = kept_places::reusable(view, slot);
-    old.retain(|held| view.takes_tasks(&held.node) || context.service.spec.task.has_local_volumes());
-    let homes = RULES.map(|rule| rule.home(context.service, slot, stable).filter(|home| view.takes_tasks(&home.node)));
+    // that has volumes or was suspended, which can restart on a drained or paused node.
     let (previous, paused) = (previous_node(slot), paused_node(context, slot));
+    let mut old: Vec<HeldResources> = kept_places::reusable(view, slot);
+    old.retain(|held| {
+        view.takes_tasks(&held.node) || paused.is_some() || context.service.spec.task.has_local_volumes()
+    });
+    let homes = RULES.map(|rule| rule.home(context.service, slot, stable).filter(|home| view.takes_tasks(&home.node)));
     let full_nodes = earlier_full_nodes(context.snapshot, slot);
     for item in slot.present_mut().filter(|i| i.is_unplaced()) {
         let affinity = match &paused {

@@ -94,7 +94,7 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
 /// Returns the task that a volume operation stopped, until its successor has a node. It shows what to start again.
 fn interrupted_task(slot: &Slot) -> Option<TaskId> {
     let is_waiting = slot.is_wanted() && slot.present().filter(|i| i.is_wanted()).all(SlotTask::is_unplaced);
-    slot.present().rfind(|i| is_waiting && i.was_stopped_for_volume()).map(|i| i.task.id.clone())
+    slot.present().rfind(|i| is_waiting && i.was_suspended()).map(|i| i.task.id.clone())
 }
 
 /// Returns the last up-to-date task that started, while the slot is between two tasks and has an outdated one. It shows
@@ -144,6 +144,6 @@ fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>, counts_
         !i.task.should_run() && i.task.status.state.is_terminal() && !is_protected
     };
     let mut dead: Vec<&mut SlotTask> = slot.present_mut().filter(dead).collect();
-    dead.sort_compact_by_key(|i| !(counts_attempts && i.was_stopped_for_volume()));
+    dead.sort_compact_by_key(|i| !(counts_attempts && i.was_suspended()));
     dead.into_iter().take(excess).for_each(SlotTask::remove);
 }

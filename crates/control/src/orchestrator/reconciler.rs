@@ -6,8 +6,8 @@
 
 use crate::allocator::endpoint::missing_ports;
 use crate::canary::lifecycle;
-use crate::orchestrator::canary;
 use crate::orchestrator::depends_on::{self, DependencyStatus};
+use crate::orchestrator::{canary, one_off, stop};
 use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
 use crate::planning::dirty::SpecMatchCache;
@@ -40,6 +40,7 @@ pub(crate) fn reconcile(planner: &mut Planner<'_>, id: &ServiceId) {
         return planner.wake(id, planner.now);
     }
     let more = match snapshot.service(id) {
+        Some(service) if one_off::expire(planner, service) => false,
         Some(service) => reconcile_present(planner, service, &mut slots),
         None => {
             slots.values_mut().flat_map(|s| &mut s.items).for_each(|i| i.stop(StopMode::Remove));
@@ -125,6 +126,7 @@ fn converge(
     preemption.stop_victims(slots);
     preemption.promised.iter().for_each(|promised| planner.view().hold(promised));
     let (more, updated) = run_loops(&mut context, slots, planner);
+    let updated = updated.or_else(|| stop::release(&context, slots));
     preemption.promised.iter().for_each(|promised| planner.view().release(promised));
     context.wakes.iter().for_each(|at| planner.wake(&effective.id, *at));
     (more, updated.or(changed))
@@ -147,9 +149,11 @@ fn run_loops(
         Mode::Global => global::reconcile(context, slots),
         Mode::ReplicatedJob { .. } | Mode::GlobalJob => job::reconcile(context, slots),
     };
+    stop::suspend(context, slots);
     restart::replace(context, slots);
     // A job has no rolling update: each change starts a new run.
-    let rolled = if context.service.spec.mode.is_job() { None } else { update::advance(context, slots) };
+    let is_stopped = service.progress.stop.is_some();
+    let rolled = if is_stopped || context.service.spec.mode.is_job() { None } else { update::advance(context, slots) };
     restart::promote(context, slots);
     // Rebalancing assigns tasks without the volume checks in `place_tasks`. Skip it while a volume operation requires
     // the service's tasks to be stopped.
@@ -157,7 +161,8 @@ fn run_loops(
         .service
         .local_mounts(1)
         .any(|mount| operation_in_progress(context.snapshot, &mount.name).is_some_and(VolumeOperation::holds_tasks));
-    let rolled = rolled.or_else(|| if is_held { None } else { rebalance::advance(context, slots, planner) });
+    let rolled =
+        rolled.or_else(|| if is_held || is_stopped { None } else { rebalance::advance(context, slots, planner) });
     placement::place_tasks(context, slots, &Slots::new(), planner);
     reaper::orphan(context, slots);
     reaper::reap_removed(context, slots);

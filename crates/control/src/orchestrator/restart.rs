@@ -58,13 +58,13 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Returns the task of a global service that a volume operation stopped on a paused node. That node takes the same
+/// Returns the task of a global service that was suspended on a paused node. That node takes the same
 /// version back, although it accepts no other task.
 fn task_to_resume<'s>(context: &ServiceContext<'_>, slot: &'s Slot) -> Option<&'s SlotTask> {
     let node = context.snapshot.node(slot.key.node().filter(|_| slot.key.run.is_none())?)?;
     let keeps_tasks = node.spec.availability == Availability::Pause
         && eligibility(context.snapshot, &node.id, &context.service.spec.task) == Eligibility::KeepExisting;
-    let last = slot.newest().filter(|item| keeps_tasks && item.was_stopped_for_volume());
+    let last = slot.newest().filter(|item| keeps_tasks && item.was_suspended());
     last.filter(|item| paused_update::has_its_payloads(context, &item.task))
 }
 
@@ -123,10 +123,13 @@ fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> boo
 
 /// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
 /// node does not count as an attempt. As in Docker, the condition `none` allows no replacement, except for a task that
-/// was stopped for a volume operation or a migration, or was preempted.
+/// was suspended, preempted or stopped for a migration. A one-off command never runs twice.
 pub fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
+    if newest.task.one_off().is_some() {
+        return false;
+    }
     let is_preempted = newest.task.status.stop_reason() == Some(StopReason::Preempted);
-    if is_preempted || newest.was_stopped_for_volume() || newest.was_stopped_for_migration() {
+    if is_preempted || newest.was_suspended() || newest.was_stopped_for_migration() {
         return true;
     }
     let policy = newest.task.spec.restart_policy();
@@ -214,6 +217,9 @@ pub fn restart_delay(service: &Service, failures: u32) -> Duration {
 
 /// Starts the replacements whose delay has passed and whose predecessors have ended.
 pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
+    if context.service.holds_back_tasks() {
+        return;
+    }
     let of_runs = stopping_runs(context, slots);
     for slot in slots.values_mut().filter(|s| s.handover().is_none()) {
         let Some(i) = slot.items.iter().rposition(|i| i.is_wanted() && i.task.desired == TaskState::Ready) else {

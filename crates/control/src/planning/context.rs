@@ -74,7 +74,7 @@ impl<'a> ServiceContext<'a> {
     /// Returns the settings that a new task inherits in addition to its spec.
     pub(crate) fn inherited(&self) -> Option<Arc<Inherited>> {
         // Computed lazily, because most passes create no task.
-        self.inherited.get_or_init(|| inherit::inherited(self.snapshot, &self.service.spec)).clone()
+        self.inherited.get_or_init(|| inherit::inherited(self.snapshot, self.service)).clone()
     }
 
     /// Returns true if `span` has passed since `start`, and otherwise requests a wake-up for that time. Also returns

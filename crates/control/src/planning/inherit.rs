@@ -1,20 +1,27 @@
 //! The settings that a task inherits from its service and the cluster, in addition to the task spec.
 
-use model::{ContainerSpec, Inherited, ServiceSpec};
+use model::{ContainerSpec, Inherited, Service, ServiceSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
 /// Returns the settings that new tasks inherit, or `None` if there are none.
-pub(crate) fn inherited(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<Arc<Inherited>> {
+pub(crate) fn inherited(snapshot: &Snapshot, service: &Service) -> Option<Arc<Inherited>> {
+    let (spec, one_off) = (&service.spec, service.progress.one_off.as_ref().map(|job| job.task));
     let cluster = snapshot.cluster().map(|c| &c.spec);
     let log_driver = cluster.and_then(|c| c.task_log_driver.clone()).filter(|_| spec.task.log_driver.is_none());
     let docker_socket = cluster.map(|c| c.policy.host.docker_socket).unwrap_or_default();
     let configured = spec.task.log_driver.as_ref().or(log_driver.as_ref());
     let is_configured = configured.is_some_and(|driver| !driver.name.is_empty() || !driver.options.is_empty());
     let rotates_logs = !is_configured && cluster.is_some_and(model::ClusterSpec::rotates_logs);
-    let inherited =
-        Inherited { log_driver, service_labels: labels(spec), docker_socket, rotates_logs, prefers_local_image: false };
+    let inherited = Inherited {
+        log_driver,
+        service_labels: labels(spec),
+        docker_socket,
+        rotates_logs,
+        prefers_local_image: false,
+        one_off,
+    };
     (inherited != Inherited::default()).then(|| Arc::new(inherited))
 }
 

@@ -153,12 +153,13 @@ impl SlotTask {
     /// Returns true if the task ended without being told to stop.
     pub fn ended_on_its_own(&self) -> bool {
         matches!(self.task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
-            && !self.was_stopped_for_volume()
+            && !self.was_suspended()
     }
 
-    /// Returns true if the task was told to stop for a move, backup or restore of its volume.
-    pub(crate) fn was_stopped_for_volume(&self) -> bool {
-        self.task.status.stop_reason() == Some(StopReason::VolumeOperation)
+    /// Returns true if the task was told to stop for a while: with its service, or for a move, backup or restore of its
+    /// volume.
+    pub(crate) fn was_suspended(&self) -> bool {
+        matches!(self.task.status.stop_reason(), Some(StopReason::VolumeOperation | StopReason::ServiceStopped))
     }
 
     /// Returns true if the migration from Docker Swarm interrupted the task.

@@ -230,6 +230,9 @@ fn is_live(snapshot: &Snapshot, task: &Task) -> bool {
 /// slot has its own volume. If the service was removed, its remaining tasks show whether it had a single slot.
 /// `single_slot` caches that result.
 fn pins(snapshot: &Snapshot, task: &Task, name: &VolumeName, single_slot: &mut BTreeMap<ServiceId, bool>) -> bool {
+    if task.one_off().is_some_and(|command| command.follows_data) {
+        return false;
+    }
     if let Some(service) = snapshot.service(&task.service_id) {
         return pinned_volumes(task, &service.spec.mode).any(|pinned| pinned == *name);
     }

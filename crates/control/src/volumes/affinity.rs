@@ -49,11 +49,12 @@ pub(crate) fn previous_node(slot: &Slot) -> Option<NodeId> {
     task.node_id.clone().filter(|_| task.spec.has_local_volumes())
 }
 
-/// Returns the paused node on which the slot's unplaced task resumes after a volume operation. A paused node keeps its
+/// Returns the paused node on which the slot's unplaced task resumes after a suspension. A paused node keeps its
 /// tasks, so it takes back one that was only interrupted. It takes no other version of that task.
 pub(crate) fn paused_node(context: &ServiceContext<'_>, slot: &Slot) -> Option<NodeId> {
     let (snapshot, spec) = (context.snapshot, &context.service.spec);
-    let next = slot.present().rfind(|item| item.is_unplaced()).filter(|item| item.task.spec.has_local_volumes())?;
+    let next =
+        slot.present().rfind(|item| item.is_unplaced()).filter(|_| slot.present().any(SlotTask::was_suspended))?;
     let is_same_version = |item: &SlotTask| {
         item.task.spec_version == next.task.spec_version || !item.is_dirty(context) && !next.is_dirty(context)
     };
@@ -69,7 +70,7 @@ pub(crate) fn paused_node(context: &ServiceContext<'_>, slot: &Slot) -> Option<N
         && node.status.state == NodeState::Ready
         && next.task.spec.is_allowed_on(node)
         && !slot.present().any(ran_elsewhere_since)
-        && last.was_stopped_for_volume()
+        && last.was_suspended()
         && last.task.desired == TaskState::Shutdown
         && pinned_volumes(&next.task, &spec.mode).all(is_there)
         && hold_reason(snapshot, &next.task).is_none();

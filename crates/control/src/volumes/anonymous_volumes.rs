@@ -21,8 +21,9 @@ use store::Snapshot;
 /// Returns true if the task has the data of its slot: it is running, or it is kept for a later task.
 fn has_data(task: &Task) -> bool {
     let is_running = matches!(task.status.state, TaskState::Starting | TaskState::Running);
+    let is_heir = task.is_active() && task.is_held_back() && !task.inherited_volumes.is_empty();
     // Each run of a job starts from scratch anyway.
-    task.job_iteration.is_none() && (is_running || task.parked.is_some())
+    task.job_iteration.is_none() && (is_running || is_heir || task.parked.is_some())
 }
 
 fn starts_first(spec: &ServiceSpec) -> bool {

@@ -24,8 +24,8 @@ pub fn missing_capacity(snapshot: &Snapshot) -> MissingCapacity {
     let mut missing = MissingCapacity::default();
     let mut satisfiable = BTreeMap::new();
     for task in snapshot.unplaced_tasks().filter(|t| t.should_run() && t.status.cause == Some(TaskCause::NoCapacity)) {
-        // Stack copies and restore drills run on spare capacity, and are no reason to add a node.
-        if snapshot.service(&task.service_id).is_some_and(|service| snapshot.is_of_stack_copy(service)) {
+        // Stack copies, restore drills and stopped services are no reason to add a node.
+        if snapshot.service(&task.service_id).is_some_and(|s| s.is_stopped() || snapshot.is_of_stack_copy(s)) {
             continue;
         }
         let has_candidate = || snapshot.nodes().any(|node| task.spec.is_allowed_on(node));

@@ -34,7 +34,8 @@ pub fn problems(snapshot: &Snapshot, inputs: &AlertInputs, delay: Duration, now:
     let mut all = rules::conditions(snapshot, &inputs.managers, delay, now);
     all.extend(routes::conditions(snapshot, &inputs.load, delay, now));
     all.extend(routes::expiring_certificates(snapshot, inputs.parse_certificate, delay, now));
-    for (service, reason) in inputs.load.read(|load| saturated_services(snapshot, load, now)) {
+    let saturated = inputs.load.read(|load| saturated_services(snapshot, load, now));
+    for (service, reason) in saturated.into_iter().filter(|(service, _)| !service.is_stopped()) {
         let (name, max) = (service.spec.name.as_str(), service.spec.replicas().unwrap_or(0));
         let summary = format!(
             "service {name} needs more replicas than its autoscaling maximum of {max}; {reason}; raise max= with \

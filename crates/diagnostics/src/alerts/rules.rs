@@ -13,7 +13,7 @@ use control::scheduler::{format_bytes, format_cpus};
 use control::volume_location::node_name;
 use features::backup_health::{self, BackupHealth};
 use features::drills;
-use model::{Availability, Node, NodeState, StartFault, Timestamp, Volume};
+use model::{Availability, Node, NodeState, Service, StartFault, Timestamp, Volume};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -31,14 +31,19 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
     all.extend(cluster::conditions(snapshot, managers, delay, now));
     all.extend(volumes::conditions(snapshot, delay));
     all.extend(dns::conditions(snapshot, delay, now));
-    // The service of a restore drill may fail. The drill's result reports that.
-    for service in snapshot.services().filter(|service| !drills::is_drill(snapshot, service)) {
+    // A restore drill and a one-off command may fail, which their results report.
+    let should_run = |s: &Service| !drills::is_drill(snapshot, s) && s.progress.one_off.is_none() && !s.is_stopped();
+    for service in snapshot.services().filter(|service| should_run(service)) {
+        let first = all.len();
         let exit_loop = services::exit_loop(snapshot, service, delay, now);
         let degraded = exit_loop.or_else(|| services::degraded(snapshot, service, delay, now));
         all.extend(degraded.or_else(|| services::slow_crash_loop(snapshot, service, now)));
         all.extend(services::failed_update(service, now).or_else(|| services::stalled_canary(snapshot, service, now)));
         all.extend(updates::conditions(snapshot, service, delay, now));
         all.extend(jobs::conditions(snapshot, service, delay));
+        for since in all[first..].iter_mut().filter_map(|condition| condition.since.as_mut()) {
+            *since = service.progress.resumed_at.unwrap_or_default().max(*since);
+        }
     }
     for (host, order) in certificate_health::failing(snapshot) {
         let is_critical = order.expires_at.is_some_and(|at| at.since(now) < CERTIFICATE_CRITICAL_VALIDITY);

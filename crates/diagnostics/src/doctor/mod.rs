@@ -124,7 +124,7 @@ pub fn examine(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> Exam
     Examination { findings, connectivity, hosts: route_hosts(&case, &proxies), proxy_addresses }
 }
 
-/// Omits the routes of services that are scaled to zero, and those in Traefik labels that another proxy serves.
+/// Omits the routes of stopped or scaled-down services, and those in Traefik labels that another proxy serves.
 fn expected_routes(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> Vec<RouteStatus> {
     let serves_labels = snapshot.cluster().is_some_and(|cluster| cluster.spec.policy.route_nodes.is_some())
         && !snapshot.services().any(|s| routing::WEB_PORTS.into_iter().any(|port| routing::publishes(s, port)));
@@ -132,6 +132,7 @@ fn expected_routes(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> 
     routes.retain(|route| {
         let spec = &route.service.spec;
         (serves_labels || !spec.routes.is_empty())
+            && !route.service.is_stopped()
             && (spec.replicas() != Some(0) || control::autoscale::can_sleep(spec))
     });
     routes

@@ -118,6 +118,9 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
     if let Some(run) = a.job.filter(|run| b.job.is_some_and(|b| b.iteration != run.iteration)) {
         out.push(format!("run #{} of the job", run.iteration + 1));
     }
+    if b.stop != a.stop {
+        out.push(if after.is_stopped() { "stopped" } else { "started" }.into());
+    }
     if b.canary.is_some() && a.canary.is_none() {
         out.push("canaries promoted".into());
     }
@@ -267,7 +270,13 @@ mod tests {
             spec.container_mut().unwrap().secrets.push(SecretReference {
                 secret_id: testing::id(1),
                 secret_name: "key".parse().unwrap(),
-                target: FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+                target: FileTarget {
+                    path: "key".parse().unwrap(),
+                    uid: 0,
+                    gid: 0,
+                    mode: FileMode::DEFAULT,
+                    is_directory: false,
+                },
                 given: DataSelection { version: Some(version), signal: None, templating: None },
                 variables: Default::default(),
             });

@@ -111,7 +111,9 @@ impl Recorder {
             self.predecessors.insert(any.id.clone(), predecessor);
         }
         let was_placed = before.is_some_and(|t| t.node_id.is_some());
-        if let Some(task) = task.filter(|t| t.node_id.is_some() && !was_placed) {
+        // The tasks of a stopped service only hold their places.
+        let is_stopped = after.service(&any.service_id).is_some_and(|service| service.is_stopped());
+        if let Some(task) = task.filter(|t| t.node_id.is_some() && !was_placed && !is_stopped) {
             let predecessor = self.predecessors.remove(&task.id).flatten().or_else(|| self.previous_in_slot(task));
             let (action, reason) = reasons::placed(&self.base, after, predecessor.as_deref(), task, &self.names);
             let from = predecessor.filter(|_| action != StepAction::Create).and_then(|f| f.node_id.clone());
@@ -152,6 +154,10 @@ impl Recorder {
         if task.is_none_or(|t| t.desired == TaskState::Remove) {
             let reason = reasons::removed(&self.base, after, before, &self.names);
             self.task_step(at, StepAction::Remove, before, (from, None), reason);
+        } else if after.service(&before.service_id).is_some_and(|service| service.is_stopped()) {
+            if !before.is_held_back() {
+                self.task_step(at, StepAction::Stop, before, (from, None), "the service is stopped".into());
+            }
         } else if !is_replaced && agents.is_on_ready_node(before) && !before.status.state.is_terminal() {
             let reason = reasons::stopped(after, before, &self.names);
             self.task_step(at, StepAction::Stop, before, (from, None), reason);

@@ -146,7 +146,7 @@ fn service_impact(base: &Snapshot, run_result: &RunResult, id: &ServiceId, name:
 }
 
 fn desired_tasks(snapshot: &Snapshot, id: &ServiceId) -> u64 {
-    match snapshot.service(id).map(|s| &s.spec.mode) {
+    match snapshot.service(id).filter(|s| !s.is_stopped()).map(|s| &s.spec.mode) {
         None => 0,
         Some(Mode::Replicated { replicas }) => *replicas,
         Some(Mode::ReplicatedJob { total_completions, .. }) => *total_completions,

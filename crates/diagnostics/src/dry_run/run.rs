@@ -173,12 +173,17 @@ impl Simulation<'_> {
             let state = s.current_update().map(|u| u.state);
             state.is_some_and(|s| s.is_in_progress() || matches!(s, UpdateState::Paused | UpdateState::RollbackPaused))
         };
-        snapshot.unplaced_tasks().next().is_some() || snapshot.services().any(|s| paused(s))
+        snapshot.unplaced_tasks().next().is_some() || snapshot.services().any(|s| paused(s) && !s.is_stopped())
     }
 }
 
 fn is_converging(snapshot: &Snapshot, id: &ServiceId, agents: &SimulatedAgents) -> bool {
     let service = snapshot.service(id);
+    if service.is_some_and(|s| s.holds_back_tasks()) {
+        return snapshot
+            .tasks_of_service(id)
+            .any(|t| t.is_active() && !t.is_held_back() && service.is_some_and(|s| s.is_stopped()));
+    }
     let updating = service.and_then(|s| s.current_update()).is_some_and(|u| u.state.is_in_progress());
     let rebalancing = service.is_some_and(|s| s.progress.is_moving());
     let is_changing = |t: &model::Task| {

@@ -200,6 +200,9 @@ impl<'a> Explainer<'a> {
         if !task.should_run() {
             return task.holds_resources();
         }
+        if self.service.is_stopped() && task.is_held_back() && task.status.state == TaskState::Ready {
+            return false;
+        }
         let done = task.job_iteration.is_some() && task.status.state == TaskState::Complete;
         let runs = task.desired >= TaskState::Running && task.status.state == TaskState::Running;
         let is_stable = self.service.active_canary().is_some() && !self.service.is_canary(task);
@@ -280,7 +283,12 @@ impl<'a> Explainer<'a> {
 
     /// Describes the next run of a scheduled job.
     fn next_run(&self) -> Option<String> {
-        let cron = self.service.spec.cron.as_ref().filter(|_| self.service.spec.mode.is_job())?;
+        let cron = self
+            .service
+            .spec
+            .cron
+            .as_ref()
+            .filter(|_| self.service.spec.mode.is_job() && !self.service.is_stopped())?;
         Some(match cron.next_after(self.now) {
             Some(at) => format!("next run: {}", cron.format_time(at)),
             None => "its schedule has no future run".into(),
@@ -297,6 +305,10 @@ impl<'a> Explainer<'a> {
     fn summary(&self, slots: &Slots) -> String {
         let (running, open) = (running(slots), self.eligible_nodes());
         match self.service.spec.mode {
+            _ if self.service.is_stopped() => format!(
+                "it is stopped until `swarmlite stack start` or `swarmlite service start {}`",
+                self.service.spec.name
+            ),
             Mode::Replicated { replicas: 0 } if control::autoscale::can_sleep(&self.service.spec) => {
                 "it is asleep until the next request".into()
             }

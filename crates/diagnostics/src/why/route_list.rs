@@ -277,7 +277,9 @@ impl RouteLister<'_> {
         (status.port, status.backends) = (Some(number), slots.len());
         status.healthy_backends = slots.values().filter(|is_healthy| **is_healthy).count();
         let is_asleep = slots.is_empty() && control::autoscale::can_sleep(&service.spec);
-        if needs_tasks && !is_asleep {
+        if service.is_stopped() {
+            status.problems.push(format!("service {} is stopped", service.spec.name));
+        } else if needs_tasks && !is_asleep {
             let fault = self.health.port_fault(service, port).map(|fault| fault.message);
             let none =
                 || format!("no task is ready on port {number}: see `swarmlite service why {}`", service.spec.name);

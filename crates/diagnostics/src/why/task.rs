@@ -141,6 +141,12 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
 
 /// Explains a task that is held in the `Ready` state.
 fn describe_held_back(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
+    if let Some(reason) = control::orchestrator::stop::awaited_dependency(explainer.snapshot, explainer.service) {
+        return format!("{reason}; to start it now, run `swarmlite service start {}`", task.service_name);
+    }
+    if explainer.service.holds_back_tasks() {
+        return format!("is prepared for the start{}", error_suffix(task));
+    }
     let before: Vec<&SlotTask> = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted()).collect();
     let delay = restart_delay(explainer.service, task.failures);
     // If `run_after` is more than one restart delay in the future, the clock was set back. Treat the delay as over.

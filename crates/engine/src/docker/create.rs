@@ -38,6 +38,7 @@ pub(super) fn create_body(
         exposed_ports: exposed,
         tty: Some(spec.tty),
         open_stdin: Some(spec.open_stdin),
+        stdin_once: container.stdin_once.then_some(true),
         env: non_empty_list(&spec.env),
         entrypoint: non_empty_list(&spec.command),
         cmd: non_empty_list(&spec.args),

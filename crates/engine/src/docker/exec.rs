@@ -9,7 +9,7 @@ use crate::{
 use async_trait::async_trait;
 use bollard::ClientVersion;
 use bollard::models::{ExecConfig, ExecInspectResponse};
-use bollard::query_parameters::ResizeExecOptionsBuilder;
+use bollard::query_parameters::{ResizeContainerTTYOptionsBuilder, ResizeExecOptionsBuilder};
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::{Method, Request, header};
@@ -70,10 +70,7 @@ impl Execs for DockerEngine {
         }
         let body = body.to_string().into_bytes();
         match self.raw_request("run a command", WRITE_TIMEOUT, request, body, MAX_ERROR_BYTES).await? {
-            RawResponse::Upgraded(stream, first) => {
-                let (output, input) = tokio::io::split(stream);
-                Ok(Some(ExecIo { input: Box::new(input), output: output_stream(output, first) }))
-            }
+            RawResponse::Upgraded(stream, first) => Ok(Some(streams(stream, first))),
             RawResponse::Complete(status, _) if status.is_success() && start.detach => Ok(None),
             RawResponse::Complete(status, _) if status.is_success() => Err(invalid_response()),
             RawResponse::Complete(status, body) => Err(response_error(status, &body)),
@@ -99,6 +96,26 @@ impl Execs for DockerEngine {
             .await
     }
 
+    async fn attach_streams(&self, container: &str) -> Result<ExecIo, EngineError> {
+        let (version, id) = (self.client().await?.client_version(), path_segment(container)?);
+        // Detaching cannot be turned off, so its keys are bytes that no UTF-8 terminal sends, instead of Ctrl-P Ctrl-Q.
+        let query = "stream=1&stdin=1&stdout=1&stderr=1&detachKeys=%FF,%FE";
+        let request = Request::post(format!("/v{version}/containers/{id}/attach?{query}"));
+        let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp");
+        match self.raw_request("attach to a container", WRITE_TIMEOUT, request, Vec::new(), MAX_ERROR_BYTES).await? {
+            RawResponse::Upgraded(stream, first) => Ok(streams(stream, first)),
+            RawResponse::Complete(status, _) if status.is_success() => Err(invalid_response()),
+            RawResponse::Complete(status, body) => Err(response_error(status, &body)),
+        }
+    }
+
+    async fn resize_terminal(&self, container: &str, size: TerminalSize) -> Result<(), EngineError> {
+        let client = self.client().await?;
+        let options = ResizeContainerTTYOptionsBuilder::new().h(size.height.into()).w(size.width.into()).build();
+        let call = client.resize_container_tty(path_segment(container)?, options);
+        self.call_with_timeout("resize a terminal", READ_TIMEOUT, call).await
+    }
+
     async fn connect_to_port(&self, container: &str, port: u16) -> Result<Tunnel, EngineError> {
         let found = self.inspect(path_segment(container)?).await?;
         let found = found.ok_or_else(|| EngineError::NotFound(format!("No such container: {container}")))?;
@@ -122,6 +139,11 @@ impl Execs for DockerEngine {
     ) -> Result<(), EngineError> {
         self.put_archive(container, path, options, content).await
     }
+}
+
+fn streams(connection: Tunnel, first: Bytes) -> ExecIo {
+    let (output, input) = tokio::io::split(connection);
+    ExecIo { input: Box::new(input), output: output_stream(output, first) }
 }
 
 fn invalid_response() -> EngineError {

@@ -16,6 +16,8 @@
 //! container starts, as Docker does it (moby daemon/container_operations_unix.go, `remountSecretDir`).
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary, and these files are not durable state
 
+mod directory;
+
 use super::describe::ContainerRoot;
 use super::{DockerEngine, READ_TIMEOUT};
 use crate::EngineError;
@@ -259,6 +261,13 @@ fn write(path: &Path, file: &HostFile, location: &FileLocation<'_>, scratch: &Pa
         };
         return if exists { Ok(()) } else { Err(gone()) };
     };
+    if file.is_directory {
+        return if exists {
+            Ok(())
+        } else {
+            directory::unpack(data.expose(), file, path, &scratch.with_extension("d"))
+        };
+    }
     if exists && read(path).map_err(io_error("read", path))? == data.expose() {
         return set_owner_and_mode(path, file);
     }

@@ -66,6 +66,10 @@ struct RunningExec {
     input: DuplexStream,
 }
 
+fn no_process() -> EngineError {
+    EngineError::Rejected("the embedded engine only simulates containers; use a node with Docker Engine".into())
+}
+
 fn no_such_exec(id: &str) -> EngineError {
     EngineError::NotFound(format!("No such exec instance: {id}"))
 }
@@ -243,6 +247,14 @@ impl Execs for EmbeddedEngine {
 
     async fn exec_inspect(&self, exec: &str) -> Result<Option<ExecState>, EngineError> {
         self.call(EngineCall::Exec, LATENCY, |s, _| Ok(s.execs.get_mut(exec).map(|r| r.state.clone()))).await
+    }
+
+    async fn attach_streams(&self, _container: &str) -> Result<ExecIo, EngineError> {
+        Err(no_process())
+    }
+
+    async fn resize_terminal(&self, _container: &str, _size: TerminalSize) -> Result<(), EngineError> {
+        Err(no_process())
     }
 
     async fn exec_resize(&self, exec: &str, size: TerminalSize) -> Result<(), EngineError> {

@@ -143,7 +143,13 @@ fn unchanged_secret_can_be_sent_although_another_stack_uses_it() {
     let reference = SecretReference {
         secret_id: secret.id.clone(),
         secret_name: secret.spec.name.clone(),
-        target: FileTarget { path: "db".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+        target: FileTarget {
+            path: "db".parse().unwrap(),
+            uid: 0,
+            gid: 0,
+            mode: FileMode::DEFAULT,
+            is_directory: false,
+        },
         given: Default::default(),
         variables: Default::default(),
     };

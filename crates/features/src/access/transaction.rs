@@ -99,8 +99,8 @@ impl Scope<'_> {
         let DependencySpec { name, labels, templating: _ } = &dependency.spec;
         let (kind, name) = (dependency.id.kind().as_str(), name.as_str());
         self.check_stack(kind, name, labels)?;
-        // A config may have the same labels as a secret.
-        let is_denied = |key: &&String| labels::needs_admin(labels::Object::Secret, key);
+        let objects = [labels::Object::Secret, labels::Object::Config];
+        let is_denied = |key: &&String| objects.into_iter().all(|object| labels::needs_admin(object, key));
         if let Some(key) = labels.keys().find(is_denied) {
             return Err(Denial::needs_admin(format!("change {kind} {name} with the label {key:.100}")));
         }

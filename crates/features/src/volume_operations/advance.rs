@@ -299,7 +299,10 @@ pub fn complete(
         (OperationKind::Move, Finalizing) => Activating,
         _ => return Some(succeed(snapshot, operation, result, now)),
     };
-    let is_running_job = |task: &Task| task.job_iteration.is_some() && !is_on_lost_node(snapshot, task);
+    let is_stopped =
+        |task: &Task| task.is_held_back() && snapshot.service(&task.service_id).is_some_and(|job| job.is_stopped());
+    let is_running_job =
+        |task: &Task| task.job_iteration.is_some() && !is_stopped(task) && !is_on_lost_node(snapshot, task);
     if let Some(job) = unfinished_tasks(snapshot, before).find(|task| phase == Stopping && is_running_job(task)) {
         let minutes = JOB_TIMEOUT.as_secs() / 60;
         let reason = format!(

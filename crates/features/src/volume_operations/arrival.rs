@@ -112,7 +112,7 @@ fn judge_service(snapshot: &Snapshot, operation: &VolumeOperation, service: &Ser
     let active: Vec<&Task> = tasks_of(snapshot, operation, &service.id).filter(|task| task.is_active()).collect();
     let ended: Vec<&Task> = ended_on_target(snapshot, operation, &service.id).collect();
     let (since, end) = (operation.phase_since, operation.phase_since.plus(WAIT_MAX));
-    if service.spec.replicas() == Some(0) || active.is_empty() && ended.is_empty() {
+    if service.holds_back_tasks() || service.spec.replicas() == Some(0) || active.is_empty() && ended.is_empty() {
         return Arrival::Confirmed;
     }
     if let Some(task) = active.iter().find(|task| is_running(task) || task.awaits_health_check()) {

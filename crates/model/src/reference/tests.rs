@@ -7,7 +7,7 @@ use crate::{Mount, MountKind, TaskSpec};
 use proptest::prelude::*;
 
 fn target(path: &str) -> FileTarget {
-    FileTarget { path: path.parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT }
+    FileTarget { path: path.parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT, is_directory: false }
 }
 
 fn secret(name: &str, path: &str) -> SecretReference {

@@ -56,6 +56,17 @@ pub struct Stack {
     /// The location of each object's definition. The key is the object's kind (`service`, `network`, `secret` or
     /// `config`) and its name in the swarm.
     pub origins: BTreeMap<(String, String), Origin>,
+    /// The sources of the bind mounts that the files give as relative paths, by their absolute paths.
+    pub relative_sources: BTreeMap<String, RelativeSource>,
+}
+
+/// The source of a relative mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RelativeSource {
+    /// The path from the directory of the first Compose file, such as `./data` or `../data`.
+    pub path: String,
+    /// The first mount with this source.
+    pub origin: Origin,
 }
 
 /// The location of an object's definition.
@@ -175,6 +186,7 @@ pub fn convert_with(
     top.ignore(&[("models", service::NO_MODELS)]);
     top.end();
     stack.origins = report.origins.take();
+    stack.relative_sources = report.relative_sources.take();
     report.end(stack)
 }
 

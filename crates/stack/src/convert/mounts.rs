@@ -96,7 +96,16 @@ fn mount(scope: StackScope<'_>, definitions: &Definitions, field: &Field<'_>) ->
             field.error("a bind mount requires a `source` path on the nodes");
             return None;
         }
-        ("bind", false) => mount.source = scope.directory.absolute(&mount.source),
+        ("bind", false) => {
+            let absolute = scope.directory.absolute(&mount.source);
+            // A template names a different path on each node.
+            if !mount.source.starts_with(['/', '~']) && !mount.source.contains("{{") {
+                let path = crate::paths::clean(&mount.source);
+                let start = if path == ".." || path.starts_with("../") { "" } else { "./" };
+                field.mounts_relative(&absolute, format!("{start}{path}"));
+            }
+            mount.source = absolute;
+        }
         _ => {}
     }
     Some(mount)

@@ -1,7 +1,7 @@
 //! Typed access to a loaded Compose file, key by key, for its conversion to Docker API objects. Nothing is silently
 //! dropped: it is an error if a key is never read or a value has the wrong type.
 
-use super::Origin;
+use super::{Origin, RelativeSource};
 use crate::budget::Budget;
 use crate::key_path::shortened;
 use crate::tree::add_note;
@@ -29,6 +29,7 @@ pub(super) struct Report {
     budget: RefCell<Budget>,
     data_budget: RefCell<Budget>,
     pub(super) origins: RefCell<BTreeMap<(String, String), Origin>>,
+    pub(super) relative_sources: RefCell<BTreeMap<String, RelativeSource>>,
 }
 
 /// A value with its key path.
@@ -52,8 +53,15 @@ pub(super) struct Section<'a> {
 
 impl Report {
     pub(super) fn new() -> Report {
-        let (errors, notes, origins) = Default::default();
-        Report { errors, notes, budget: Budget::new().into(), data_budget: Budget::of(MAX_DATA_BYTES).into(), origins }
+        let (errors, notes, origins, relative_sources) = Default::default();
+        Report {
+            errors,
+            notes,
+            budget: Budget::new().into(),
+            data_budget: Budget::of(MAX_DATA_BYTES).into(),
+            origins,
+            relative_sources,
+        }
     }
 
     pub(super) fn root<'a>(&'a self, node: &'a Node) -> Field<'a> {
@@ -91,6 +99,12 @@ impl<'a> Field<'a> {
     pub(super) fn defines(&self, kind: &str, name: &str) {
         let origin = Origin { location: self.node.location.clone(), key: self.path.clone() };
         self.report.origins.borrow_mut().insert((kind.to_owned(), name.to_owned()), origin);
+    }
+
+    /// Records that this mount gives the source `absolute` as the relative `path`.
+    pub(super) fn mounts_relative(&self, absolute: &str, path: String) {
+        let origin = Origin { location: self.node.location.clone(), key: self.path.clone() };
+        self.report.relative_sources.borrow_mut().entry(absolute.to_owned()).or_insert(RelativeSource { path, origin });
     }
 
     /// Charges `weight` bytes to the stack's size limit, and returns whether they fit. Only the first charge that does

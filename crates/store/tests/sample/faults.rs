@@ -1,11 +1,13 @@
 //! Sample objects for version 5 of the golden files. Version 5 added the faults of nodes and proxies, expired copies,
-//! the mark of backups that were taken while tasks ran, and preempted tasks.
+//! the mark of backups that were taken while tasks ran, preempted tasks, stopped services and one-off commands.
 
 use super::{id, local_data};
 use model::*;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use swarmlite_store::{Object, Transaction};
+
+const ONE_OFF: OneOffTask = OneOffTask { shares_volumes: true, follows_data: true };
 
 pub(crate) fn objects() -> Vec<Object> {
     local_data::objects().into_iter().map(with_new_fields).collect()
@@ -24,6 +26,22 @@ fn add_probe_results(state: &mut RouteDnsState) {
     state.history.insert(address, AddressHistory { is_local: true, witnesses: [(443, [id('b')].into())].into() });
 }
 
+fn add_stop_and_command(service: &mut Service) {
+    let (at, start, of) = (Timestamp(97), Some(StartOrder::AfterDependencies), service.spec.name.clone());
+    service.progress.stop = Some(Box::new(ServiceStop { at, spec_version: 2, page: "Back soon".into(), start }));
+    service.progress.resumed_at = Some(at);
+    service.progress.one_off =
+        Some(Box::new(OneOffJob { of, is_attached: true, expires_at: at, is_overdue: true, task: ONE_OFF }));
+    let container = Arc::make_mut(&mut service.spec.task).container_mut().expect("the sample has a container");
+    let (path, mode) = ("/etc/app".parse().unwrap(), FileMode::try_from(0o755).unwrap());
+    container.configs.push(ConfigReference {
+        config_id: id('c'),
+        config_name: "shop_conf".parse().unwrap(),
+        target: ConfigTarget::File(FileTarget { path, uid: 0, gid: 0, mode, is_directory: true }),
+        given: DataSelection::default(),
+    });
+}
+
 fn with_new_fields(mut object: Object) -> Object {
     match &mut object {
         Object::Cluster(cluster) => {
@@ -37,7 +55,12 @@ fn with_new_fields(mut object: Object) -> Object {
             let description = Arc::make_mut(node).description.as_mut().expect("the sample has a description");
             description.last_fault = Some("the proxy stopped responding".into());
         }
-        Object::Task(task) => Arc::make_mut(task).status.cause = Some(TaskCause::Preempted),
+        Object::Service(service) => add_stop_and_command(Arc::make_mut(service)),
+        Object::Task(task) => {
+            let task = Arc::make_mut(task);
+            task.status.cause = Some(TaskCause::Preempted);
+            Arc::make_mut(task.inherited.get_or_insert_default()).one_off = Some(ONE_OFF);
+        }
         Object::Volume(volume) => {
             Arc::make_mut(volume).drill.last_success.as_mut().expect("the sample has a drill").is_live = true;
         }

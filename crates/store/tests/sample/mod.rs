@@ -320,7 +320,13 @@ pub(crate) fn task() -> Task {
 }
 
 fn target(path: &str) -> FileTarget {
-    FileTarget { path: path.parse().expect("a target"), uid: 33, gid: 34, mode: 0o440.try_into().expect("a mode") }
+    FileTarget {
+        path: path.parse().expect("a target"),
+        uid: 33,
+        gid: 34,
+        mode: 0o440.try_into().expect("a mode"),
+        is_directory: false,
+    }
 }
 
 pub(crate) fn secret() -> Secret {

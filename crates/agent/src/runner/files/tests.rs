@@ -20,7 +20,13 @@ fn directive_with(given: &[(u64, Option<&str>)], have: &[PayloadId], complete: b
     let secret = |(n, (version, signal)): (usize, &(u64, Option<&str>))| SecretReference {
         secret_id: testing::id(n as u64),
         secret_name: format!("s{n}").parse().unwrap(),
-        target: FileTarget { path: format!("s{n}").parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
+        target: FileTarget {
+            path: format!("s{n}").parse().unwrap(),
+            uid: 0,
+            gid: 0,
+            mode: FileMode::DEFAULT,
+            is_directory: false,
+        },
         given: DataSelection { version: Some(*version), signal: signal.and_then(Signal::parse), templating: None },
         variables: Default::default(),
     };
@@ -49,6 +55,7 @@ fn templated(text: &str) -> TaskDirective {
             uid: 0,
             gid: 0,
             mode: FileMode::DEFAULT,
+            is_directory: false,
         }),
         given: DataSelection { version: Some(1), signal: None, templating: Some(Templating::Golang) },
     }];

@@ -25,7 +25,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Upgrades the client's connection and relays the command's input and output over it. `permit` counts against the
 /// limit on open streams, and is held until the relay ends.
-pub(super) fn hijacked(
+pub(crate) fn hijacked(
     api: &Api,
     client: OnUpgrade,
     tunnel: ExecTunnel,

@@ -34,7 +34,7 @@ pub(super) fn render(load: &Load, snapshot: &Snapshot, now: Timestamp) -> String
         out.resources(service.usage.as_ref(), &service.reserved, service.running_tasks);
         out.value("restarts_total", "Tasks that ended unexpectedly.", counters.map_or(0, |c| c.restarts.total));
         if let Some(replicas) = stored.spec.replicas() {
-            out.value("replicas", "Desired replicas.", replicas);
+            out.value("replicas", "Desired replicas.", if stored.is_stopped() { 0 } else { replicas });
         }
         if service.traffic.is_some() {
             let help = "HTTP requests in flight to all tasks, averaged over the last few seconds.";

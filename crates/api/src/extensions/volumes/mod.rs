@@ -1,6 +1,7 @@
 //! The volumes of the whole swarm, and the operations that move, back up, restore and remove them. The documentation of
 //! `docker_api`'s module `volume` lists the routes.
 
+pub(crate) mod host_paths;
 mod node_queries;
 pub(crate) mod operations;
 pub(crate) mod plan;

@@ -34,6 +34,10 @@ pub(super) fn messages(state: &Snapshot, delta: &Delta, at_unix_ns: u64, author:
             let before = if let Some(Object::VolumeOperation(before)) = before { Some(&**before) } else { None };
             (Kind::Volume, volume::events(state, before, operation, Timestamp(at_unix_ns)))
         }
+        // A one-off command changes only by the renewals of its lease.
+        (Object::Service(job), Some(_)) if job.progress.one_off.is_some() && delta.after.is_some() => {
+            return Vec::new();
+        }
         _ => (object.kind(), vec![object_event(object, delta)]),
     };
     let nanos = i64::try_from(at_unix_ns).unwrap_or(i64::MAX);
@@ -98,6 +102,7 @@ fn service_attributes(delta: &Delta) -> BTreeMap<String, String> {
     let state = |s: &model::Service| s.current_update().map(|u| u.state.as_str().to_owned()).unwrap_or_default();
     for (name, (old, new)) in [
         ("image", both(&|s| s.spec.task.container().map_or(String::new(), |c| c.image.clone()))),
+        ("stopped", both(&|s| s.is_stopped().to_string())),
         ("replicas", both(&|s| s.spec.replicas().map_or(String::new(), |n| n.to_string()))),
         ("updatestate", both(&state)),
     ] {

@@ -3,7 +3,7 @@
 
 use super::{get, list::find_task};
 use crate::client::{ClientError, decode, escape};
-use crate::context::Context;
+use crate::context::{Context, map_write_error};
 use crate::error::CliError;
 use crate::opts;
 use crate::terminal::{self, RawModeGuard};
@@ -89,7 +89,7 @@ pub(crate) async fn run(ctx: &Context, args: ExecArgs) -> Result<(), CliError> {
         ctx.client.post(&format!("{path}/start"), &[], &start).await?;
         return Ok(());
     }
-    attach(ctx, &path, &start, args.interactive).await?;
+    attach(ctx, &path, "start", &start, args.interactive).await?;
     match exit_code(ctx, &path).await? {
         0 => Ok(()),
         code => Err(CliError::Silent(u8::try_from(code).unwrap_or(1))),
@@ -173,12 +173,19 @@ fn container_of(task: &Task) -> Option<&str> {
     Some(container.container_id.as_str()).filter(|id| has_process && !id.is_empty())
 }
 
-/// Forwards stdin and the command's output until the command exits.
-async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive: bool) -> Result<(), CliError> {
+/// Forwards stdin and the command's output until the command exits. `verb` is the endpoint below `path` that opens the
+/// streams.
+pub(super) async fn attach(
+    ctx: &Context,
+    path: &str,
+    verb: &str,
+    start: &ExecStartRequest,
+    interactive: bool,
+) -> Result<(), CliError> {
     let terminal_error = |e: std::io::Error| CliError::text(format!("failed to set up the local terminal: {e}"));
     // Subscribe before entering raw mode, so that no resize is missed.
     let mut resized = signal(SignalKind::window_change()).map_err(terminal_error)?;
-    let stream = ctx.client.hijack(&format!("{path}/start"), start).await?;
+    let stream = ctx.client.hijack(&format!("{path}/{verb}"), start).await?;
     let raw = if start.tty && interactive { Some(RawModeGuard::begin().map_err(terminal_error)?) } else { None };
     let (mut from, mut to) = tokio::io::split(stream);
     let input = async {
@@ -191,11 +198,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
     };
     let sizes = async {
         while start.tty && resized.recv().await.is_some() {
-            if let Some([rows, columns]) = terminal::size() {
-                let query = [("h", rows.to_string()), ("w", columns.to_string())];
-                // Ignore errors, because the command may already have exited.
-                let _ = ctx.client.post(&format!("{path}/resize"), &query, &serde_json::json!({})).await;
-            }
+            send_size(ctx, path).await;
         }
         std::future::pending::<()>().await;
     };
@@ -206,7 +209,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
             if n == 0 {
                 return Ok(());
             }
-            print(ctx, start.tty, &mut decoder, &chunk[..n])?;
+            print(start.tty, &mut decoder, &chunk[..n]).await?;
         }
     };
     let result = tokio::select! {
@@ -219,19 +222,34 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
     result
 }
 
+/// Gives the command's terminal the size of the local one.
+pub(super) async fn send_size(ctx: &Context, path: &str) {
+    if let Some([rows, columns]) = terminal::size() {
+        let query = [("h", rows.to_string()), ("w", columns.to_string())];
+        // Ignore errors, because the command may already have exited.
+        let _ = ctx.client.post(&format!("{path}/resize"), &query, &serde_json::json!({})).await;
+    }
+}
+
 /// Prints output: unchanged with a TTY, otherwise demultiplexed into stdout and stderr.
-fn print(ctx: &Context, tty: bool, decoder: &mut Decoder, bytes: &[u8]) -> Result<(), CliError> {
+async fn print(tty: bool, decoder: &mut Decoder, bytes: &[u8]) -> Result<(), CliError> {
     if tty {
-        return ctx.out_bytes(bytes);
+        return write(tokio::io::stdout(), bytes).await;
     }
     decoder.feed(bytes);
     while let Some(frame) = decoder.next_frame().map_err(|e| CliError::text(e.to_string()))? {
         match frame.stream {
-            From::Stderr | From::SystemErr => ctx.err_bytes(&frame.data)?,
-            _ => ctx.out_bytes(&frame.data)?,
+            From::Stderr | From::SystemErr => write(tokio::io::stderr(), &frame.data).await?,
+            _ => write(tokio::io::stdout(), &frame.data).await?,
         }
     }
     Ok(())
+}
+
+/// Writes without blocking the thread, so that a one-off command keeps its lease while the reader of its output pauses.
+async fn write(mut to: impl tokio::io::AsyncWrite + Unpin, bytes: &[u8]) -> Result<(), CliError> {
+    map_write_error(to.write_all(bytes).await)?;
+    map_write_error(to.flush().await)
 }
 
 /// Polls for the exit code, because the engine may record the exit slightly after the output ends.

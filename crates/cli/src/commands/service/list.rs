@@ -88,7 +88,8 @@ fn service_row(service: &Service) -> Row {
 fn mode_and_replicas(service: &Service) -> (&'static str, String) {
     let mode = &service.spec.mode;
     let status = service.service_status.clone().unwrap_or_default();
-    let count = format!("{}/{}", status.running_tasks, status.desired_tasks);
+    let stopped = if service.is_stopped { " (stopped)" } else { "" };
+    let count = format!("{}/{}{stopped}", status.running_tasks, status.desired_tasks);
     let done = |of: u64| format!("{count} ({}/{of} completed)", status.completed_tasks);
     match (&mode.global, &mode.replicated_job, &mode.global_job) {
         (Some(_), _, _) => ("global", count),

@@ -20,6 +20,7 @@ pub(crate) mod progress;
 mod promote;
 mod references;
 mod removal;
+mod run;
 mod spec;
 mod spec_fields;
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub(crate) use list::ls;
 
 use crate::client::{decode, escape};
 use crate::commands::plan::{self, PlanFlag};
+use crate::commands::stop::{self, Scope};
 use crate::commands::{inspect, why};
 use crate::context::{Context, each};
 use crate::error::CliError;
@@ -66,10 +68,16 @@ pub(crate) enum ServiceCommand {
     Rm(RmArgs),
     /// Revert changes to a service's configuration
     Rollback(RolloutArgs),
+    /// Run a one-off command in a new container with a service's image and settings
+    Run(run::RunArgs),
     /// Scale one or multiple replicated services
     Scale(ScaleArgs),
+    /// Start a stopped service
+    Start(stop::StartArgs),
     /// Display the resource usage and traffic of services
     Stats(super::stats::ServiceStatsArgs),
+    /// Stop a service, and keep its settings, data and ports
+    Stop(stop::StopArgs),
     /// Update a service
     Update(Box<flags::UpdateArgs>),
     /// Explain why a service's tasks are not in their desired state
@@ -150,6 +158,9 @@ pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), Cl
             ctx.line(name)
         }),
         ServiceCommand::Rollback(args) => rollback(ctx, &args).await,
+        ServiceCommand::Run(args) => run::run(ctx, args).await,
+        ServiceCommand::Start(args) => stop::start(ctx, Scope::Service, &args).await,
+        ServiceCommand::Stop(args) => stop::stop(ctx, Scope::Service, &args).await,
         ServiceCommand::Scale(args) => scale(ctx, &args).await,
         ServiceCommand::Update(args) => run_update(ctx, &args.0).await,
         ServiceCommand::Cp(args) => cp::run(ctx, args).await,
@@ -160,7 +171,7 @@ pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), Cl
     }
 }
 
-async fn get(ctx: &Context, name: &str) -> Result<Service, CliError> {
+pub(super) async fn get(ctx: &Context, name: &str) -> Result<Service, CliError> {
     Ok(ctx.client.get(&format!("/services/{}", escape(name)), &[]).await?)
 }
 

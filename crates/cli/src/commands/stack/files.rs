@@ -70,6 +70,7 @@ pub(super) async fn read(
     let directory = directory(&loaded)?;
     let (mut stack, notes) = stack::convert_with(name, &loaded, &directory, &files, builds)?;
     print_notes(ctx, &notes);
+    super::relative_mounts::replace(ctx, name, &mut stack).await?;
     if run_commands {
         super::secret_commands::run_all(&mut stack, Path::new(&directory.path), loaded.default_variables()).await?;
     }

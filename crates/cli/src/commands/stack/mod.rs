@@ -6,12 +6,14 @@ mod files;
 mod history;
 mod list;
 mod logs;
+mod relative_mounts;
 mod remove;
 mod route_check;
 mod secret_commands;
 
 use crate::client::ClientError;
 use crate::commands::LsArgs;
+use crate::commands::stop::{self, Scope};
 use crate::commands::tasks::{self, PsFlags};
 use crate::context::Context;
 use crate::error::CliError;
@@ -45,6 +47,10 @@ pub(crate) enum StackCommand {
     Rollback(deploy::RollbackArgs),
     /// List the services in the stack
     Services(ServicesArgs),
+    /// Start a stopped stack, in the order of its dependencies
+    Start(stop::StartArgs),
+    /// Stop a stack, and keep its settings, data and ports
+    Stop(stop::StopArgs),
 }
 
 /// Arguments of `stack ps`.
@@ -84,6 +90,8 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
         }
         StackCommand::Rm(args) => remove::run(ctx, &args).await,
         StackCommand::Rollback(args) => deploy::rollback(ctx, &args).await,
+        StackCommand::Start(args) => stop::start(ctx, Scope::Stack, &args).await,
+        StackCommand::Stop(args) => stop::stop(ctx, Scope::Stack, &args).await,
         StackCommand::Services(args) => {
             let filter = with_stack(&args.stack, &args.flags.filter);
             if is_empty(ctx, "/services", &filter).await? {
@@ -103,7 +111,11 @@ fn with_stack(stack: &str, filters: &[(String, String)]) -> Vec<(String, String)
 }
 
 /// Lists the objects of a stack.
-async fn list_in_stack<T: DeserializeOwned>(ctx: &Context, path: &str, stack: &str) -> Result<Vec<T>, ClientError> {
+pub(super) async fn list_in_stack<T: DeserializeOwned>(
+    ctx: &Context,
+    path: &str,
+    stack: &str,
+) -> Result<Vec<T>, ClientError> {
     ctx.client.get(path, &opts::filters_query(&with_stack(stack, &[]))).await
 }
 

@@ -6,6 +6,7 @@ mod volumes;
 
 use super::{list_in_stack, stack_name, with_stack};
 use crate::client::{ClientError, decode};
+use crate::commands::tasks::is_alive;
 use crate::commands::volume;
 use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED};
@@ -210,7 +211,7 @@ async fn confirm(ctx: &Context, stack: &str, volumes: Vec<&str>, args: &RmArgs) 
 async fn wait_for_tasks(ctx: &Context, stack: &str, remaining_services: &BTreeSet<String>) -> Result<(), CliError> {
     loop {
         let mut tasks: Vec<Task> = list_in_stack(ctx, "/tasks", stack).await?;
-        tasks.retain(|task| is_alive(&task.status.state) && !remaining_services.contains(&task.service_id));
+        tasks.retain(|task| is_alive(task) && !remaining_services.contains(&task.service_id));
         if tasks.is_empty() {
             return Ok(());
         }
@@ -229,9 +230,4 @@ async fn wait_for_tasks(ctx: &Context, stack: &str, remaining_services: &BTreeSe
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns whether a task in this state may still have a running container.
-fn is_alive(state: &str) -> bool {
-    !["complete", "shutdown", "failed", "rejected", "remove", "orphaned"].contains(&state)
 }

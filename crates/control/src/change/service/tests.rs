@@ -22,7 +22,8 @@ fn secret() -> Secret {
 
 /// Returns a privileged container spec that references a secret by this name.
 fn privileged_with_secret(secret_name: &str) -> ContainerSpec {
-    let target = FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT };
+    let target =
+        FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT, is_directory: false };
     let (secret_id, secret_name) = (id(7), secret_name.parse().unwrap());
     ContainerSpec {
         secrets: vec![SecretReference {

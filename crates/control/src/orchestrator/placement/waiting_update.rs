@@ -28,7 +28,7 @@ impl PlacementRule for OldVersion {
     ) {
         // A canary deployment restarts the stable tasks with their own spec.
         let has_canaries = context.snapshot.service(&context.service.id).is_some_and(|s| s.progress.canary.is_some());
-        if has_canaries || context.service.spec.mode.is_job() {
+        if has_canaries || context.service.holds_back_tasks() || context.service.spec.mode.is_job() {
             return;
         }
         let due: Vec<_> = slots.values().map(|slot| task_to_restart(context, slot)).collect();

@@ -41,6 +41,7 @@ fn minimal_container_omits_unset_fields() {
 fn every_field_maps_to_the_create_body() {
     let container = NewContainer {
         name: text("web.1.x"),
+        stdin_once: false,
         spec: ContainerSpec {
             registry_auth: Default::default(),
             image: text("web:1"),

@@ -36,7 +36,7 @@ fn file_set(owner: &str) -> FileSetId {
 
 fn file(path: &str, mode: u32, text: &str) -> HostFile {
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-    HostFile { path: path.into(), uid, gid, mode, data: Data::of_secret(text.as_bytes()).ok() }
+    HostFile { path: path.into(), uid, gid, mode, is_directory: false, data: Data::of_secret(text.as_bytes()).ok() }
 }
 
 fn mode(path: impl AsRef<Path>) -> u32 {

@@ -150,6 +150,10 @@ impl ProgressWatcher {
     /// Processes the state polled at `now` (time since the start).
     fn observe(&mut self, service: &Service, tasks: &[Task], nodes: &[Node], now: Duration) -> Outcome {
         self.now = now;
+        if service.is_stopped {
+            self.lines.set("", "the service is stopped".to_owned(), None);
+            return Outcome::Converged;
+        }
         if let Some(schedule) = service.spec.labels.get(labels::CRON_SCHEDULE).filter(|_| !self.runs_now) {
             let zone = service.spec.labels.get(labels::CRON_TIMEZONE).map_or("UTC", String::as_str);
             let text = format!("{schedule:?} ({zone}); the job will run at the next scheduled time");

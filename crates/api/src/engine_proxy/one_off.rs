@@ -1,0 +1,110 @@
+//! The endpoints of one-off commands. `features::one_off` describes the sequence.
+
+use crate::engine_proxy::exec::{
+    authorize, check_strings, requested_size, tunnel, unexpected_response, with_upgrade_advice,
+};
+use crate::engine_proxy::proxy::is_upgrade;
+use crate::swarm::exec::{ExecCall, ExecResponse};
+use crate::transport::reply::{Reply, empty, json_with};
+use crate::transport::request::Request;
+use crate::{Api, Permission};
+use convert::lookup;
+use docker_api::{Failure, RunRequest, ServiceCreateResponse};
+use features::one_off::{self, Command, CommandError};
+use http::StatusCode;
+use hyper::upgrade::OnUpgrade;
+use model::{AccessRole, NodeId, Service, ServiceId};
+use seams::RandExt as _;
+use store::Snapshot;
+
+/// `POST /swarmlite/services/{id}/run`
+pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    let sent: RunRequest = request.json().await?;
+    let command = Command {
+        entrypoint: sent.entrypoint,
+        args: sent.cmd,
+        env: sent.env.into_iter().map(|entry| entry.0).collect(),
+        user: sent.user,
+        dir: sent.working_dir,
+        tty: sent.tty,
+        has_input: sent.open_stdin,
+        shares_volumes: sent.shared_volumes,
+    };
+    check_strings(
+        command.entrypoint.iter().chain(&command.args).chain(&command.env).chain([&command.user, &command.dir]),
+    )?;
+    let id: ServiceId = api.deps().env.rand.id25().parse().expect("id25 returns a valid ID");
+    let mut warnings = None;
+    api.change(|state, now| match one_off::create(state, lookup::service(state, target)?, &id, &command, now) {
+        Ok((transaction, notes)) => {
+            warnings = Some(notes);
+            Ok(transaction)
+        }
+        Err(CommandError::Unsuitable(message)) => Err(Failure::bad_request(message).into()),
+        Err(CommandError::Rejected(rejection)) => Err(rejection.into()),
+    })
+    .await?;
+    Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))
+}
+
+/// `POST /swarmlite/runs/{id}/attach`: connects the client to the container, and then lets it start.
+pub(crate) async fn attach(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+    let upgrade = is_upgrade(&request.headers).then(|| request.extensions.remove::<OnUpgrade>()).flatten();
+    let client = upgrade.ok_or_else(|| Failure::bad_request("the request needs the header `Upgrade: tcp`"))?;
+    // An unread body would become the start of the command's input.
+    request.bytes().await?;
+    let (node, container, tty) = find_container(api, &request, id).await?;
+    let attached = api.exec(node.clone(), ExecCall::Attach { container }).await;
+    let attached = attached.map_err(|error| with_upgrade_advice(api, &node, "run one-off commands", error))?;
+    let ExecResponse::Started(Some(streams)) = attached else { return Err(unexpected_response()) };
+    api.change(|state, now| Ok(one_off::renew(unattached(job(state, id)?)?, true, now))).await?;
+    Ok(tunnel::hijacked(api, client, streams, tty, request.stream_permit.take()))
+}
+
+/// `POST /swarmlite/runs/{id}/renew`
+pub(crate) async fn renew(api: &Api, request: Request, id: &str) -> Result<Reply, Failure> {
+    job(&api.read(&request).await?, id)?;
+    api.change(|state, now| Ok(one_off::renew(job(state, id)?, false, now))).await?;
+    Ok(empty())
+}
+
+/// `POST /swarmlite/runs/{id}/resize`
+pub(crate) async fn resize(api: &Api, request: Request, id: &str) -> Result<Reply, Failure> {
+    let (node, container, _) = find_container(api, &request, id).await?;
+    api.exec(node, ExecCall::ResizeContainer { container, size: requested_size(&request)? }).await?;
+    Ok(empty())
+}
+
+fn job<'a>(state: &'a Snapshot, id: &str) -> Result<&'a Service, Failure> {
+    let found = id.parse().ok().and_then(|id| state.service(&id)).filter(|job| job.progress.one_off.is_some());
+    found.map(AsRef::as_ref).ok_or_else(|| Failure::new(404, format_args!("one-off command {id:.64} not found")))
+}
+
+fn unattached(job: &Service) -> Result<&Service, Failure> {
+    let taken = || Failure::new(409, format_args!("one-off command {} already has a client", job.spec.name));
+    job.holds_back_tasks().then_some(job).ok_or_else(taken)
+}
+
+/// Returns the node and the ID of the job's container, and whether it has a terminal.
+async fn find_container(api: &Api, request: &Request, id: &str) -> Result<(NodeId, String, bool), Failure> {
+    let state = api.read(request).await?;
+    let job = job(&state, id)?;
+    if let Some(grant) = api.grant() {
+        let allowed = Permission::Role(AccessRole::Deploy).check(grant, || "use a one-off command".to_owned());
+        allowed.map_err(|denial| api.denied(&denial))?;
+    }
+    // A second client would end the input of the first when it disconnects.
+    if is_upgrade(&request.headers) {
+        unattached(job)?;
+    }
+    let mut tasks = state.tasks_of_service(&job.id).filter(|task| task.is_active());
+    let found = tasks.find_map(|task| Some((task.node_id.clone()?, task.status.container.as_ref()?.id.clone())));
+    let (node, container) = found.ok_or_else(|| {
+        Failure::new(
+            409,
+            format_args!("one-off command {} has no container; wait until its task is ready", job.spec.name),
+        )
+    })?;
+    authorize(api, &node, &container, false).await?;
+    Ok((node, container, job.spec.task.container().is_some_and(|container| container.tty)))
+}

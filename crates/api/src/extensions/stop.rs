@@ -1,0 +1,68 @@
+//! The endpoints that stop a service or a stack, and start it again.
+
+use crate::Api;
+use crate::transport::reply::{Reply, empty};
+use crate::transport::request::Request;
+use control::change::stop;
+use convert::lookup;
+use docker_api::{Failure, StopRequest};
+use model::limits::MAINTENANCE_PAGE_BYTES_MAX;
+use model::{Service, StartOrder};
+use store::Snapshot;
+
+/// The name in a request's path.
+#[derive(Clone, Copy)]
+pub(crate) enum StopTarget<'a> {
+    Service(&'a str),
+    Stack(&'a str),
+}
+
+/// `POST /swarmlite/services/{id}/stop` and `POST /swarmlite/stacks/{id}/stop`
+pub(crate) async fn stop(api: &Api, mut request: Request, target: StopTarget<'_>) -> Result<Reply, Failure> {
+    let StopRequest { page } = request.json().await?;
+    if page.as_ref().is_some_and(|page| page.len() > MAINTENANCE_PAGE_BYTES_MAX) {
+        return Err(Failure::bad_request(format_args!(
+            "the maintenance page is larger than {} KiB; load its images and fonts from another host",
+            MAINTENANCE_PAGE_BYTES_MAX >> 10
+        )));
+    }
+    require_visible(api, &request, target).await?;
+    api.change(|state, now| Ok(stop::stop(state, &services(state, target)?, page.as_deref(), now)?)).await?;
+    Ok(empty())
+}
+
+/// `POST /swarmlite/services/{id}/start` and `POST /swarmlite/stacks/{id}/start`
+pub(crate) async fn start(api: &Api, request: Request, target: StopTarget<'_>) -> Result<Reply, Failure> {
+    let order = match target {
+        StopTarget::Service(_) => StartOrder::Immediate,
+        StopTarget::Stack(_) => StartOrder::AfterDependencies,
+    };
+    require_visible(api, &request, target).await?;
+    api.change(|state, now| {
+        let services = services(state, target)?;
+        let mut stopped = services.iter().filter(|service| service.is_stopped());
+        if let Some(service) = stopped.find(|service| features::one_off::has_data_of(state, service)) {
+            let reason = "a one-off command uses its data; wait for the command, or end it with `swarmlite service rm`";
+            return Err(Failure::new(409, format_args!("cannot start service {}: {reason}", service.spec.name)).into());
+        }
+        Ok(stop::start(&services, order, now))
+    })
+    .await?;
+    Ok(empty())
+}
+
+/// Fails unless the client sees the target. A request that changes nothing would otherwise reveal that it exists.
+async fn require_visible(api: &Api, request: &Request, target: StopTarget<'_>) -> Result<(), Failure> {
+    services(&api.read(request).await?, target).map(drop)
+}
+
+fn services<'a>(state: &'a Snapshot, target: StopTarget<'a>) -> Result<Vec<&'a Service>, Failure> {
+    match target {
+        StopTarget::Service(name) => Ok(vec![lookup::service(state, name)?]),
+        StopTarget::Stack(name) => {
+            Some(Vec::from_iter(stop::services_of(state, name))).filter(|found| !found.is_empty()).ok_or_else(|| {
+                Failure::new(404, format_args!("stack {name:.128} not found; `swarmlite stack ls` lists the stacks"))
+            })
+        }
+    }
+}

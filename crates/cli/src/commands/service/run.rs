@@ -1,0 +1,202 @@
+//! The `service run` command, which runs a one-off command. `features::one_off` describes the sequence.
+
+use super::exec;
+use crate::client::{ClientError, decode, escape};
+use crate::commands::plan::{self, PlanFlag};
+use crate::commands::tasks::is_alive;
+use crate::context::Context;
+use crate::error::{CliError, EXIT_INTERRUPTED};
+use crate::{opts, terminal};
+use clap::Args;
+use docker_api::{ExecStartRequest, RunRequest, Secret, ServiceCreateResponse, Task};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between two renewals of the lease. It must be well below the grace period after its expiry.
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a node may take to be chosen and to pull the image.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the exit code may take to reach the managers after the output has ended.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The shell's exit code for SIGTERM.
+const EXIT_TERMINATED: u8 = 143;
+
+/// Arguments of `service run`.
+#[derive(Args, Debug)]
+#[command(override_usage = "swarmlite service run [OPTIONS] SERVICE [COMMAND] [ARG...]")]
+pub(crate) struct RunArgs {
+    /// Replace the entrypoint of the service or its image
+    #[arg(long, value_name = "command")]
+    entrypoint: Option<String>,
+    /// Set environment variables
+    #[arg(short, long, value_name = "list", value_parser = opts::env)]
+    env: Vec<String>,
+    /// Send STDIN to the command
+    #[arg(short, long)]
+    interactive: bool,
+    #[command(flatten)]
+    plan: PlanFlag,
+    /// Accepted as in `docker compose run`; the container is always removed
+    #[arg(long = "rm", hide = true)]
+    _remove: bool,
+    /// Also mount the volumes that running tasks write to (two writers can corrupt a database)
+    #[arg(long)]
+    shared_volumes: bool,
+    /// Allocate a pseudo-TTY
+    #[arg(short, long)]
+    tty: bool,
+    /// Username or UID (format: "<name|uid>[:<group|gid>]")
+    #[arg(short, long, value_name = "string")]
+    user: Option<String>,
+    /// Working directory inside the container
+    #[arg(short, long, value_name = "string")]
+    workdir: Option<String>,
+    /// Service name or ID, followed by the command (default: the service's own)
+    #[arg(required = true, num_args = 1.., trailing_var_arg = true, value_name = "SERVICE")]
+    words: Vec<String>,
+}
+
+/// The job of a running command.
+struct Job<'a> {
+    ctx: &'a Context,
+    id: String,
+}
+
+/// Runs the command and exits with its exit code.
+pub(super) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
+    let Some((service, command)) = args.words.split_first() else {
+        return Err(CliError::text("a service is required"));
+    };
+    if args.tty && args.interactive && !terminal::stdin_is_terminal() {
+        return Err(CliError::text("the input device is not a TTY"));
+    }
+    let entrypoint = match args.entrypoint.as_deref() {
+        None => Vec::new(),
+        // As in Docker, this removes the image's entrypoint.
+        Some("") => vec![String::new()],
+        Some(text) => opts::words(text).map_err(|reason| CliError::text(format!("invalid --entrypoint: {reason}")))?,
+    };
+    let request = RunRequest {
+        entrypoint,
+        cmd: command.strip_prefix(&["--".to_owned()]).unwrap_or(command).to_vec(),
+        env: args.env.into_iter().map(Secret).collect(),
+        user: args.user.unwrap_or_default(),
+        working_dir: args.workdir.unwrap_or_default(),
+        tty: args.tty,
+        open_stdin: args.interactive,
+        shared_volumes: args.shared_volumes,
+    };
+    let path = format!("/swarmlite/services/{}/run", escape(service));
+    if args.plan.plan {
+        return plan::post(ctx, &path, &[], &request, &[]).await;
+    }
+    let listen = |kind| signal(kind).map_err(|error| CliError::text(format!("failed to handle signals: {error}")));
+    let (mut interrupted, mut terminated) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let created: ServiceCreateResponse =
+        decode(&format!("POST {path}"), &ctx.client.post(&path, &[], &request).await?)?;
+    created.warnings.iter().flatten().for_each(|note| ctx.note(format_args!("Note: {note}")));
+    let job = Job { ctx, id: created.id };
+    let result = tokio::select! {
+        biased;
+        _ = interrupted.recv() => Err(CliError::Silent(EXIT_INTERRUPTED)),
+        _ = terminated.recv() => Err(CliError::Silent(EXIT_TERMINATED)),
+        result = job.follow(&request) => result,
+        error = job.keep_lease() => Err(error),
+    };
+    match ctx.client.delete(&format!("/services/{}", job.id), &[]).await {
+        Ok(()) | Err(ClientError::Daemon { status: 404, .. }) => {}
+        Err(error) => ctx.note(format_args!("Note: the swarm removes the command's container later: {error}")),
+    }
+    result
+}
+
+fn removed() -> CliError {
+    CliError::text("the command was removed before it ended, by another user or because this client was out of reach")
+}
+
+fn has_ended(task: &Task) -> bool {
+    !is_alive(task) || matches!(task.desired_state.as_str(), "shutdown" | "remove")
+}
+
+/// Returns the result of a task that has ended.
+fn outcome(task: &Task) -> Result<(), CliError> {
+    let (status, code) = (&task.status, task.status.container_status.as_ref().map_or(0, |c| c.exit_code));
+    let reason = if status.err.is_empty() { "its node was drained or lost" } else { &status.err };
+    match (status.state.as_str(), u8::try_from(code)) {
+        ("complete", _) => Ok(()),
+        // From 126 on, the code comes from the engine or a signal, and the output may not explain it.
+        ("failed", Ok(code @ (1..126 | 255))) => Err(CliError::Silent(code)),
+        ("failed", Ok(code @ 126..)) => Err(CliError::WithCode { code, message: reason.to_owned() }),
+        _ => Err(CliError::text(format!("the command did not complete: {reason}"))),
+    }
+}
+
+// === impl Job ===
+
+impl Job<'_> {
+    fn path(&self) -> String {
+        format!("/swarmlite/runs/{}", self.id)
+    }
+
+    /// Starts the command, and relays its streams until it ends.
+    async fn follow(&self, request: &RunRequest) -> Result<(), CliError> {
+        let ready = timeout(START_TIMEOUT, self.wait_for(|task| task.status.state == "ready")).await;
+        let late =
+            |_| CliError::text(format!("the command did not start within {} minutes", START_TIMEOUT.as_secs() / 60));
+        let task = ready.map_err(late)??;
+        if has_ended(&task) {
+            return outcome(&task);
+        }
+        let (path, start) = (self.path(), ExecStartRequest { tty: request.tty, ..ExecStartRequest::default() });
+        // The streams of a container that never starts stay open.
+        let start_failure = async {
+            let task = self.wait_for(|task| task.status.state == "running").await.ok()?;
+            if request.tty {
+                exec::send_size(self.ctx, &path).await;
+            }
+            let has_exited = task.status.container_status.as_ref().is_some_and(|container| container.exit_code != 0);
+            (has_ended(&task) && task.status.state != "complete" && !has_exited).then_some(task)
+        };
+        tokio::select! {
+            biased;
+            relayed = exec::attach(self.ctx, &path, "attach", &start, request.open_stdin) => relayed?,
+            Some(task) = start_failure => return outcome(&task),
+        }
+        let lost =
+            |_| CliError::text("the connection to the command ended while it was running, so the command is stopped");
+        outcome(&timeout(EXIT_TIMEOUT, self.wait_for(|_| false)).await.map_err(lost)??)
+    }
+
+    /// Returns the job's task once it is accepted or has ended. Prints the reasons for a wait.
+    async fn wait_for(&self, accepts: impl Fn(&Task) -> bool) -> Result<Task, CliError> {
+        let (filter, mut printed) = (opts::filters_query(&[("service".to_owned(), self.id.clone())]), String::new());
+        loop {
+            match self.ctx.client.get::<Vec<Task>>("/tasks", &filter).await.map(|mut tasks| tasks.pop()) {
+                Ok(Some(task)) if accepts(&task) || has_ended(&task) => return Ok(task),
+                Ok(Some(task)) if !task.status.err.is_empty() && task.status.err != printed => {
+                    printed = task.status.err;
+                    self.ctx.note(format_args!("Waiting: {printed}"));
+                }
+                // The managers may be electing a leader.
+                Ok(_) | Err(ClientError::Daemon { status: 500.., .. }) => {}
+                Err(ClientError::Daemon { status: 404, .. }) => return Err(removed()),
+                Err(error) => return Err(error.into()),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Renews the lease until the job is gone. The lease outlasts other errors.
+    async fn keep_lease(&self) -> CliError {
+        loop {
+            sleep(RENEW_INTERVAL).await;
+            let (path, body) = (format!("{}/renew", self.path()), serde_json::json!({}));
+            let renewed = timeout(RENEW_INTERVAL, self.ctx.client.post(&path, &[], &body)).await;
+            if let Ok(Err(ClientError::Daemon { status: 404, .. })) = renewed {
+                return removed();
+            }
+        }
+    }
+}

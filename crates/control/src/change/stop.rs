@@ -1,0 +1,75 @@
+//! Requests to stop services, and to start them again. `orchestrator::stop` carries them out.
+
+use super::Rejection;
+use super::stack_copy::is_in_stack;
+use model::{Feature, STACK_LABEL, Service, ServiceStop, StartOrder, Timestamp};
+use store::{Snapshot, Transaction};
+
+/// Returns the services that stop and start with a stack. Its one-off commands go on.
+pub fn services_of<'a>(state: &'a Snapshot, stack: &'a str) -> impl Iterator<Item = &'a Service> {
+    let all = state.services().map(AsRef::as_ref);
+    all.filter(move |service| is_in_stack(&service.spec.labels, stack) && service.progress.one_off.is_none())
+}
+
+/// Stops services. A `page` also replaces the maintenance page of those that are already stopped.
+///
+/// # Errors
+/// Fails for a one-off command, or if a manager would run the services anyway.
+pub fn stop(
+    state: &Snapshot,
+    services: &[&Service],
+    page: Option<&str>,
+    now: Timestamp,
+) -> Result<Transaction, Rejection> {
+    if let Some(manager) = state.manager_without(Feature::ServiceStops) {
+        return Err(Rejection::UpgradeRequired(Feature::ServiceStops.missing_on(manager)));
+    }
+    let mut tx = Transaction::new(now);
+    for &service in services {
+        if service.progress.one_off.is_some() {
+            return Err(Rejection::OneOff(service.spec.name.clone()));
+        }
+        let mut stopped = service.clone();
+        let stop = stopped.progress.stop.get_or_insert_with(|| new_stop(service, now));
+        stop.start = None;
+        if let Some(page) = page.filter(|_| service.spec.has_routes()) {
+            page.clone_into(&mut stop.page);
+        }
+        stopped.progress.rebalance = None;
+        if stopped != *service {
+            tx.update(stopped);
+        }
+    }
+    Ok(tx)
+}
+
+/// Starts those of the services that are stopped.
+pub fn start(services: &[&Service], order: StartOrder, now: Timestamp) -> Transaction {
+    let mut tx = Transaction::new(now);
+    for &service in services {
+        let mut started = service.clone();
+        if let Some(stop) = started.progress.stop.as_mut().filter(|stop| stop.start != Some(order)) {
+            stop.start = Some(order);
+            started.progress.resumed_at = Some(now);
+            tx.update(started);
+        }
+    }
+    tx
+}
+
+/// Stops a new service if all other services of its stack are stopped.
+pub(super) fn follow_stack(state: &Snapshot, service: &mut Service, now: Timestamp) {
+    let Some(stack) = service.spec.labels.get(STACK_LABEL) else { return };
+    if services_of(state, stack).next().is_some_and(Service::is_stopped)
+        && services_of(state, stack).all(Service::is_stopped)
+    {
+        let mut stop = new_stop(service, now);
+        let pages = services_of(state, stack).filter_map(|other| Some(&other.progress.stop.as_ref()?.page));
+        stop.page = pages.max().filter(|_| service.spec.has_routes()).cloned().unwrap_or_default();
+        service.progress.stop = Some(stop);
+    }
+}
+
+fn new_stop(service: &Service, at: Timestamp) -> Box<ServiceStop> {
+    Box::new(ServiceStop { at, spec_version: service.spec_version, page: String::new(), start: None })
+}

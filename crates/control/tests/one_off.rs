@@ -1,0 +1,60 @@
+//! Tests the job of a one-off command: its start, its volumes and its lease.
+use crate::common::*;
+use crate::stop::stop;
+use crate::volume_holds::database;
+use crate::volumes::hosts;
+use features::one_off::{self, Command};
+use model::*;
+
+fn create(world: &mut World, service: &ServiceId, shares_volumes: bool) -> (ServiceId, Vec<String>) {
+    let (id, command) = (world.id().parse().unwrap(), Command { shares_volumes, ..Command::default() });
+    let (tx, notes) = one_off::create(&world.snapshot(), &world.service(service), &id, &command, world.now).unwrap();
+    world.apply(&tx).unwrap();
+    world.run();
+    (id, notes)
+}
+
+fn attach(world: &mut World, job: &ServiceId) {
+    world.apply(&one_off::renew(&world.service(job), true, world.now)).unwrap();
+    world.run();
+}
+
+// Promise: service-run, S50
+#[test]
+fn command_runs_only_while_it_has_a_client() {
+    let mut world = World::with_nodes(1);
+    let web = world.create_service_with("web", 0, image("v1"), |spec| spec.endpoint = Some(host_port(80)));
+    let (job, _) = create(&mut world, &web, false);
+    world.run_for(SECOND * 10);
+    assert!(world.running(&job).is_empty());
+    attach(&mut world, &job);
+    assert!(world.running(&job)[0].host_ports.is_empty());
+
+    // The client could not renew its lease while the swarm had no leader.
+    world.pass(SECOND * 3600);
+    world.change_leader();
+    world.run_for(SECOND * 5);
+    world.apply(&one_off::renew(&world.service(&job), false, world.now)).unwrap();
+    world.run_for(SECOND * 30);
+    assert_eq!(world.running(&job).len(), 1);
+
+    world.run_for(SECOND * 30);
+    assert!(world.snapshot().service(&job).is_none() && world.tasks(&job).is_empty());
+}
+
+// Promise: service-run
+#[test]
+fn command_mounts_a_written_volume_only_on_request() {
+    for (is_stopped, shares, mounts) in [(false, false, 0), (false, true, 1), (true, false, 1)] {
+        let (mut world, db, _) = database();
+        if is_stopped {
+            stop(&mut world, &[&db]);
+            world.settle();
+        }
+        let (job, notes) = create(&mut world, &db, shares);
+        attach(&mut world, &job);
+        assert_eq!((world.running(&job)[0].spec.container().unwrap().mounts.len(), notes.len()), (mounts, 1 - mounts));
+        assert_eq!(hosts(&world, &job) == "a", mounts == 1);
+        assert_eq!(one_off::has_data_of(&world.snapshot(), &world.service(&db)), is_stopped);
+    }
+}

@@ -1,0 +1,44 @@
+//! Removes the configs of relative mounts once no version of the stack needs them. Each content has its own config, so
+//! that a rollback finds the files of its version.
+
+use super::{DeploySteps, Deployment, DeploymentRecord};
+use crate::error::CommandError;
+use compact::Collect;
+use docker_api::client::filters_query;
+use docker_api::{SecretOrConfig, Service};
+use labels::RELATIVE_MOUNT;
+use stack::STACK_LABEL;
+
+impl Deployment<'_> {
+    /// Returns the existing configs of relative mounts, if the deployment adds another one.
+    pub(super) async fn earlier_files(&self, steps: &DeploySteps<'_>) -> Result<Vec<SecretOrConfig>, CommandError> {
+        if !steps.files.iter().any(|(_, file, existing)| existing.is_none() && file.labels.contains_key(RELATIVE_MOUNT))
+        {
+            return Ok(Vec::new());
+        }
+        let filters = [self.stack_filter(), ("label".to_owned(), RELATIVE_MOUNT.to_owned())];
+        Ok(self.ctx.client().get("/configs", &filters_query(&filters)).await?)
+    }
+
+    /// Removes those of the configs to which neither the stack nor one of its services can roll back.
+    pub(super) async fn remove_unused_files(&self, configs: Vec<SecretOrConfig>) -> Result<(), CommandError> {
+        if configs.is_empty() {
+            return Ok(());
+        }
+        let record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
+        let services: Vec<Service> = self.ctx.client().get("/services", &filters_query(&[self.stack_filter()])).await?;
+        let recorded = record.versions.iter().flat_map(|version| &version.specs.services);
+        let live = services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
+        let references =
+            recorded.chain(live).flat_map(|spec| &spec.task_template.container_spec).flat_map(|c| &c.configs);
+        let used = references.map(|reference| &reference.config_name).collect_set();
+        for config in configs.iter().filter(|config| !used.contains(&config.spec.name)) {
+            self.ctx.client().delete(&format!("/configs/{}", config.id), &[]).await?;
+        }
+        Ok(())
+    }
+
+    fn stack_filter(&self) -> (String, String) {
+        ("label".to_owned(), format!("{STACK_LABEL}={}", self.stack))
+    }
+}

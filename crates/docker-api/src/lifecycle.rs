@@ -1,0 +1,32 @@
+//! The bodies of the requests that stop services and run one-off commands.
+
+use crate::Secret;
+use crate::go::omit;
+
+bodies! {
+    /// A request to stop a service or a stack.
+    pub struct StopRequest {
+        /// The HTML with which the routes answer. Empty selects the default page, and `null` keeps the current one.
+        "Page" page: Option<String>, "omit";
+    }
+
+    /// A request to run a one-off command. An empty field keeps the service's setting.
+    pub struct RunRequest {
+        /// The entrypoint. It also drops the service's arguments.
+        "Entrypoint" entrypoint: Vec<String>, "omit";
+        /// The command and its arguments.
+        "Cmd" cmd: Vec<String>, "omit";
+        /// Additional `NAME=value` entries.
+        "Env" env: Vec<Secret>, "omit";
+        /// The user.
+        "User" user: String, "omit";
+        /// The working directory.
+        "WorkingDir" working_dir: String, "omit";
+        /// Whether the container has a terminal.
+        "Tty" tty: bool;
+        /// Whether it reads the client's input.
+        "OpenStdin" open_stdin: bool;
+        /// Whether it also mounts the data that running tasks write to.
+        "SharedVolumes" shared_volumes: bool;
+    }
+}

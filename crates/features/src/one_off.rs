@@ -1,0 +1,256 @@
+//! One-off commands (`service run`). A command is a temporary job that is derived from a service, so it is scheduled,
+//! supplied with secrets and checked against grants and stack copies like any service.
+//!
+//! The job's container is created, but held back until the client has attached to it, so no output is lost. The client
+//! renews a lease, reads the exit code from the task, and removes the job. `control::orchestrator::one_off` removes the
+//! job of a client that has disappeared.
+
+use control::autoscale::can_sleep;
+use control::change::{Rejection, service};
+use control::orchestrator::one_off::LEASE;
+use control::volume_location::{Evidence, observe};
+use model::{
+    ContainerSpec, Feature, Healthcheck, LogDriver, Mode, Mount, MountKind, NodeId, OneOffJob, OneOffTask,
+    RestartCondition, RestartPolicy, STACK_LABEL, Service, ServiceId, ServiceName, ServiceSpec, Task, TaskSpec,
+    TemplateValue, Timestamp, limits,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::{Change, Object, Snapshot, Transaction};
+
+/// The number of characters of the job's ID that its name ends with.
+const NAME_ID_CHARS: usize = 6;
+
+/// What a one-off command changes in its service's container. An empty value changes nothing.
+#[derive(Clone, Default)]
+pub struct Command {
+    /// Replaces the entrypoint, and drops the service's arguments.
+    pub entrypoint: Vec<String>,
+    /// Replaces the arguments.
+    pub args: Vec<String>,
+    /// Additional `NAME=value` entries.
+    pub env: Vec<String>,
+    /// The user.
+    pub user: String,
+    /// The working directory.
+    pub dir: String,
+    /// Whether the container has a terminal.
+    pub tty: bool,
+    /// Whether it reads the client's input.
+    pub has_input: bool,
+    /// Whether it also mounts the data that other tasks write to.
+    pub shares_volumes: bool,
+}
+
+/// The reason why a command cannot run.
+#[derive(Debug)]
+pub enum CommandError {
+    /// The service is unsuitable, as the message explains.
+    Unsuitable(String),
+    /// The swarm rejects the job.
+    Rejected(Rejection),
+}
+
+/// Returns the transaction that creates the job with this ID, and a note for each mount that the job lacks.
+///
+/// # Errors
+/// Fails if the service runs no container, or if the swarm would reject the job.
+pub fn create(
+    state: &Snapshot,
+    source: &Service,
+    id: &ServiceId,
+    command: &Command,
+    now: Timestamp,
+) -> Result<(Transaction, Vec<String>), CommandError> {
+    if let Some(manager) = state.manager_without(Feature::OneOffCommands) {
+        return Err(CommandError::Rejected(Rejection::UpgradeRequired(Feature::OneOffCommands.missing_on(manager))));
+    }
+    let spec = source.active_canary().map_or(source.effective_spec(), |canary| &canary.stable);
+    let unsuitable =
+        |reason: String| CommandError::Unsuitable(format!("cannot run a command of service {}: {reason}", spec.name));
+    let mut container = first_replica(source, spec).map_err(unsuitable)?;
+    command.apply(&mut container);
+    let notes = if command.shares_volumes { Vec::new() } else { omit_written_data(state, &mut container) };
+    let mut task = isolated(&spec.task, container);
+    let home = data_node(state, source, &task);
+    let constraint = home.as_ref().and_then(|node| format!("node.id=={node}").parse::<model::Constraint>().ok());
+    task.placement.get_or_insert_default().constraints.extend(constraint);
+    let name = job_name(&spec.name, id).map_err(|error| unsuitable(error.to_string()))?;
+    let (mut tx, mut job) =
+        service::build(state, id.clone(), job_spec(name, spec, task), now).map_err(CommandError::Rejected)?;
+    job.progress.one_off = Some(Box::new(OneOffJob {
+        of: spec.name.clone(),
+        is_attached: false,
+        expires_at: now.plus(LEASE),
+        is_overdue: false,
+        task: OneOffTask { shares_volumes: command.shares_volumes, follows_data: home.is_some() },
+    }));
+    tx.create(job);
+    Ok((tx, notes))
+}
+
+/// Renews the job's lease once half of it has passed. With `attaches`, also lets its container start.
+pub fn renew(job: &Service, attaches: bool, now: Timestamp) -> Transaction {
+    let (mut tx, mut renewed) = (Transaction::new(now), job.clone());
+    let is_due = |state: &OneOffJob| attaches || state.is_overdue || state.expires_at.since(now) < LEASE / 2;
+    if let Some(state) = renewed.progress.one_off.as_mut().filter(|state| is_due(state)) {
+        (state.expires_at, state.is_overdue) = (now.plus(LEASE), false);
+        state.is_attached |= attaches;
+        tx.update(renewed);
+    }
+    tx
+}
+
+/// Returns true for a transaction of [`renew`], which the audit log omits.
+pub fn is_renewal(state: &Snapshot, tx: &Transaction) -> bool {
+    matches!(&tx.changes[..], [Change::Put(Object::Service(job))]
+        if job.progress.one_off.is_some() && state.service(&job.id).is_some_and(|old| old.spec == job.spec))
+}
+
+fn job_name(service: &ServiceName, id: &ServiceId) -> Result<ServiceName, model::InvalidServiceName> {
+    let suffix = format!("-run-{:.NAME_ID_CHARS$}", id.as_str());
+    format!("{:.*}{suffix}", limits::SERVICE_NAME_CHARS_MAX - suffix.len(), service.as_str()).parse()
+}
+
+/// Returns the container with the template values of the service's first replica. The node fills in the others.
+fn first_replica(source: &Service, spec: &ServiceSpec) -> Result<ContainerSpec, String> {
+    let container = spec.task.container().ok_or("it runs a plugin instead of a container")?;
+    let value = |value: &TemplateValue| -> Result<String, String> {
+        Ok(match value {
+            TemplateValue::ServiceId => source.id.as_str(),
+            TemplateValue::ServiceName => spec.name.as_str(),
+            TemplateValue::ServiceLabel(key) | TemplateValue::RequiredServiceLabel(key) => {
+                spec.labels.get(key).map_or("", String::as_str)
+            }
+            TemplateValue::TaskSlot if spec.replicas().is_some() => "1",
+            TemplateValue::TaskSlot => "{{.Task.Slot}}",
+            TemplateValue::TaskId => "{{.Task.ID}}",
+            TemplateValue::TaskName => "{{.Task.Name}}",
+            TemplateValue::NodeId => "{{.Node.ID}}",
+            TemplateValue::NodeHostname => "{{.Node.Hostname}}",
+            TemplateValue::NodeOs => "{{.Node.Platform.OS}}",
+            TemplateValue::NodeArchitecture => "{{.Node.Platform.Architecture}}",
+            TemplateValue::Env(_) | TemplateValue::Secret(_) | TemplateValue::Config(_) => "",
+        }
+        .to_owned())
+    };
+    container.expanded(value).map(std::borrow::Cow::into_owned).map_err(|error| error.to_string())
+}
+
+/// Returns true if the service writes to the source of the mount.
+fn writes(service: &Service, mount: &Mount) -> bool {
+    service.specs().any(|spec| match mount.kind {
+        MountKind::Bind => spec.task.data_binds().any(|path| path == mount.source),
+        MountKind::Volume if !mount.source.is_empty() => first_replica(service, spec).is_ok_and(|other| {
+            other.mounts.iter().any(|own| (own.kind, &own.source) == (mount.kind, &mount.source) && !own.read_only)
+        }),
+        _ => false,
+    })
+}
+
+/// Returns true if a command has data of the service to itself, and so keeps the service from starting.
+pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
+    state
+        .services()
+        .filter(|job| job.progress.one_off.as_ref().is_some_and(|job| !job.task.shares_volumes))
+        .any(|job| job.spec.task.container().is_some_and(|own| own.mounts.iter().any(|mount| writes(service, mount))))
+}
+
+/// Removes the mounts of data that a task writes to, or may at any moment, and describes each.
+fn omit_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<String> {
+    let runs = |service: &Service| {
+        let is_live =
+            |task: &Arc<Task>| !(task.status.state.is_terminal() || service.is_stopped() && task.is_held_back());
+        can_sleep(&service.spec) && !service.is_stopped() || state.tasks_of_service(&service.id).any(is_live)
+    };
+    let is_written = |mount: &mut Mount| state.services().any(|service| runs(service) && writes(service, mount));
+    let describe = |Mount { source, target, .. }: Mount| {
+        format!(
+            "{source} is not mounted at {target}, because a task or another command writes to it, so what this \
+             command writes there is discarded; stop that writer first, or add --shared-volumes"
+        )
+    };
+    container.mounts.extract_if(.., is_written).map(describe).collect()
+}
+
+/// Returns the node on which the service's first replica has the data that the task mounts.
+fn data_node(state: &Snapshot, source: &Service, task: &TaskSpec) -> Option<NodeId> {
+    let mounts = &task.container()?.mounts;
+    let mut volumes = source.local_mounts(1).filter(|own| mounts.iter().any(|mount| mount.source == own.name.as_str()));
+    let recorded = volumes.find_map(|mount| {
+        let volume = observe(state, &mount.name, Evidence::Assigned);
+        volume
+            .copy_of(&source.spec.name)
+            .filter(|_| mount.is_pinned_in(&source.spec.mode))
+            .map(|copy| copy.node.clone())
+    });
+    let is_local = task.has_local_volumes() || mounts.iter().any(|mount| mount.kind == MountKind::Bind);
+    let assigned = state.tasks_of_service(&source.id).filter(|task| is_local && task.node_id.is_some());
+    let rank = |task: &&Arc<Task>| (task.should_run(), std::cmp::Reverse(task.slot), task.meta.created_at);
+    recorded.or_else(|| assigned.max_by_key(rank)?.node_id.clone())
+}
+
+/// Returns a task that runs once, under none of the names through which the service receives connections.
+fn isolated(original: &TaskSpec, mut container: ContainerSpec) -> TaskSpec {
+    container.hostname.clear();
+    container.labels.retain(|label, _| label == STACK_LABEL);
+    container.healthcheck = Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() });
+    let mut task = TaskSpec {
+        runtime: container.into(),
+        restart: Some(RestartPolicy { condition: Some(RestartCondition::None), ..RestartPolicy::default() }),
+        // The output may be a dump or a console session, which belongs to the client alone.
+        log_driver: Some(LogDriver { name: "none".into(), options: BTreeMap::new() }),
+        ..original.clone()
+    };
+    task.networks.iter_mut().for_each(|network| network.aliases.clear());
+    // The service's own task may hold the only place that the node has for such a reservation.
+    task.resources.iter_mut().for_each(|resources| resources.reservations = None);
+    task
+}
+
+fn job_spec(name: ServiceName, original: &ServiceSpec, task: TaskSpec) -> ServiceSpec {
+    let mut labels = original.labels.clone();
+    labels.retain(|label, _| label == STACK_LABEL);
+    ServiceSpec {
+        name,
+        labels,
+        task: Arc::new(task),
+        mode: Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 },
+        update: None,
+        rollback: None,
+        endpoint: None,
+        cron: None,
+        backoff: Default::default(),
+        prefer_local: false,
+        shutdown_delay: Some(std::time::Duration::ZERO),
+        after: BTreeMap::new(),
+        routes: Vec::new(),
+        has_traefik_routes: false,
+        route_limits: Default::default(),
+    }
+}
+
+// === impl Command ===
+
+impl Command {
+    fn apply(&self, container: &mut ContainerSpec) {
+        if !self.entrypoint.is_empty() {
+            container.command.clone_from(&self.entrypoint);
+        }
+        if !self.entrypoint.is_empty() || !self.args.is_empty() {
+            container.args.clone_from(&self.args);
+        }
+        for entry in &self.env {
+            let name = entry.split('=').next().unwrap_or_default();
+            container.env.retain(|own| own.split('=').next() != Some(name));
+            container.secrets.iter_mut().for_each(|secret| _ = secret.variables.remove(name));
+            container.env.push(entry.clone());
+        }
+        for (own, given) in [(&mut container.user, &self.user), (&mut container.dir, &self.dir)] {
+            if !given.is_empty() {
+                own.clone_from(given);
+            }
+        }
+        (container.tty, container.open_stdin) = (self.tty, self.has_input);
+    }
+}

@@ -1,0 +1,45 @@
+//! The state of a service that a user has stopped. `control::orchestrator::stop` describes the design.
+
+use crate::{Service, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// A user's request to keep a service from running. It ends when the service's tasks may start again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceStop {
+    /// When the stop was requested.
+    pub at: Timestamp,
+    /// The service's `spec_version` at that time.
+    pub spec_version: u64,
+    /// The HTML with which the service's routes answer, or empty for the default page.
+    pub page: String,
+    /// Set once a user has asked for the start.
+    pub start: Option<StartOrder>,
+}
+
+/// When a stopped service starts after the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartOrder {
+    /// At once.
+    Immediate,
+    /// When its dependencies run or have completed.
+    AfterDependencies,
+}
+
+// === impl Service ===
+
+impl Service {
+    /// Returns true if a user has stopped the service, and has not asked for its start.
+    pub fn is_stopped(&self) -> bool {
+        self.progress.stop.as_ref().is_some_and(|stop| stop.start.is_none())
+    }
+
+    /// Returns true if a user has asked for the start of the stopped service, and that start follows its dependencies.
+    pub fn starts_after_dependencies(&self) -> bool {
+        self.progress.stop.as_ref().is_some_and(|stop| stop.start == Some(StartOrder::AfterDependencies))
+    }
+
+    /// Returns true if the service's tasks are prepared, but must not start.
+    pub fn holds_back_tasks(&self) -> bool {
+        self.progress.stop.is_some() || self.progress.one_off.as_ref().is_some_and(|job| !job.is_attached)
+    }
+}
