@@ -7,9 +7,9 @@ mod reference;
 use clap::Command;
 use examples::EXAMPLES;
 
-/// The heading and the top-level commands of each topic, in display order.
+/// The heading and the command paths of each topic, in display order.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Getting started", &["dev", "init", "join", "migrate"]),
+    ("Getting started", &["node add", "dev", "init", "join", "migrate"]),
     ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
     ("Teams", &["access", "audit"]),
@@ -31,12 +31,18 @@ fn grouped_template(root: &Command) -> String {
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         template.push_str(&format!("\n{header}{heading}:{header:#}\n"));
-        for command in names.iter().filter_map(|name| root.find_subcommand(name)).filter(|c| !c.is_hide_set()) {
-            template.push_str(&format!("  {literal}{:width$}{literal:#}  {}\n", command.get_name(), about(command)));
+        for name in *names {
+            let Some(command) = find_visible(root, name) else { continue };
+            template.push_str(&format!("  {literal}{name:width$}{literal:#}  {}\n", about(command)));
         }
     }
     template.push_str(&format!("\n{header}Options:{header:#}\n{{options}}\n\n"));
     template + "Run 'swarmlite COMMAND --help' or 'swarmlite help COMMAND' for more information."
+}
+
+/// Returns the command at a path below `parent`, such as `node add`, unless it is hidden.
+pub(crate) fn find_visible<'a>(parent: &'a Command, path: &str) -> Option<&'a Command> {
+    path.split(' ').try_fold(parent, |command, name| command.find_subcommand(name).filter(|sub| !sub.is_hide_set()))
 }
 
 fn about(command: &Command) -> String {
@@ -74,6 +80,7 @@ mod tests {
         let mut visible: Vec<&str> =
             root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        grouped.retain(|path| !path.contains(' '));
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);
@@ -82,6 +89,7 @@ mod tests {
     #[test]
     fn top_level_help_lists_commands_by_topic() {
         let help = app::command().term_width(100).render_help().to_string();
+        assert!(help.contains("\n\nGetting started:\n  node add        Set up machines"), "{help}");
         assert!(help.contains("\n\nApplications:\n  stack           Manage stacks"), "{help}");
         assert!(help.contains("\n\nOptions:\n") && help.contains("--tlsverify"), "{help}");
         assert!(!help.contains("data-path"), "{help}");

@@ -1,10 +1,25 @@
 //! Reports invalid command lines with Docker's messages and exit codes.
 
 use crate::error::EXIT_USAGE;
+use crate::help::find_visible;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 use std::process::ExitCode;
+
+/// Top-level commands of similar tools, each with the commands that do its job here.
+const GUESSES: &[(&str, &[&str])] = &[
+    ("deploy", &["stack deploy"]),
+    ("down", &["stack rm", "stack stop"]),
+    ("exec", &["service exec"]),
+    ("logs", &["service logs", "stack logs"]),
+    ("ps", &["service ls", "service ps", "stack ps"]),
+    ("run", &["service run", "service create"]),
+    ("start", &["stack start", "service start"]),
+    ("status", &["service ls", "node ls", "doctor"]),
+    ("stop", &["stack stop", "service stop"]),
+    ("up", &["stack deploy"]),
+];
 
 /// A usage error's message and exit code.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,7 +44,7 @@ pub(crate) fn report(error: &clap::Error, command: &mut Command, args: &[OsStrin
         ErrorKind::MissingSubcommand => print_help(&locate(command, args).1.render_help().to_string()),
         _ => {
             let usage_error = classify(error, command, args);
-            eprintln!("{}\n\n{}", usage_error.message, usage_of(command, args));
+            eprintln!("{}\n\n{}", usage_error.message, usage_of(command, before_unknown_command(error, args)));
             ExitCode::from(usage_error.code)
         }
     }
@@ -80,8 +95,15 @@ fn locate<'a>(command: &'a mut Command, args: &[OsString]) -> (String, &'a mut C
     (path, target)
 }
 
+/// Drops an unknown command and its arguments, which can look like commands, as in `swarmlite exec web node`.
+fn before_unknown_command<'a>(error: &clap::Error, args: &'a [OsString]) -> &'a [OsString] {
+    let Some(ContextValue::String(wrong)) = error.get(ContextKind::InvalidSubcommand) else { return args };
+    let end = args.iter().rposition(|arg| arg.to_str() == Some(wrong.as_str()));
+    end.and_then(|end| args.get(..end)).unwrap_or(args)
+}
+
 fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> UsageError {
-    let (path, target) = locate(command, args);
+    let (path, target) = locate(command, before_unknown_command(error, args));
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(s)) => Some(s.clone()),
         // clap lists the best suggestion last.
@@ -95,7 +117,14 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
             let wrong = text(ContextKind::InvalidSubcommand).unwrap_or_default();
-            general(format!("unknown command: {path} {wrong}{}", suggestion(text(ContextKind::SuggestedSubcommand))))
+            let similar = text(ContextKind::SuggestedSubcommand).unwrap_or_default();
+            let mut near: Vec<&str> = match GUESSES.iter().find(|(guess, _)| *guess == wrong.as_str()) {
+                Some((_, commands)) if !path.contains(' ') => commands.to_vec(),
+                _ => similar.split(", ").collect(),
+            };
+            near.retain(|name| find_visible(target, name).is_some());
+            let hint = suggestion((!near.is_empty()).then(|| near.join(", ")));
+            general(format!("unknown command: {path} {wrong}{hint}"))
         }
         ErrorKind::UnknownArgument if flag.starts_with("--") => {
             usage(format!("unknown flag: {flag}{}", suggestion(text(ContextKind::SuggestedArg))))
@@ -219,6 +248,26 @@ mod tests {
                 .message
                 .starts_with("unknown flag: --nam\nDid you mean: --name")
         );
+    }
+
+    #[test]
+    fn usual_guesses_point_to_existing_commands() {
+        for (guess, commands) in GUESSES {
+            for arguments in ["", " -d", " web node"] {
+                let message =
+                    format!("swarmlite: unknown command: swarmlite {guess}\nDid you mean: {}", commands.join(", "));
+                assert_eq!(usage_error(&format!("swarmlite {guess}{arguments}")), UsageError { message, code: 1 });
+            }
+        }
+        assert_eq!(usage_error("swarmlite swarm deploy").message, "swarmlite: unknown command: swarmlite swarm deploy");
+    }
+
+    #[test]
+    fn hidden_commands_are_not_suggested() {
+        for (typo, hidden) in [("prox", "proxy"), ("stop-task", "stop-tasks"), ("dial-stdi", "dial-stdio")] {
+            let UsageError { message, code } = usage_error(&format!("swarmlite {typo}"));
+            assert!(code == 1 && !message.contains(hidden) && !message.ends_with(' '), "{message}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The page is built from the definitions of the arguments, because clap's rendered help depends on the terminal width
 //! and on the values of environment variables.
 
-use super::{GROUPS, about, examples_of};
+use super::{GROUPS, about, examples_of, find_visible};
 use clap::{Arg, Command};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
@@ -21,9 +21,10 @@ fn render(mut root: Command) -> String {
     let mut sections = String::new();
     page.push_str("\n## Commands\n");
     for (heading, names) in GROUPS {
-        let commands: Vec<&Command> = names.iter().filter_map(|name| root.find_subcommand(name)).collect();
-        page.push_str(&format!("\n### {heading}\n{}", command_table(&commands, "swarmlite")));
-        sections.extend(commands.iter().map(|command| section(command, command.get_name())));
+        page.push_str(&format!("\n### {heading}\n{}", command_table(&root, names, "swarmlite")));
+        // A nested command, such as `node add`, gets its section from its parent.
+        let commands = names.iter().filter_map(|name| root.find_subcommand(name));
+        sections.extend(commands.map(|command| section(command, command.get_name())));
     }
     page.push_str("\n## Global options\n\nPut these options before the command, as in `swarmlite -H HOST node ls`.\n");
     page + &argument_table(&root) + &sections
@@ -42,7 +43,8 @@ fn section(command: &Command, path: &str) -> String {
     }
     let subcommands: Vec<&Command> =
         command.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help").collect();
-    text.push_str(&command_table(&subcommands, &format!("swarmlite {path}")));
+    let names: Vec<&str> = subcommands.iter().map(|sub| sub.get_name()).collect();
+    text.push_str(&command_table(command, &names, &format!("swarmlite {path}")));
     text.push_str(&argument_table(command));
     if let Some(examples) = examples_of(path) {
         text.push_str(&format!("\nExamples:\n\n```sh\n{examples}\n```\n"));
@@ -51,10 +53,10 @@ fn section(command: &Command, path: &str) -> String {
     text
 }
 
-fn command_table(commands: &[&Command], parent: &str) -> String {
-    let rows = commands.iter().map(|command| {
-        let name = command.get_name();
-        (format!("[`{name}`](#{}-{name})", parent.replace(' ', "-")), escape(&about(command)))
+fn command_table(parent: &Command, names: &[&str], parent_path: &str) -> String {
+    let rows = names.iter().filter_map(|name| {
+        let anchor = format!("{parent_path} {name}").replace(' ', "-");
+        Some((format!("[`{name}`](#{anchor})"), escape(&about(find_visible(parent, name)?))))
     });
     table("Command", rows)
 }
