@@ -3,7 +3,7 @@
 
 import { may } from "./access.js";
 import * as api from "./api.js";
-import { element, fill, list, patch, row, table } from "./dom.js";
+import { element, fill, list, patch, row, table, withCode } from "./dom.js";
 import * as swarm from "./swarm.js";
 import { formatShortTime, plural } from "./words.js";
 
@@ -86,7 +86,7 @@ function describeWebhook(webhook) {
   const delivered = webhook.LastDeliveredAt ? ` Last delivery: ${formatShortTime(webhook.LastDeliveredAt)}.` : "";
   return [
     element("p", {}, `Alerts are sent in the ${webhook.Format} format to the URL in the secret ${webhook.Secret}.${delivered}`),
-    webhook.Error ? element("p.bad", {}, `Delivery is failing: ${webhook.Error}`) : null,
+    webhook.Error ? element("p.bad", {}, withCode(`Delivery is failing: ${webhook.Error}`)) : null,
   ];
 }
 
@@ -108,14 +108,14 @@ export function alerts(main) {
     fill(outcome, "Sending…");
     api.call("POST", "/swarmlite/alerts/test").then(
       () => fill(outcome, element("span.good", {}, "The webhook accepted the test alert.")),
-      (error) => fill(outcome, element("span.bad", {}, error.message)),
+      (error) => fill(outcome, element("span.bad", {}, withCode(error.message))),
     );
   }
 
   function draw() {
     list(body, (latest?.Alerts ?? []).entries(), ([at]) => String(at), ([, alert]) => JSON.stringify([alert, alertPage(alert)]), ([, alert]) =>
       row(
-        [element("a", { href: alertPage(alert) }, alert.Subject || "swarm"), element("span.quiet", {}, ` · ${alert.Kind}`), element("div", {}, alert.Message)],
+        [element("a", { href: alertPage(alert) }, alert.Subject || "swarm"), element("span.quiet", {}, ` · ${alert.Kind}`), element("div", {}, withCode(alert.Message))],
         element(`span.badge.${alert.State !== "firing" ? "quiet" : alert.Severity === "critical" ? "bad" : "busy"}`, {}, alert.State),
         alert.Severity,
         alert.Since && element("span.number", {}, formatShortTime(alert.Since)),

@@ -2,7 +2,7 @@
 // The audit page: who changed which object, when, from where and with what result.
 
 import * as api from "./api.js";
-import { element, fill, labeled, list, row, table } from "./dom.js";
+import { element, fill, labeled, list, row, table, withCode } from "./dom.js";
 import { formatTime, plural } from "./words.js";
 
 /** @typedef {{Time: string, User: string, From: string, Node: string, Action: string, Object: string, Stack: string, Result: string, Detail: string, Omitted?: number}} AuditRecord */
@@ -20,7 +20,7 @@ const entryRow = (entry) => row(
   entry.Action,
   [entry.Object, entry.Stack && element("div.quiet", {}, `stack ${entry.Stack}`)],
   element(`span.badge.${entry.Result === "ok" ? "good" : entry.Result === "denied" ? "bad" : "busy"}`, {}, entry.Result),
-  [entry.Detail, entry.Omitted ? element("div.quiet", {}, `The rate limit left out ${plural(entry.Omitted, "earlier rejection")}.`) : null],
+  [entry.Result === "ok" ? entry.Detail : withCode(entry.Detail ?? ""), entry.Omitted ? element("div.quiet", {}, `The rate limit left out ${plural(entry.Omitted, "earlier rejection")}.`) : null],
 );
 
 /** @param {HTMLElement} main */

@@ -2,7 +2,7 @@
 // The overview page: swarm health, current problems, usage, and a card for each node.
 
 import { alertPage, currentProblems, subscribeToAlerts } from "./alerts.js";
-import { element, fill, screenReaderText, list, patch, search } from "./dom.js";
+import { element, fill, screenReaderText, list, patch, search, withCode } from "./dom.js";
 import { historySection } from "./history.js";
 import { NO_STATS, RESOURCES, meter, tiles, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
@@ -24,7 +24,7 @@ const UNASSIGNED = { ID: "", Name: "", Role: "", State: "", Availability: "", Na
 function taskBlock(task, dense) {
   const [name, state] = [swarm.taskName(task), swarm.taskState(task)];
   const toneClass = taskTone(state);
-  const title = `${name}: ${state}${task.Error ? ` (${task.Error})` : ""}`;
+  const title = `${name}: ${state}${task.Error ? ` (${withCode(task.Error).textContent})` : ""}`;
   const service = swarm.services.get(task.Service)?.Name ?? "";
   const label = [toneClass === "bad" ? `! ${name}` : name, toneClass !== "good" && screenReaderText(` ${state}`)];
   return element(`span.task.${toneClass}`, { title, hue: hue(service) }, dense ? [] : label);
@@ -74,7 +74,7 @@ const pendingCard = (tasks) =>
 
 /** Renders the summary line: quorum, running tasks and down nodes. */
 function healthSummary() {
-  if (!swarm.status.lastUpdate) return [element("span.quiet", {}, swarm.status.error || "Waiting for the manager…")];
+  if (!swarm.status.lastUpdate) return [element("span.quiet", {}, withCode(swarm.status.error || "Waiting for the manager…"))];
   const nodes = [...swarm.nodes.values()];
   const managers = plural(nodes.filter((node) => node.Role === "manager").length, "manager");
   const down = nodes.filter((node) => node.State === "down").length;
@@ -109,7 +109,7 @@ function drawProblems(notice, lines) {
   visible.forEach(({ name, text }, at) => {
     const [link, detail] = lines.children[at].children;
     link.textContent = name;
-    detail.textContent = text && `: ${text}`;
+    fill(detail, withCode(text && `: ${text}`));
   });
 }
 
@@ -146,14 +146,14 @@ export function board(main) {
     const dense = visible.length > DENSE_NODES || swarm.tasks.size > DENSE_TASKS;
     cards.classList.toggle("dense", dense);
     for (const { tasks } of visible) tasks.sort((a, b) => Number(a.Service > b.Service) - Number(a.Service < b.Service) || (a.Slot ?? 0) - (b.Slot ?? 0));
-    const unassigned = (tasksByNode.get("") ?? []).filter((task) => !query || matches(task));
+    const unassigned = (tasksByNode.get("") ?? []).filter((task) => !swarm.isStopped(task.Service) && matches(task));
     /** @param {swarm.SwarmNode} node */
     const usage = (node) => (dense ? undefined : stats.nodes.get(node.ID)?.Usage);
     list(
       cards,
       unassigned.length ? [{ node: UNASSIGNED, tasks: unassigned, all: true }, ...visible] : visible,
       ({ node }) => node.ID,
-      ({ node, tasks }) => JSON.stringify([dense, node, usage(node), nodeState(node), tasks.map((task) => [task.ID, task.State, task.Error])]),
+      ({ node, tasks }) => JSON.stringify([dense, node, usage(node), nodeState(node), tasks.map((task) => [task.ID, swarm.taskState(task), task.Error])]),
       ({ node, tasks }) => (node.ID ? nodeCard(node, tasks, dense, usage(node)) : pendingCard(tasks)),
       "No matching nodes or services.",
     );

@@ -4,7 +4,7 @@
 
 import { may } from "./access.js";
 import * as api from "./api.js";
-import { element, patch, row, table } from "./dom.js";
+import { element, patch, row, table, withCode } from "./dom.js";
 import { previewChange } from "./plan.js";
 import { formatLatency, formatPercent, formatShortTime, plural, sentence, withoutDigest } from "./words.js";
 
@@ -59,12 +59,12 @@ export function canarySection(id, onTasks) {
     version = report.Version;
     promoteButton.toggleAttribute("disabled", !["waiting", "analyzing"].includes(report.State));
     patch(state, element(`span.badge.${report.State === "paused" ? "bad" : "busy"}`, {}, report.State));
-    patch(message, element("p", {}, sentence(report.Message.replace(/^canary: /, ""))), report.PromoteAfter &&
+    patch(message, element("p", {}, withCode(sentence(report.Message.replace(/^canary: /, "")))), report.PromoteAfter &&
       element("p.quiet", {}, `Automatic promotion at ${formatShortTime(report.PromoteAfter)} at the earliest, ` +
         `after ${plural(report.MinRequests, "request")} to each version, if the canary passes the analysis.`));
     patch(body, releaseRow("Stable", report.Stable, 100 - report.TrafficPercent), releaseRow("Canary", report.Canary, report.TrafficPercent));
   }
   const stop = api.poll(`/swarmlite/services/${id}/canary?stale=1`, INTERVAL_MS, draw, (error) =>
-    patch(message, element("p.bad", {}, `These figures are out of date: ${error.message}`)));
+    patch(message, element("p.bad", {}, withCode(`These figures are out of date: ${error.message}`))));
   return { view, stop };
 }

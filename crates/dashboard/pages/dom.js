@@ -60,6 +60,30 @@ export function patch(parent, ...children) {
 }
 
 /**
+ * Matches a quoted value, the arguments of a matcher in a Traefik rule, or a code span. Only a code span has groups:
+ * what precedes it, and its text.
+ */
+const MESSAGE_PART = /"(?:[^"\\\n]|\\.)*"|\w\(\s*`[^`]*`(?:\s*,\s*`[^`]*`)*|((?:^|\s)\(?)`([^`\n]+)`(?=$|[\s.,:;!?)])/g;
+
+/**
+ * Renders a message of the manager or the dashboard, with text in backticks as code. Quoted values and Traefik rules
+ * keep their backticks. Do not use it for names, labels or logs.
+ * @param {string} message
+ * @returns {DocumentFragment}
+ */
+export function withCode(message) {
+  const fragment = document.createDocumentFragment();
+  let end = 0;
+  for (const { 0: part, 1: prefix, 2: code, index = 0 } of message.matchAll(MESSAGE_PART)) {
+    if (!code) continue;
+    fragment.append(message.slice(end, index) + prefix, element("code", {}, code));
+    end = index + part.length;
+  }
+  if (end < message.length) fragment.append(message.slice(end));
+  return fragment;
+}
+
+/**
  * Creates an SVG element.
  * @param {string} tag
  * @param {Record<string, string>} attributes
@@ -135,7 +159,7 @@ export function list(parent, items, key, signature, render, emptyText) {
   }
   if (!current.size && emptyText) {
     const columns = parent.closest("table")?.querySelectorAll("th").length;
-    parent.append(columns ? element("tr", {}, element("td.empty", { colspan: columns }, emptyText)) : element("p.empty", {}, emptyText));
+    parent.append(columns ? element("tr", {}, element("td.empty", { colspan: columns }, withCode(emptyText))) : element("p.empty", {}, withCode(emptyText)));
   }
   rendered.set(parent, current);
 }

@@ -2,7 +2,7 @@
 // The events page: recent changes and who made them.
 
 import * as api from "./api.js";
-import { element, fill, row, lineFilter, table } from "./dom.js";
+import { element, fill, row, lineFilter, table, withCode } from "./dom.js";
 import { formatTime } from "./words.js";
 
 /** The maximum number of events shown. */
@@ -54,6 +54,6 @@ export function events(main) {
       body.prepend(line);
       while (body.childElementCount > MAX_EVENTS) body.lastElementChild?.remove();
     }
-  }).catch((error) => eventTable.before(element("p.notice", { role: "alert" }, error.message)));
+  }).catch((error) => eventTable.before(element("p.notice", { role: "alert" }, withCode(error.message))));
   return () => controller.abort();
 }

@@ -3,7 +3,7 @@
 
 import * as api from "./api.js";
 import { chart, describeDeployment } from "./chart.js";
-import { element, patch } from "./dom.js";
+import { element, fill, patch, withCode } from "./dom.js";
 import { errorShare } from "./stats.js";
 import { formatBytes, formatCores, formatLatency, formatNumber, formatPercent, formatShortTime } from "./words.js";
 
@@ -82,7 +82,7 @@ export function historySection(taskViews, kind, id = "") {
     const isInRange = (item) => item.Time >= start;
     const visible = { Step: history.Step, Points: history.Points.filter(isInRange), Deployments: history.Deployments.filter(isInRange) };
     message.hidden = visible.Points.length > 0;
-    message.textContent = emptyText;
+    fill(message, withCode(emptyText));
     for (const one of charts) one.draw(visible);
     patch(deployments, ...visible.Deployments.slice(-MAX_LISTED_DEPLOYMENTS).map((deployment) =>
       element(`li.marker${deployment.Rollback ? ".rollback" : ""}`, {}, `${formatShortTime(deployment.Time * 1000)} ${describeDeployment(deployment)}`)));

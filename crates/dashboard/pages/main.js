@@ -6,7 +6,7 @@ import { alerts, firingAlerts, subscribeToAlerts, watchAlerts } from "./alerts.j
 import * as api from "./api.js";
 import { audit } from "./audit.js";
 import { board } from "./board.js";
-import { element, fill, svg } from "./dom.js";
+import { element, fill, svg, withCode } from "./dom.js";
 import { events } from "./events.js";
 import { node, nodes } from "./nodes.js";
 import { networks, secretsAndConfigs } from "./others.js";
@@ -14,7 +14,7 @@ import { output } from "./output.js";
 import { routes } from "./routes.js";
 import { service } from "./service.js";
 import { services } from "./services.js";
-import { stack } from "./stack.js";
+import { stack, stacks } from "./stack.js";
 import * as swarm from "./swarm.js";
 import { volumes } from "./volumes.js";
 import { formatDuration } from "./words.js";
@@ -27,6 +27,7 @@ import { formatDuration } from "./words.js";
 /** @type {[string, string, Page][]} the first URL segment, navigation label and renderer of each page */
 const PAGES = [
   ["", "Swarm", board],
+  ["stacks", "Stacks", stacks],
   ["services", "Services", services],
   ["nodes", "Nodes", nodes],
   ["networks", "Networks", networks],
@@ -45,13 +46,14 @@ const PAGES = [
  * Maps each page without its own navigation entry to the entry that is highlighted instead.
  * @type {Record<string, string>}
  */
-const PARENT_PAGES = { service: "services", stack: "services", node: "nodes", output: "services" };
+const PARENT_PAGES = { service: "services", stack: "stacks", node: "nodes", output: "services" };
 /**
  * The outline of each navigation entry's icon, on a grid of 16 by 16.
  * @type {Record<string, string>}
  */
 const ICONS = {
   "": "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z",
+  stacks: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
   services: "M8 1.5l6 3v7l-6 3-6-3v-7zM2 4.5l6 3 6-3M8 7.5v7",
   nodes: "M2 2h12v5H2zM2 9h12v5H2zM4.5 4.5h1M4.5 11.5h1",
   networks: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3",
@@ -133,7 +135,8 @@ function drawConnectionStatus() {
   connectionStatus.classList.toggle("lost", isDisconnected);
   const staleText = `No response from the manager for ${formatDuration(swarm.status.lastUpdate, Date.now())}: data may be out of date`;
   const text = !isSignedIn ? "" : !swarm.status.lastUpdate ? swarm.status.error || "connecting…" : isDisconnected ? staleText : `live · ${describeUser()}`;
-  if (connectionStatus.textContent !== text) connectionStatus.textContent = text;
+  const content = swarm.status.lastUpdate ? new Text(text) : withCode(text);
+  if (connectionStatus.textContent !== content.textContent) fill(connectionStatus, text !== "" && content);
 }
 
 /** Closes the page and stops all requests. */
@@ -154,7 +157,7 @@ function stopSession() {
 function showSignInForm(reason) {
   stopSession();
   const tokenInput = /** @type {HTMLInputElement} */ (element("input", { type: "password", autocomplete: "current-password", required: true, name: "login" }));
-  const errorText = element("p.bad", { role: "alert" }, reason);
+  const errorText = element("p.bad", { role: "alert" }, withCode(reason ?? ""));
   /** @param {Event} event */
   const submit = async (event) => {
     event.preventDefault();
@@ -163,7 +166,7 @@ function showSignInForm(reason) {
       await api.signIn(tokenInput.value.trim().replace(/^.*#/, ""));
       startSession();
     } catch (error) {
-      errorText.textContent = String(/** @type {Error} */ (error).message);
+      fill(errorText, withCode(String(/** @type {Error} */ (error).message)));
     }
   };
   const help = element("p.quiet", {}, "On a manager, ", element("code", {}, "swarmlite dashboard"), " prints a single-use sign-in link, and ",
@@ -213,7 +216,7 @@ function onKeyDown(event) {
     event.preventDefault();
     field.focus();
   }
-  const page = navigationPages()[Number(event.key) - 1];
+  const page = navigationPages()[[..."1234567890"].indexOf(event.key)];
   if (page) location.hash = `#/${page[0]}`;
 }
 

@@ -5,7 +5,7 @@ import { may } from "./access.js";
 import * as api from "./api.js";
 import { nodeState } from "./board.js";
 import { detailPage } from "./detail.js";
-import { element, fill, list, row, search, table } from "./dom.js";
+import { element, fill, list, row, search, table, withCode } from "./dom.js";
 import { historySection } from "./history.js";
 import { pairEditor } from "./pairs.js";
 import { previewChange, showCustomForm, showError, simulateFailure } from "./plan.js";
@@ -81,14 +81,14 @@ export function node(main, id) {
     const summary = swarm.nodes.get(id);
     if (!summary) return page.notFound("node");
     const [label, toneClass] = nodeState(summary);
-    const state = element(`span.${toneClass}`, {}, label, summary.Message && `: ${summary.Message}`);
+    const state = element(`span.${toneClass}`, {}, label, summary.Message && withCode(`: ${summary.Message}`));
     page.head(summary.Name, [state], JSON.stringify([summary.Role, summary.Availability, summary.State]), () => (may("administer") ? actions(summary, drawDetails) : []));
     const nodeTasks = [...swarm.tasks.values()].filter((task) => task.Node === id).sort((a, b) => compareNames(swarm.taskName(a), swarm.taskName(b)));
     list(body, nodeTasks, (task) => task.ID, (task) => JSON.stringify([task, swarm.taskState(task)]), (task) => {
       const taskState = swarm.taskState(task);
       return row(
         element("a", { href: `#/service/${task.Service}` }, swarm.taskName(task)),
-        [element(`span.badge.${taskTone(taskState)}`, {}, taskState), task.Error && element("div.bad", {}, task.Error)],
+        [element(`span.badge.${taskTone(taskState)}`, {}, taskState), task.Error && element(taskState === "stopped" ? "div.quiet" : "div.bad", {}, withCode(task.Error))],
         formatShortTime(task.Since),
         element("span.mono", {}, withoutDigest(task.Image ?? swarm.services.get(task.Service)?.Image ?? "")),
       );

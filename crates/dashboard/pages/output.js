@@ -2,7 +2,7 @@
 // The service logs page and the task shell.
 
 import * as api from "./api.js";
-import { element, fill, lineFilter } from "./dom.js";
+import { element, fill, lineFilter, withCode } from "./dom.js";
 import * as swarm from "./swarm.js";
 import { formatShortTime } from "./words.js";
 
@@ -122,7 +122,7 @@ function logs(main, name, view, id) {
       // Each line has the form `TIMESTAMP DETAILS TEXT`. Stream 3 carries the daemon's own errors.
       const parts = /^(\d\S+Z) (\S*) ?([^]*)$/.exec(text);
       if (stream === 3 || !parts) {
-        if (text) appendLine(view, element("span.own", {}, text));
+        if (text) appendLine(view, element("span.own", {}, stream === 3 ? withCode(text) : text));
         continue;
       }
       const from = new URLSearchParams(parts[2].replaceAll(",", "&")).get(TASK_ID_LABEL) ?? "";
@@ -143,9 +143,9 @@ function logs(main, name, view, id) {
       },
       (error) => {
         if (api.isDenial(error)) throw error;
-        if (!signal.aborted) appendLine(view, element("span.own", {}, `${error.message}; retrying`));
+        if (!signal.aborted) appendLine(view, element("span.own", {}, withCode(`${error.message}; retrying`)));
       },
-    )).catch((error) => appendLine(view, element("span.own", {}, error.message)));
+    )).catch((error) => appendLine(view, element("span.own", {}, withCode(error.message))));
   return () => controller.abort();
 }
 
@@ -218,7 +218,7 @@ function shell(main, name, view, id) {
     socket.onclose = () => appendLine(view, element("span.own", {}, "The shell exited, or its connection failed."));
     input.focus();
   };
-  start().catch((error) => appendLine(view, element("span.own", {}, `Failed to open a shell: ${error.message}`)));
+  start().catch((error) => appendLine(view, element("span.own", {}, withCode(`Failed to open a shell: ${error.message}`))));
   return () => {
     isClosed = true;
     socket?.close();

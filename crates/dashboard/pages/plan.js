@@ -3,7 +3,7 @@
 
 import { may } from "./access.js";
 import * as api from "./api.js";
-import { element, fill, labeled, screenReaderText } from "./dom.js";
+import { element, fill, labeled, screenReaderText, withCode } from "./dom.js";
 import * as swarm from "./swarm.js";
 import { formatDuration, plural, hue, compareNames } from "./words.js";
 
@@ -98,7 +98,7 @@ export async function confirmPlan(title, prepare, callbacks = {}) {
   }
   try {
     const { plan, notes = [], apply } = await prepare();
-    fill(inner, ...notes.map((note) => element("p", {}, note)), ...renderPlan(plan),
+    fill(inner, ...notes.map((note) => element("p", {}, withCode(note))), ...renderPlan(plan),
       !may("deploy") && element("p.notice.mild", {}, "Your role can preview changes, but not apply them."));
     confirmButton.disabled = !plan.Changes || !may("deploy");
     confirmButton.addEventListener("click", async () => {
@@ -155,7 +155,7 @@ export async function simulateFailure(node) {
 
 /** @param {unknown} error */
 function errorMessage(error) {
-  return element("p.notice", { role: "alert" }, `${/** @type {Error} */ (error).message}`);
+  return element("p.notice", { role: "alert" }, withCode(`${/** @type {Error} */ (error).message}`));
 }
 
 /**
@@ -172,13 +172,13 @@ function renderPlan(plan) {
   return [
     plan.Objects.length > 0 && element("div.changes.mono", {}, plan.Objects.map((/** @type {string} */ text) => element("p", {}, text))),
     ...plan.Services.map(renderAvailability),
-    ...(plan.Warnings ?? []).map((/** @type {string} */ text) => element("div.notice", {}, text)),
+    ...(plan.Warnings ?? []).map((/** @type {string} */ text) => element("div.notice", {}, withCode(text))),
     unschedulable.length > 0 && element("div.notice", {},
       element("p", {}, `${plural(unschedulable.length, "task")} would stay pending:`),
-      element("ul", {}, unschedulable.slice(0, 8).map((/** @type {any} */ task) => element("li", {}, `${task.name}: ${task.Reason}`)))),
+      element("ul", {}, unschedulable.slice(0, 8).map((/** @type {any} */ task) => element("li", {}, withCode(`${task.name}: ${task.Reason}`))))),
     diagram,
     plan.Steps.length > 0 && element("details", {}, element("summary", {}, plural(plan.Steps.length, "step")), element("ol.steps", {}, plan.Steps.slice(0, 200).map(step))),
-    ...plan.Notes.map((/** @type {string} */ text) => element("p.quiet", {}, text)),
+    ...plan.Notes.map((/** @type {string} */ text) => element("p.quiet", {}, withCode(text))),
   ];
 }
 
@@ -199,7 +199,7 @@ function renderAvailability(service) {
 function step(step) {
   const name = `${step.Service}${step.Slot ? `.${step.Slot}` : ""}`;
   const where = step.FromNode && step.ToNode ? `from ${step.FromNode} to ${step.ToNode}` : step.ToNode ? `on ${step.ToNode}` : step.FromNode ? `on ${step.FromNode}` : "";
-  return element("li", {}, `${(step.AtMs / 1000).toFixed(1)} s: ${step.Action} ${name} ${where}${step.Why ? ` (${step.Why})` : ""}`);
+  return element("li", {}, `${(step.AtMs / 1000).toFixed(1)} s: ${step.Action} ${name} ${where}`, step.Why && withCode(` (${step.Why})`));
 }
 
 /**

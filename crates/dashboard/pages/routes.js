@@ -3,8 +3,9 @@
 
 import { may } from "./access.js";
 import * as api from "./api.js";
-import { element, fill, list, patch, row, search, table } from "./dom.js";
+import { element, fill, list, patch, row, search, table, withCode } from "./dom.js";
 import { NO_STATS, trafficCell, watchStats } from "./stats.js";
+import * as swarm from "./swarm.js";
 import { compareNames, formatDuration, formatTime } from "./words.js";
 
 /** @typedef {{Host: string, ExpiresAt?: string}} Certificate */
@@ -26,7 +27,8 @@ const certificateCell = (certificates) => certificates.map(({ Host: host, Expire
 });
 
 /** @param {Route} route */
-function backendCell({ Backends: desired, HealthyBackends: healthy }) {
+function backendCell({ ServiceID: service, Backends: desired, HealthyBackends: healthy }) {
+  if (swarm.isStopped(service)) return element("span.badge.quiet", {}, "stopped");
   const tone = !desired ? "quiet" : healthy >= desired ? "good" : healthy ? "busy" : "bad";
   return element(`span.badge.${tone}`, {}, `${healthy} of ${desired} healthy`);
 }
@@ -46,7 +48,7 @@ function watchDns(section) {
   /** @param {Dns} dns */
   function draw(dns) {
     section.hidden = !dns.Names.length && !dns.Problems.length;
-    patch(notes, ...dns.Problems.map((text) => element("p.bad", {}, text)), ...dns.Warnings.map((text) => element("p.busy", {}, text)),
+    patch(notes, ...dns.Problems.map((text) => element("p.bad", {}, withCode(text))), ...dns.Warnings.map((text) => element("p.busy", {}, withCode(text))),
       dns.TTL !== undefined && element("p.quiet", {}, `The records have a TTL of ${dns.TTL / 1e9} s.`));
     list(names, dns.Names, (name) => name.Name, (name) => JSON.stringify(name), (name) =>
       row(
@@ -61,7 +63,7 @@ function watchDns(section) {
       row(
         element("a", { href: `#/node/${node.ID}` }, node.Hostname),
         addressCell(node.Addresses),
-        [element(`span.badge.${DNS_TONES[node.State] ?? "quiet"}`, {}, node.State), node.Reason && element("div.quiet", {}, node.Reason)],
+        [element(`span.badge.${DNS_TONES[node.State] ?? "quiet"}`, {}, node.State), node.Reason && element("div.quiet", {}, withCode(node.Reason))],
       ));
   }
   return api.poll("/swarmlite/routes/dns?stale=1", INTERVAL_MS, draw, (error) => {
@@ -89,10 +91,10 @@ export function routes(main) {
     const traffic = (route) => stats.services.get(route.ServiceID)?.Routes.find(({ Name }) => Name === route.Name)?.Traffic;
     // Redraw each row every minute, to update the time until its certificates expire.
     const minute = Math.floor(Date.now() / 60_000);
-    list(body, found.entries(), ([at]) => String(at), ([, route]) => JSON.stringify([route, traffic(route), minute]), ([, route]) =>
+    list(body, found.entries(), ([at]) => String(at), ([, route]) => JSON.stringify([route, traffic(route), swarm.isStopped(route.ServiceID), minute]), ([, route]) =>
       row(
         [element("strong", {}, route.Name), route.Rule !== route.Name && element("div.mono.quiet", {}, route.Rule),
-          ...route.Problems.map((problem) => element("div.bad", {}, problem))],
+          ...route.Problems.map((problem) => element("div.bad", {}, withCode(problem)))],
         [element("a", { href: `#/service/${route.ServiceID}` }, route.ServiceName), route.Port && element("div.quiet", {}, `port ${route.Port}`)],
         route.Protocol === "tcp" ? "tcp" : route.EntryPoints.join(", "),
         backendCell(route),
@@ -101,8 +103,9 @@ export function routes(main) {
       ), all.length ? "No matching routes." : emptyText);
   }
   draw();
+  const unsubscribe = swarm.subscribe(draw);
   const stopRoutes = api.poll("/swarmlite/routes?stale=1", INTERVAL_MS, (found) => {
-    [all, emptyText] = [found, "No routes yet. Use swarmlite service create --route HOST, or Traefik labels."];
+    [all, emptyText] = [found, "No routes yet. Use `swarmlite service create --route HOST`, or Traefik labels."];
     all.sort((a, b) => Number(b.Problems.length > 0) - Number(a.Problems.length > 0));
     draw();
   }, (error) => {
@@ -114,6 +117,7 @@ export function routes(main) {
     draw();
   });
   return () => {
+    unsubscribe();
     stopRoutes();
     stopStats();
     stopDns?.();

@@ -6,7 +6,7 @@ import * as api from "./api.js";
 import { AUTOSCALE_LABEL, editBounds } from "./autoscale.js";
 import { canarySection } from "./canary.js";
 import { detailPage } from "./detail.js";
-import { element, fill, list, patch, row, table } from "./dom.js";
+import { element, fill, list, patch, row, table, withCode } from "./dom.js";
 import { editService } from "./edit.js";
 import { historySection } from "./history.js";
 import { pin } from "./pin.js";
@@ -53,7 +53,7 @@ export function service(main, id) {
     const summary = swarm.services.get(id);
     if (!summary) return page.notFound("service");
     const { label, tone } = swarm.serviceStatus(summary, [...swarm.tasks.values()].filter((task) => task.Service === id));
-    const status = [element(`span.badge.${tone}`, {}, label), " ", summary.Update && element(`span.badge.${updateTone(summary.Update)}`, {}, updateLabel(summary.Update))];
+    const status = [element(`span.badge.${tone}`, {}, label), " ", !summary.Stopped && summary.Update && element(`span.badge.${updateTone(summary.Update)}`, {}, updateLabel(summary.Update))];
     page.head(summary.Name, status, summary.Mode, () => [
       may("readLogs") && element("a.button", { href: `#/output/${id}` }, "Logs"),
       ...(may("plan") ? actions(summary, () => Boolean(spec?.Spec.Labels?.[AUTOSCALE_LABEL])) : []),
@@ -82,7 +82,7 @@ export function service(main, id) {
         drawDiagnosis({ ...reasons, Lines: lines.general });
         drawDetails(found);
       } catch (error) {
-        if (!isClosed && swarm.services.has(id)) fill(page.notice, element("p.bad", {}, String(/** @type {Error} */ (error).message)));
+        if (!isClosed && swarm.services.has(id)) fill(page.notice, element("p.bad", {}, withCode(String(/** @type {Error} */ (error).message))));
       }
     }, Math.max(0, lastFetch + REFRESH_INTERVAL_MS - Date.now()));
   }
@@ -92,7 +92,7 @@ export function service(main, id) {
     autoscaling.hidden = !lines.length;
     patch(autoscaling, element("div.heading", {}, element("h2", {}, "Autoscaling"), element("code", {}, spec.Spec.Labels?.[AUTOSCALE_LABEL]),
       may("plan") && element("button", { click: () => editBounds(id, spec.Spec.Name) }, "Edit bounds")),
-      ...lines.map((line) => element("p", {}, sentence(line.replace(/^autoscaling: /, "")))));
+      ...lines.map((line) => element("p", {}, withCode(sentence(line.replace(/^autoscaling: /, ""))))));
   }
 
   function drawTasks() {
@@ -106,12 +106,14 @@ export function service(main, id) {
       bySlot.set(slot, [...(bySlot.get(slot) ?? []), task]);
     }
     const found = [...bySlot].sort(([a], [b]) => compareNames(a, b));
-    list(body, found, ([slot]) => slot, ([, tasks]) => JSON.stringify(tasks.slice(0, MAX_HISTORY + 1).map((task) => [task.ID, task.Status.State, task.NodeID, taskUsage.get(task.ID)])), ([, tasks]) => {
+    list(body, found, ([slot]) => slot, ([, tasks]) => JSON.stringify(tasks.slice(0, MAX_HISTORY + 1).map((task) => [task.ID, swarm.stateInService(id, task.Status.State), task.NodeID, taskUsage.get(task.ID)])), ([, tasks]) => {
       // The sort above puts the current task first, even if the slot has a newer task, such as a canary that was rolled
       // back.
       const [task, ...before] = tasks;
       const node = swarm.nodes.get(task.NodeID);
-      const state = [element(`span.badge.${taskTone(task.Status.State)}`, {}, task.Status.State), task.Status.Err && element("div.bad", {}, task.Status.Err)];
+      const label = swarm.stateInService(id, task.Status.State);
+      const state = [element(`span.badge.${taskTone(label)}`, {}, label),
+        task.Status.Err && element(label === "stopped" ? "div.quiet" : "div.bad", {}, withCode(task.Status.Err))];
       const container = task.Status.ContainerStatus?.ContainerID;
       return row(
         [task.Slot ? `${spec.Spec.Name}.${task.Slot}` : spec.Spec.Name,
@@ -124,7 +126,7 @@ export function service(main, id) {
         element("span.mono", {}, withoutDigest(task.Spec.ContainerSpec?.Image ?? "")),
         before.slice(0, MAX_HISTORY).map((old) => {
           const code = old.Status.ContainerStatus?.ExitCode;
-          return element("div.quiet", { title: `${formatTime(old.Status.Timestamp)} ${old.Status.Err ?? ""}` },
+          return element("div.quiet", { title: `${formatTime(old.Status.Timestamp)} ${withCode(old.Status.Err ?? "").textContent}` },
             `${old.Status.State}${code ? ` (exit code ${code})` : ""}, ${formatShortTime(old.Status.Timestamp)}`);
         }),
       );
@@ -133,7 +135,7 @@ export function service(main, id) {
 
   /** @param {any} reasons */
   function drawDiagnosis(reasons) {
-    const isUpdating = /updating|started/.test(swarm.services.get(id)?.Update ?? "");
+    const isUpdating = !swarm.isStopped(id) && /updating|started/.test(swarm.services.get(id)?.Update ?? "");
     // Group tasks that have the same explanation.
     /** @type {Map<string, {name: string, more: number, line: string, rejected: any[]}>} */
     const groups = new Map();
@@ -147,12 +149,12 @@ export function service(main, id) {
     // The first line is the overall status, which is worth showing only if some task has a problem.
     const lines = reasons.Lines.slice(tasks.length ? 0 : 1);
     if (!lines.length && !tasks.length) return fill(page.notice);
-    const hasProblems = tasks.length > 0 || Boolean(reasons.RouteFaults);
+    const hasProblems = !swarm.isStopped(id) && (tasks.length > 0 || Boolean(reasons.RouteFaults));
     const title = isUpdating ? "Update in progress" : hasProblems ? "Problems" : "Notes";
     const notice = element(`div.notice${hasProblems && !isUpdating ? "" : ".mild"}`, {}, element("strong", {}, title), element("ul", {},
-      lines.map((/** @type {string} */ line) => element("li", {}, line)),
-      tasks.map(({ name, more, line, rejected }) => element("li", {}, `${name}${more ? ` and ${more} more` : ""}: ${line}`,
-        rejected.length > 0 && element("ul", {}, rejected.slice(0, 12).map((node) => element("li", {}, `${node.Hostname}: ${node.Reason}`)))))));
+      lines.map((/** @type {string} */ line) => element("li", {}, withCode(line))),
+      tasks.map(({ name, more, line, rejected }) => element("li", {}, `${name}${more ? ` and ${more} more` : ""}: `, withCode(line),
+        rejected.length > 0 && element("ul", {}, rejected.slice(0, 12).map((node) => element("li", {}, `${node.Hostname}: `, withCode(node.Reason))))))));
     if (page.notice.textContent !== notice.textContent) fill(page.notice, notice);
   }
 

@@ -35,7 +35,7 @@ export function serviceTable(withStacks) {
         ...usageCells(load?.Usage),
         trafficCell(load?.Traffic),
         [...(service.Routes ?? []), ...(service.Ports ?? [])].map((endpoint) => element("div", {}, endpoint)),
-        service.Update && element(`span.${updateTone(service.Update)}`, {}, updateLabel(service.Update)),
+        !service.Stopped && service.Update && element(`span.${updateTone(service.Update)}`, {}, updateLabel(service.Update)),
       );
     }, emptyText);
   }];

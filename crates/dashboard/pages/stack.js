@@ -1,10 +1,10 @@
 // @ts-check
-// The stack page: its services, versions, networks, secrets and configs.
+// The stack list, and the page of a stack: its services, versions, networks, secrets and configs.
 
 import { may, mayPlanStack } from "./access.js";
 import * as api from "./api.js";
 import { deployStack } from "./deploy.js";
-import { element, fill } from "./dom.js";
+import { element, fill, list, row, search, table } from "./dom.js";
 import { redrawOnChange } from "./others.js";
 import { serviceTable } from "./services.js";
 import { NO_STATS, watchStats } from "./stats.js";
@@ -24,6 +24,52 @@ function describeCopy({ DataFrom: source, Drill: isDrill, Phase: phase, ExpiresA
 }
 
 /**
+ * Returns a stack's status label, and the label's CSS class.
+ * @param {swarm.Service[]} services
+ * @param {Map<string, swarm.Task[]>} [tasksByService]
+ * @returns {{label: string, tone: string}}
+ */
+function stackStatus(services, tasksByService) {
+  const stopped = services.filter((service) => service.Stopped).length;
+  if (stopped && stopped === services.length) return { label: "stopped", tone: "quiet" };
+  const { running, desired } = swarm.taskCounts(services, tasksByService);
+  const label = `${running} of ${plural(desired, "task")} running${stopped ? `, ${plural(stopped, "service")} stopped` : ""}`;
+  return { label, tone: running < desired ? "bad" : "good" };
+}
+
+/** @param {HTMLElement} main */
+export function stacks(main) {
+  const searchField = search("Search stacks", draw);
+  const [view, body] = table("Stacks", "Stack", "Services", "Tasks", "Routes and ports");
+  const deploy = may("plan") && element("button.main", { click: () => deployStack() }, "Deploy a stack");
+  fill(main, element("div.top", {}, element("h1", {}, "Stacks"), searchField, deploy), view);
+
+  function draw() {
+    const query = searchField.value.trim().toLowerCase();
+    /** @type {Map<string, swarm.Service[]>} */
+    const byStack = new Map();
+    for (const service of swarm.services.values()) {
+      const name = service.Stack;
+      if (name && name.toLowerCase().includes(query)) byStack.set(name, [...(byStack.get(name) ?? []), service]);
+    }
+    const tasksByService = swarm.tasksBy("Service");
+    const found = [...byStack].sort(([a], [b]) => compareNames(a, b)).map(([name, services]) => {
+      const endpoints = new Set(services.flatMap((service) => [...(service.Routes ?? []), ...(service.Ports ?? [])]));
+      return { name, count: services.length, endpoints: [...endpoints].sort(compareNames), ...stackStatus(services, tasksByService) };
+    });
+    list(body, found, ({ name }) => name, (summary) => JSON.stringify(summary), ({ name, count, endpoints, label, tone }) =>
+      row(
+        element("a", { href: `#/stack/${encodeURIComponent(name)}` }, name),
+        count,
+        element(`span.badge.${tone}`, {}, label),
+        endpoints.map((endpoint) => element("div", {}, endpoint)),
+      ), !swarm.status.lastUpdate ? "…" : query ? "No matching stacks." : "No stacks yet.");
+  }
+  draw();
+  return swarm.subscribe(draw);
+}
+
+/**
  * @param {HTMLElement} main
  * @param {string} name
  */
@@ -38,8 +84,8 @@ export function stack(main, name) {
 
   function draw() {
     const stackServices = [...swarm.services.values()].filter((service) => service.Stack === name).sort((a, b) => compareNames(a.Name, b.Name));
-    const { running, desired } = swarm.taskCounts(stackServices);
-    fill(state, `Stack of ${plural(stackServices.length, "service")} · `, element(`span.${running < desired ? "bad" : "good"}`, {}, `${running} of ${plural(desired, "task")} running`));
+    const { label, tone } = stackStatus(stackServices);
+    fill(state, `Stack of ${plural(stackServices.length, "service")} · `, element(`span.${tone}`, {}, label));
     drawRows(stackServices, stats, swarm.status.lastUpdate ? "This stack has no services." : "…");
   }
   draw();

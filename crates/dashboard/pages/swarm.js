@@ -4,7 +4,7 @@
 import * as api from "./api.js";
 
 /** @typedef {{ID: string, Name: string, Role: string, State: string, Availability: string, Message?: string, NanoCPUs: number, MemoryBytes: number, FreeNanoCPUs: number, FreeMemoryBytes: number, CertificateEnds?: number, CertificateIsOld?: number}} SwarmNode */
-/** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string}} Service */
+/** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string, Stopped?: boolean}} Service */
 /** @typedef {{ID: string, Service: string, Slot?: number, Node?: string, State: string, Desired: string, Since: number, Error?: string, Failures?: number, Image?: string}} Task */
 
 /** A healthy manager sends an update at least this often (docs/reference/api.md). */
@@ -68,6 +68,7 @@ export function tasksBy(key) {
  * @returns {{running: number, desired: number, label: string, tone: string}}
  */
 export function serviceStatus(service, serviceTasks) {
+  if (service.Stopped) return { running: 0, desired: 0, label: "stopped", tone: "quiet" };
   const { Completions: completions, Completed: completed = 0, Failed: failed = 0 } = service;
   if (completions !== undefined) {
     // A job has no desired number of running tasks.
@@ -88,9 +89,9 @@ export function serviceStatus(service, serviceTasks) {
 /**
  * Returns the total running and desired task counts of these services.
  * @param {Iterable<Service>} all
+ * @param {Map<string, Task[]>} [tasksByService]
  */
-export function taskCounts(all) {
-  const tasksByService = tasksBy("Service");
+export function taskCounts(all, tasksByService = tasksBy("Service")) {
   let [running, desired] = [0, 0];
   for (const service of all) {
     const counts = serviceStatus(service, tasksByService.get(service.ID) ?? []);
@@ -100,11 +101,21 @@ export function taskCounts(all) {
   return { running, desired };
 }
 
+/** @param {string} id a service's ID */
+export const isStopped = (id) => Boolean(services.get(id)?.Stopped);
+
+/**
+ * Returns `stopped` for the waiting tasks of a stopped service, and otherwise `state`.
+ * @param {string} id the service's ID
+ * @param {string} state the state of one of its tasks
+ */
+export const stateInService = (id, state) => (isStopped(id) && !["running", "complete"].includes(state) ? "stopped" : state);
+
 /**
  * Returns a task's state. If its node is down, returns `lost`, because the last reported state is unreliable.
  * @param {Task} task
  */
-export const taskState = (task) => (nodes.get(task.Node ?? "")?.State === "down" ? "lost" : task.State);
+export const taskState = (task) => stateInService(task.Service, nodes.get(task.Node ?? "")?.State === "down" ? "lost" : task.State);
 
 /**
  * Returns a task's display name.

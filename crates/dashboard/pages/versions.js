@@ -3,7 +3,7 @@
 
 import * as api from "./api.js";
 import { planStackOperation } from "./deploy.js";
-import { element, list } from "./dom.js";
+import { element, fill, list, withCode } from "./dom.js";
 import { confirmPlan, showCustomForm } from "./plan.js";
 import { formatTime, plural } from "./words.js";
 
@@ -61,14 +61,14 @@ export function versionsSection(stack) {
     failure.hidden = true;
     entries.hidden = false;
     list(entries, versions, (one) => String(one.Version), (one) => JSON.stringify([one, one === versions[0]]), (one) => render(one, one === versions[0]),
-      "No versions are recorded. The dashboard and swarmlite stack deploy record them, but docker stack deploy does not.");
+      "No versions are recorded. The dashboard and `swarmlite stack deploy` record them, but `docker stack deploy` does not.");
   }
 
   function refresh() {
     stopPolling();
     if (isStopped) return;
     stopPolling = api.poll(`/swarmlite/stacks/${encodeURIComponent(stack)}/history`, INTERVAL_MS, draw, (error) => {
-      failure.textContent = `Failed to load the versions: ${error.message}`;
+      fill(failure, withCode(`Failed to load the versions: ${error.message}`));
       failure.hidden = false;
       entries.hidden = !entries.querySelector("article");
     });

@@ -3,7 +3,7 @@
 // restore.
 
 import * as api from "./api.js";
-import { element, fill, list, row, table } from "./dom.js";
+import { element, fill, list, row, table, withCode } from "./dom.js";
 import * as swarm from "./swarm.js";
 import { compareNames, formatBytes, formatDuration, formatShortTime } from "./words.js";
 
@@ -46,7 +46,7 @@ function backupCell({ Health: health, Last: last, NextAt: next, DueAt: due, Erro
   const lastText = last && `${formatDuration(Date.parse(last.Time), Date.now())} ago`;
   const problem = health === "failed" ? `failed: ${error}` : health === "overdue" && `overdue${due ? ` since ${formatShortTime(due)}` : ""}`;
   return [
-    problem ? element("div.bad", {}, problem) : element(lastText ? "div.good" : "div.quiet", {}, lastText ?? "never"),
+    problem ? element("div.bad", {}, withCode(problem)) : element(lastText ? "div.good" : "div.quiet", {}, lastText ?? "never"),
     problem && lastText && element("div.quiet", {}, `last success ${lastText}`),
     element("div.quiet", {}, next ? `next: ${formatShortTime(next)}` : "not scheduled"),
   ];
@@ -59,11 +59,11 @@ function drillCell(drill) {
   const lastText = last && `${formatDuration(Date.parse(last.Time), Date.now())} ago, took ${formatDuration(0, last.Duration / 1e6)}`;
   const problem = health === "failed" ? `failed: ${error}` : health === "overdue" && "overdue";
   return [
-    problem ? element("div.bad", {}, problem) : element(lastText ? "div.good" : "div.quiet", {}, lastText ?? "never"),
+    problem ? element("div.bad", {}, withCode(problem)) : element(lastText ? "div.good" : "div.quiet", {}, lastText ?? "never"),
     problem && lastText && element("div.quiet", {}, `last success ${lastText}`),
     !problem && last?.Check === "start" && element("div.quiet", {}, "only the start was checked"),
     !problem && last?.Backup.Size === 0 && element("div.quiet", {}, "the backup was empty"),
-    state && element("div.busy", {}, state),
+    state && element("div.busy", {}, withCode(state)),
   ];
 }
 
@@ -76,7 +76,7 @@ const operationName = ({ Kind: kind, Target: target }) => `${kind}${target ? ` t
  */
 function operationCell({ Operation: operation, RecentOperations: [last] }) {
   // The error of a backup has its own column.
-  if (!operation) return last?.Outcome === "failed" && last.Kind !== "backup" && element("div.bad", {}, `${operationName(last)} failed: ${last.Error}`);
+  if (!operation) return last?.Outcome === "failed" && last.Kind !== "backup" && element("div.bad", {}, withCode(`${operationName(last)} failed: ${last.Error}`));
   const { DoneBytes: done, TotalBytes: total, LastFailure: failure } = operation;
   const hasProgress = done !== null && total !== null && total > 0;
   return [
@@ -84,7 +84,7 @@ function operationCell({ Operation: operation, RecentOperations: [last] }) {
     hasProgress && element("div.meter", {}, element("i", { width: `${Math.min(100, Math.round((done / total) * 100))}%` })),
     hasProgress && element("div.quiet", {}, `${formatBytes(done)} of ${formatBytes(Math.max(done, total))}`),
     operation.HoldsTasks && element("div.quiet", {}, "tasks are stopped"),
-    failure && element("div.bad", {}, `retrying: ${failure.Error}`),
+    failure && element("div.bad", {}, withCode(`retrying: ${failure.Error}`)),
   ];
 }
 
@@ -132,7 +132,7 @@ export function volumes(main) {
     notice.hidden = true;
     draw();
   }, (error) => {
-    notice.textContent = `Failed to load: ${error.message}`;
+    fill(notice, withCode(`Failed to load: ${error.message}`));
     notice.hidden = false;
   });
   const stopSizes = poll("?size=1", SIZE_INTERVAL_MS, (found) => {

@@ -82,10 +82,11 @@ export const withoutDigest = (image) => image.replace(/@sha256:[0-9a-f]+$/, "");
 const STARTING_STATES = ["new", "allocated", "pending", "assigned", "accepted", "preparing", "ready", "starting"];
 
 /**
- * Returns the CSS class for a task state: `good`, `busy` or `bad`.
+ * Returns the CSS class for a task state: `good`, `busy`, `quiet` or `bad`.
  * @param {string} state
  */
 export function taskTone(state) {
+  if (state === "stopped") return "quiet";
   if (state === "running" || state === "complete") return "good";
   return STARTING_STATES.includes(state) ? "busy" : "bad";
 }

@@ -84,7 +84,8 @@ async fn view_role_sends_no_request_that_it_is_denied() -> Outcome<()> {
     let manager = manager(grant("view"));
     let browser = manager.open("").await?;
     wait_for_elements(&browser, "#pulse", &["live · ann (view: shop, shop-pr-*)"]).await?;
-    let pages = ["Swarm", "Services", "Nodes", "Networks", "Secrets and configs", "Events", "Volumes", "Routes"];
+    let pages =
+        ["Swarm", "Stacks", "Services", "Nodes", "Networks", "Secrets and configs", "Events", "Volumes", "Routes"];
     wait_for_elements(&browser, "nav a", &pages).await?;
     let steps = [
         ("one", "Tasks"),

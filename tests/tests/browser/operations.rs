@@ -137,6 +137,79 @@ async fn overview_lists_exactly_the_managers_problems() -> Outcome<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires chromedriver"]
+async fn messages_show_commands_as_code_and_keep_user_text() -> Outcome<()> {
+    const LITERAL: &str = r#"Host(`a.test`, `b.test`) && Path(`/`) of "a `b` c" has a stray ` mark"#;
+    let manager = MockManager::new(json!({"All": true}), |request| {
+        let message = format!("run `swarmlite doctor` (`<img src=x>`): {LITERAL}");
+        let alert = json!({"Kind": "job-failed", "Subject": "`name`", "State": "firing", "Message": message});
+        Some(match request.split([' ', '?']).nth(1)? {
+            "/swarmlite/alerts" => MockResponse::json(200, &json!({"Alerts": [alert]})),
+            "/swarmlite/routes" => MockResponse::json(500, &json!({"message": message})),
+            _ => return None,
+        })
+    });
+    let browser = manager.open("").await?;
+    for (link, text) in [("Swarm", "`name`: run"), ("Alerts", "`name` · job-failed"), ("Routes", "load the routes")] {
+        browser.click(link).await?;
+        browser.wait_for_text(&[text, "run swarmlite doctor (<img src=x>)", LITERAL]).await?;
+        let script = "return [...document.querySelectorAll('li code, td code')].map(code => code.textContent)";
+        assert_eq!(browser.run_script(script).await?, json!(["swarmlite doctor", "<img src=x>"]), "{link}");
+    }
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
+async fn stopped_service_is_not_a_problem_on_any_page() -> Outcome<()> {
+    let state = json!({
+        "All": true,
+        "Nodes": [{
+            "ID": "n", "Name": "one", "Role": "worker", "State": "ready", "Availability": "active",
+            "NanoCPUs": 2e9, "MemoryBytes": 1e9, "FreeNanoCPUs": 2e9, "FreeMemoryBytes": 1e9
+        }],
+        "Services": [{
+            "ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 2, "Image": "x", "Stack": "shop",
+            "Stopped": true
+        }],
+        "Tasks": [
+            {"ID": "a", "Service": id('s', 1), "Slot": 1, "State": "ready", "Desired": "ready", "Node": "n"},
+            {"ID": "b", "Service": id('s', 1), "Slot": 2, "State": "pending", "Desired": "ready"}
+        ]
+    });
+    let manager = MockManager::new(state, |request| {
+        let body = match request.split([' ', '?']).nth(1)?.rsplit('/').next()? {
+            "alerts" => json!({"Alerts": []}),
+            "tasks" => json!([{"ID": "a", "Slot": 1, "Spec": {}, "Status": {"State": "ready"}}]),
+            "why" => json!({"Lines": [], "Tasks": [{"Name": "web.2", "Line": "is pending", "Rejected": []}]}),
+            "routes" => json!([{
+                "Name": "shop.test", "EntryPoints": [], "ServiceID": id('s', 1), "ServiceName": "web", "Backends": 2,
+                "HealthyBackends": 0, "Problems": [], "Certificates": []
+            }]),
+            last if last == id('s', 1) => return respond(request),
+            _ => return None,
+        };
+        Some(MockResponse::json(200, &body))
+    });
+    let browser = manager.open("").await?;
+    for (link, text) in [
+        ("Swarm", "0 of 0 tasks running"),
+        ("one", "Simulate failure"),
+        ("Stacks", "Deploy a stack"),
+        ("shop", "Stack of 1 service · stopped"),
+        ("web", "Notes"),
+        ("Routes", "shop.test"),
+    ] {
+        browser.click(link).await?;
+        browser.wait_for_text(&[text, "stopped"]).await?;
+        let script = "return [...document.querySelectorAll('main .bad, main .busy')]
+            .filter(item => item.checkVisibility()).map(item => item.textContent)";
+        assert_eq!(browser.run_script(script).await?, json!([]), "{link}");
+    }
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
 async fn service_page_changes_only_what_the_user_saw_and_edited() -> Outcome<()> {
     let manager = manager();
     let browser = manager.open(&format!("service/{}", id('s', 1))).await?;
@@ -185,7 +258,7 @@ async fn viewer_is_offered_no_changes() -> Outcome<()> {
 async fn pages_and_dialogs_fit_a_phone_and_keep_text_as_text() -> Outcome<()> {
     let browser = Browser::open_phone().await?;
     browser.navigate(&serve(Arc::new(manager())).await?).await?;
-    let steps: [(&[&str], &[&str]); 11] = [
+    let steps: [(&[&str], &[&str]); 12] = [
         (&["Menu"], &["Latency", "93% full", "512 MiB reserved"]),
         (&["Nodes"], &["768 MiB of 1 GiB"]),
         (&[TEXT], &["Latency", "Memory used"]),
@@ -195,6 +268,7 @@ async fn pages_and_dialogs_fit_a_phone_and_keep_text_as_text() -> Outcome<()> {
         (&["web"], &["20.5%", "Latency", "routing is off"]),
         (&["Edit"], &["Environment"]),
         (&["Cancel", "Menu", "Services"], &["New service", TEXT]),
+        (&["Menu", "Stacks"], &["Stacks", "0 of 1 task running"]),
         (&["shop"], &["Stack of 1 service", "1 difference from version 1"]),
         (&["Deploy a new version"], &["Compose file"]),
     ];
