@@ -27,21 +27,27 @@ pub struct SshServer {
 impl SshServer {
     /// Starts the server, and waits until it listens.
     pub async fn start() -> Outcome<SshServer> {
-        Self::start_with(Command::new(SSHD), "127.0.0.1").await
+        Self::start_with(Command::new(SSHD), "127.0.0.1", None).await
     }
 
     /// Like [`SshServer::start`], on a host of a test network. The client must run in that network too.
     pub async fn start_on(network: &Network, host: usize) -> Outcome<SshServer> {
-        Self::start_with(network.command(host, Path::new(SSHD)), &network.address(host)).await
+        Self::start_with(network.command(host, Path::new(SSHD)), &network.address(host), None).await
     }
 
-    async fn start_with(mut command: Command, address: &str) -> Outcome<SshServer> {
+    /// Like [`SshServer::start_on`], but accepts only the keys that a manager writes to the file `keys`. The client's
+    /// key is `user.pub` in its home directory.
+    pub async fn start_for_grants(network: &Network, host: usize, keys: &Path) -> Outcome<SshServer> {
+        Self::start_with(network.command(host, Path::new(SSHD)), &network.address(host), Some(keys)).await
+    }
+
+    async fn start_with(mut command: Command, address: &str, keys: Option<&Path>) -> Outcome<SshServer> {
         let home = tempfile::tempdir().map_err(|error| error.to_string())?;
         for key in ["host", "user"] {
             let arguments = ["-q", "-t", "ed25519", "-N", "", "-f", key];
             programs::run(Command::new("ssh-keygen").args(arguments).current_dir(home.path()))?;
         }
-        configure(home.path(), address).map_err(|error| format!("failed to configure sshd: {error}"))?;
+        configure(home.path(), address, keys).map_err(|error| format!("failed to configure sshd: {error}"))?;
         command.arg("-Def").arg(home.path().join("sshd_config"));
         let sshd = BackgroundProcess::start("sshd", home.path(), &mut command)?;
         wait::until_sync("sshd listens", Duration::from_secs(30), || {
@@ -72,7 +78,7 @@ fn search_path(home: &Path) -> String {
 }
 
 /// Writes the configuration of the server and the client.
-fn configure(home: &Path, address: &str) -> io::Result<()> {
+fn configure(home: &Path, address: &str, keys: Option<&Path>) -> io::Result<()> {
     let dir = home.display();
     let write = |name: &str, text: String| fs::write(home.join(name), text);
     let public = |key: &str| fs::read_to_string(home.join(format!("{key}.pub")));
@@ -99,12 +105,17 @@ fn configure(home: &Path, address: &str) -> io::Result<()> {
         search_path(home)
     );
     write("login", script)?;
+    let login = match keys {
+        // `ForceCommand` would override the command that limits a key to its grant.
+        Some(keys) => format!("AuthorizedKeysFile {}", keys.display()),
+        None => format!("AuthorizedKeysFile {dir}/user.pub\nForceCommand sh {dir}/login"),
+    };
     write(
         "sshd_config",
         format!(
-            "ListenAddress {address}:{port}\nHostKey {dir}/host\nAuthorizedKeysFile {dir}/user.pub\nStrictModes no\n\
+            "ListenAddress {address}:{port}\nHostKey {dir}/host\nStrictModes no\n\
              PidFile none\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nUsePAM yes\n\
-             SetEnv HOME={dir}\nForceCommand sh {dir}/login\n"
+             SetEnv HOME={dir}\n{login}\n"
         ),
     )?;
     fs::create_dir_all("/run/sshd")

@@ -11,6 +11,8 @@ use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
 /// The files that `example_stacks_work` deploys.
 const FILES: [&str; 4] = ["database.yml", "scheduled-job.yml", "traefik.yml", "web.yml"];
+/// The examples that have their own tests.
+const DIRECTORIES: [&str; 2] = ["postgres-ha", "shop"];
 /// The images that are replaced by the test image. Only Traefik is real.
 const STUB_IMAGES: [&str; 4] = ["nginx:1.27-alpine", "postgres:17", "alpine:3.22", "traefik/whoami:v1.11"];
 
@@ -22,7 +24,7 @@ fn directory() -> PathBuf {
 fn every_example_is_tested() {
     let entries = std::fs::read_dir(directory()).unwrap();
     let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    names.retain(|name| name != "README.md");
+    names.retain(|name| name != "README.md" && !DIRECTORIES.contains(&name.as_str()));
     names.sort();
     assert_eq!(names, FILES);
 }

@@ -8,6 +8,7 @@ mod manual;
 mod registry;
 mod route_commands;
 mod routes;
+mod shop;
 mod stacks;
 mod traefik;
 mod traefik_oracle;
