@@ -1,5 +1,6 @@
 //! The application that `cargo xtask explore` deploys: a web server that keeps rows in `/data`, compiled offline into a
 //! static binary. `app health` is its health check, and `app say TEXT` prints a line. As `/bin/sh`, it succeeds.
+//! `app once` is a one-off command, which prints the responses to `/sent` and `/` and the number of rows.
 //!
 //! The variable `BEHAVIOR` has any of the words `slow`, `stubborn`, `odd`, `broken` and `job`.
 //!
@@ -7,6 +8,7 @@
 //! |---|---|
 //! | `/` | The variables `SERVICE` and `RELEASE`, and the revisions of the secret and of the config, or `-` |
 //! | `/rows`, `/add/ROW` | All rows, after it has added one |
+//! | `/sent` | The file that the variable `SENT` names |
 //! | `/ask/NAME` | The response of the server `NAME` to `/` |
 //! | `/crash`, `/hang` | Nothing. It then exits with 3, or never responds again |
 
@@ -38,6 +40,7 @@ fn main() -> io::Result<()> {
     match args.first().map(String::as_str) {
         Some("health") => ask("127.0.0.1").map(drop),
         Some("say") => writeln!(io::stdout(), "{}", args[1..].join(" ")),
+        Some("once") => once(),
         Some(_) => Ok(()),
         None => run(),
     }
@@ -60,6 +63,16 @@ fn run() -> io::Result<()> {
         std::thread::spawn(move || answer(stream));
     }
     Ok(())
+}
+
+/// Takes a second, so that other steps can happen meanwhile.
+fn once() -> io::Result<()> {
+    std::thread::sleep(Duration::from_secs(1));
+    writeln!(io::stdout(), "{}{}\nrows: {}", sent()?, identity(), rows()?.lines().count())
+}
+
+fn sent() -> io::Result<String> {
+    std::env::var("SENT").map_or(Ok(String::new()), std::fs::read_to_string)
 }
 
 fn variable(name: &str) -> String {
@@ -128,6 +141,7 @@ fn answer(mut stream: TcpStream) -> io::Result<()> {
     let path: Vec<&str> = request.split(' ').nth(1).unwrap_or_default().split('/').skip(1).collect();
     let body = match path[..] {
         ["rows"] => rows(),
+        ["sent"] => sent(),
         ["add", row] => add(row),
         ["ask", name] => ask(name),
         ["crash" | "hang"] => Ok(String::new()),

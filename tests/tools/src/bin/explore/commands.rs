@@ -201,6 +201,7 @@ fn on_service(stack: &Stack, context: Context) -> Option<Command> {
         |service: &snapshot::Service| !service.is_job() && !service.can_sleep() && is_steady(now, service);
     let service = match action.kind {
         Scale | ScaleToZero => context.service(is_scalable)?,
+        Start => context.service(snapshot::Service::is_stopped)?,
         Exec => context.service(is_reachable)?,
         RollBackService => context.service(|service| !service.json["PreviousSpec"].is_null())?,
         _ => context.service(|_| true)?,
@@ -208,7 +209,7 @@ fn on_service(stack: &Stack, context: Context) -> Option<Command> {
     let (name, is_lasting) = (&service.name, !now.expires_soon(&stack.name));
     let if_lasting = |goal| if is_lasting { goal } else { Goal::Unknown };
     let change = |args: String, goal| Command::new(client, args, if_lasting(goal)).with_plan();
-    let prints = |client, args, text: &str| Command::new(client, args, if_lasting(Goal::Prints(text.into())));
+    let prints = |client, args, text: &str| Command::new(client, args, if_lasting(Goal::Prints(vec![text.into()])));
     Some(match action.kind {
         Scale | ScaleToZero => {
             let counts: &[u64] = if service.volumes(1).is_empty() { &[1, 2, 3] } else { &[1, 1, 1, 2] };
@@ -225,6 +226,8 @@ fn on_service(stack: &Stack, context: Context) -> Option<Command> {
             prints(Client::Administrator, format!("service cp {name}:/etc/hostname -"), "hostname")
         }
         Exec => prints(without_docker(client), format!("service exec {name} /app say hello"), "hello"),
+        OneOff => one_off(service, without_docker(client), context),
+        Stop | Start => stop_or_start(service, without_docker(client), context),
         Read if !service.tasks.is_empty() => {
             let (args, text) =
                 READS[action.variant % if client == Client::Docker { DOCKER_READS } else { READS.len() }];
@@ -239,6 +242,36 @@ fn on_service(stack: &Stack, context: Context) -> Option<Command> {
         }
         _ => return None,
     })
+}
+
+/// Returns a command for the service or, more often, for its whole stack.
+fn stop_or_start(service: &snapshot::Service, client: Client, Context { action, now, .. }: Context) -> Command {
+    let (object, name, services) = match action.variant % 5 {
+        0 => ("service", &service.name, vec![service.name.clone()]),
+        _ => ("stack", &service.stack, now.services_of(&service.stack).map(|other| other.name.clone()).collect()),
+    };
+    let waits = !action.variant.is_multiple_of(4);
+    let (verb, goal) = match action.kind {
+        Stop => ("stop", Goal::Stopped { services, waits }),
+        _ => ("start", Goal::Started { services, waits }),
+    };
+    let args = format!("{object} {verb} {} {name}", if waits { "--timeout TIMEOUT" } else { "--detach" });
+    let goal = if now.expires_soon(&service.stack) { Goal::Unknown } else { goal };
+    Command { waits, ..Command::new(client, args, goal).with_plan() }
+}
+
+/// Returns a command that must have the service's release and file, and none of the rows of a running task.
+fn one_off(service: &snapshot::Service, client: Client, Context { now, .. }: Context) -> Command {
+    let release = snapshot::variable(service.template(), "RELEASE");
+    let mut texts = vec![format!("{} {release} ", service.name)];
+    texts.extend((!snapshot::variable(service.template(), "SENT").is_empty()).then(|| format!("sent-{release}-")));
+    texts.extend((!service.is_job() && is_steady(now, service)).then(|| "rows: 0".into()));
+    // Otherwise, the command may fit on no node, or get the release from before an unfinished update.
+    let is_certain = now.nodes.iter().all(snapshot::Node::is_available)
+        && now.services_of(&service.stack).all(|other| is_complete(now, other) && other.is_up_to_date())
+        && !now.expires_soon(&service.stack);
+    let goal = if is_certain { Goal::Prints(texts) } else { Goal::Unknown };
+    Command::new(client, format!("service run {} once", service.name), goal)
 }
 
 fn is_steady(now: &Snapshot, service: &snapshot::Service) -> bool {
@@ -268,7 +301,8 @@ fn on_volume(context: Context) -> Option<Command> {
     // The service may fit on no other node, and a restore needs a backup of each linked volume.
     let is_calm =
         now.nodes.iter().all(|node| node.is_available()) && now.services.iter().all(|other| is_complete(now, other));
-    let may_fail = action.kind != Backup || !is_calm || service.replicas() != Some(1);
+    let lacks_task = service.is_stopped() && !service.label("swarmlite.backup.command").is_empty();
+    let may_fail = action.kind != Backup || lacks_task || !is_calm || service.replicas() != Some(1);
     let goal = if now.expires_soon(&action.stack) { Goal::Unknown } else { Goal::Operation { volume, kind, may_fail } };
     Some(Command::new(Client::Administrator, args, goal).waiting())
 }
@@ -330,5 +364,5 @@ impl Command {
 
 /// Returns whether an action leaves the services of its stack as they are.
 pub(crate) fn keeps_services(kind: Feature) -> bool {
-    [Deploy, Read, Exec, Backup, Drill, Visit, Idle, Crash, Hang, Diagnose].contains(&kind)
+    [Deploy, Stop, OneOff, Read, Exec, Backup, Drill, Visit, Idle, Crash, Hang, Diagnose].contains(&kind)
 }

@@ -16,8 +16,11 @@ pub(crate) const SECRET_MARKERS: [&str; 3] = ["secret-value", "c2VjcmV0LXZhbHVl"
 pub(crate) const REPOSITORY_PASSWORD: &str = "correct horse";
 /// Where a service keeps its rows.
 pub(crate) const DATA_PATH: &str = "/data";
+/// The file of [`SentFile`] and [`SentDirectory`], relative to the directory.
+const SENT_FILE: &str = "conf.d/app.conf";
 
-/// Returns the names and contents of the files that the deployment of a stack reads, starting with the Compose file.
+/// Returns the names and contents of the files that the deployment of a stack reads. The Compose file is last, so that
+/// a concurrent deployment finds all files that it names.
 pub(crate) fn files(stack: &Stack, swarm: &Swarm) -> Vec<(String, String)> {
     let (name, revision) = (&stack.name, stack.secret_revision);
     let mut top = json!({ "version": "3.9" });
@@ -39,7 +42,17 @@ pub(crate) fn files(stack: &Stack, swarm: &Swarm) -> Vec<(String, String)> {
     text.extend(top.as_object().into_iter().flatten().map(|(key, value)| format!("{key}: {value}\n")));
     let secret = top.get("secrets").map(|_| (format!("{name}.key"), secret_value(revision)));
     let config = top.get("configs").map(|_| (format!("{name}.page"), format!("page-{revision}\n")));
-    [(format!("{name}.yml"), text)].into_iter().chain(secret).chain(config).collect()
+    let senders = stack.services.iter().filter(|service| service.has(SentFile) || service.has(SentDirectory));
+    let sent = senders.map(|service| {
+        (format!("{}/{SENT_FILE}", sent_directory(stack, service)), format!("sent-{}-{revision}\n", service.release))
+    });
+    sent.chain(secret).chain(config).chain([(format!("{name}.yml"), text)]).collect()
+}
+
+/// Each release has its own directory, so a task's file must match its release even if deployments overlap. A new
+/// revision changes the file in place.
+fn sent_directory(stack: &Stack, service: &Service) -> String {
+    format!("./{}-{}-{}", stack.name, service.name, service.release)
 }
 
 pub(crate) fn secret_value(revision: u32) -> String {
@@ -97,6 +110,8 @@ fn keys(feature: Feature, stack: &Stack, index: usize, swarm: &Swarm) -> (Value,
     let deploy = |keys: Value| json!({ "deploy": keys });
     let label = |key: &str, value: &str| deploy(json!({ "labels": { key: value } }));
     let mount = |source: &str| json!({ "volumes": [format!("{source}:{DATA_PATH}")] });
+    let sent =
+        |mount: String| json!({ "volumes": [mount], "environment": { "SENT": format!("/etc/app/{SENT_FILE}") } });
     let own = match feature {
         Replicas => deploy(json!({ "replicas": 2 })),
         Global => deploy(json!({ "mode": "global" })),
@@ -104,6 +119,10 @@ fn keys(feature: Feature, stack: &Stack, index: usize, swarm: &Swarm) -> (Value,
         CronJob => deploy(json!({ "mode": "replicated-job", "labels": { "swarmlite.cron.schedule": "* * * * *" } })),
         Autoscale => label("swarmlite.autoscale", "min=2,max=3,cpu=80,down-after=10s"),
         Sleep => label("swarmlite.autoscale", "min=0,max=1,idle=10s"),
+        SentFile => sent(format!("{}/{SENT_FILE}:/etc/app/{SENT_FILE}", sent_directory(stack, service))),
+        SentDirectory => sent(format!("{}:/etc/app:ro", sent_directory(stack, service))),
+        // The directory does not exist, so it stands for the same volume as its name.
+        NamedVolume if service.has(DataDirectory) => mount(&format!("./{name}")),
         NamedVolume | SlotVolume => mount(name),
         BindMount => mount(&bind_source(swarm, original, name)),
         ForeignVolume => json!({ "volumes": ["foreign:/foreign:ro"] }),
@@ -156,7 +175,7 @@ fn keys(feature: Feature, stack: &Stack, index: usize, swarm: &Swarm) -> (Value,
     };
     let volume = |definition: Value| json!({ "volumes": { name: definition } });
     let shared = match feature {
-        NamedVolume => volume(json!({})),
+        NamedVolume if !service.has(DataDirectory) => volume(json!({})),
         SlotVolume => volume(json!({ "name": format!("{original}_{name}-{{{{.Task.Slot}}}}") })),
         VolumeName => volume(json!({ "name": format!("{original}-{name}-rows") })),
         ForeignVolume => json!({ "volumes": { "foreign": { "external": true, "name": FOREIGN_VOLUME } } }),

@@ -82,7 +82,7 @@ async fn disturb(context: Context<'_>, shell: &mut Shell) -> Checked<bool> {
 /// Requests the routes of a stack's sleeping services.
 pub(crate) async fn wake(stack: &str, now: &Snapshot, swarm: &Swarm, shell: &mut Shell) -> Checked<bool> {
     let Some(node) = proxy_nodes(now, swarm).next().filter(|_| swarm.fault.is_none()) else { return Ok(false) };
-    let sleeps = |service: &Service| service.can_sleep() && service.replicas() == Some(0);
+    let sleeps = |service: &Service| service.can_sleep() && service.replicas() == Some(0) && !service.is_stopped();
     let mut has_woken = false;
     for (service, host) in routes(now, |_| true).filter(|(service, _)| service.stack == stack && sleeps(service)) {
         shell.record(format!("curl -H 'Host: {host}' http://{}/", swarm.name(node)));

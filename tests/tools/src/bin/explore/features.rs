@@ -42,6 +42,7 @@ features! {
     Stack: LimitedUser, DockerClient, SharedNetwork, EncryptedNetwork;
     Service: Replicas, Global, Job, CronJob, Autoscale, Sleep,
         NamedVolume, SlotVolume, AnonymousVolume, BindMount, VolumeName, ForeignVolume, Tmpfs,
+        DataDirectory, SentFile, SentDirectory,
         BackupSchedule, BackupLive, BackupCommand,
         Secret, SecretVariable, Config, SignalOnUpdate,
         Route, TraefikLabels, Port, HostPort, DnsRoundRobin,
@@ -50,7 +51,7 @@ features! {
     StackStep: Deploy, NewRelease, BrokenRelease, NewSecret, Reconfigure, Relocate, PruneService,
         Scale, ScaleToZero, ForceUpdate, UpdateSecret, RollBackService, RollBackStack, RemoveStack, RemoveWithVolumes,
         Copy, CopyWithData, ExpiringCopy, Backup, Restore, Move, Drill, DeleteVolume,
-        Read, Exec, Visit, Idle, Crash, Hang;
+        Stop, Start, OneOff, Read, Exec, Visit, Idle, Crash, Hang;
     NodeStep: Drain, Pause, Activate, Rebalance, ChangeRole, RotateCa, Diagnose, PruneEngine, StalledClient, Heal;
     Fault: PowerCut, Reboot, DaemonCrash, DaemonRestart, HelperCrash, StoppedDaemon, StoppedEngine,
         Partition, OneWayLink, BlockedDataPath, BlockedGossip, FullDisk, Rejoin;
@@ -68,6 +69,8 @@ const EXCLUSIVE: &[&[Feature]] = &[
     &[NamedVolume, SlotVolume, AnonymousVolume, BindMount],
     &[NamedVolume, Replicas, Global, Autoscale],
     &[SlotVolume, Global],
+    &[VolumeName, DataDirectory],
+    &[SentFile, SentDirectory],
     &[BackupLive, BackupCommand],
     &[Secret, SecretVariable],
     &[SecretVariable, SignalOnUpdate],
@@ -89,7 +92,7 @@ impl Feature {
     /// Returns the feature that this one is pointless without.
     pub(crate) fn prerequisite(self) -> Option<Feature> {
         match self {
-            VolumeName | BackupSchedule | BackupLive | BackupCommand => Some(NamedVolume),
+            VolumeName | DataDirectory | BackupSchedule | BackupLive | BackupCommand => Some(NamedVolume),
             CopyWithData | Backup | Restore | Drill | Move | DeleteVolume => Some(NamedVolume),
             NewSecret | UpdateSecret | SignalOnUpdate => Some(Secret),
             Sleep => Some(Route),
@@ -127,7 +130,7 @@ impl Feature {
         let traffic = [EncryptAll, ProxyOnManagers, Route, TraefikLabels, Sleep, Visit, Idle, BlockedDataPath];
         let data = [AnonymousVolume, BindMount, CopyWithData, Backup, Restore, Move, Drill, DeleteVolume, PruneEngine];
         let backups = [BackupSchedule, BackupLive, BackupCommand];
-        let processes = [Exec, Crash, Hang, SlowStart, OddOutput, PowerCut, Reboot, HelperCrash, StoppedEngine];
+        let processes = [OneOff, Exec, Crash, Hang, SlowStart, OddOutput, PowerCut, Reboot, HelperCrash, StoppedEngine];
         [&traffic[..], &data, &backups, &processes].iter().any(|group| group.contains(&self))
     }
 
@@ -159,6 +162,7 @@ impl Feature {
             ExpiringCopy => &[Idle],
             Idle => &[Visit, Deploy],
             Backup => &[Restore, Drill, CopyWithData],
+            Stop => &[NewRelease, NewSecret, Reconfigure, Scale, OneOff, Backup, Move, Drain, PruneEngine, Reboot],
             Drain | Pause => &[Activate],
             _ => &[],
         }

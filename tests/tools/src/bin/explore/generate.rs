@@ -12,7 +12,7 @@ const SIZES: [(usize, usize); 6] = [(1, 0), (1, 1), (1, 1), (1, 2), (3, 0), (3, 
 /// The number of steps after the first deployments.
 const STEPS: usize = 12;
 /// Steps that are always enabled, because other steps need them.
-const BASIC_STEPS: [Feature; 4] = [Deploy, Scale, Activate, Idle];
+const BASIC_STEPS: [Feature; 5] = [Deploy, Scale, Activate, Start, Idle];
 
 /// The generator SplitMix64. Unlike a library's generator, it gives the same scenario after an update of dependencies.
 struct Random(u64);
@@ -92,9 +92,10 @@ impl Generator {
         let deploy = |stack: &Stack| Step { action: self.action(Deploy, stack, &stack.name), timing: None };
         let mut steps: Vec<Step> = stacks.iter().map(deploy).collect();
         let mut kinds = self.enabled_in(&[Scope::StackStep, Scope::NodeStep, Scope::Fault]);
-        kinds.retain(|kind| ![Activate, Heal].contains(kind));
+        kinds.retain(|kind| ![Activate, Start, Heal].contains(kind));
         // Each kind is drawn once before any is drawn again.
         let (mut deck, mut is_faulty) = (Vec::new(), false);
+        let mut stops: Vec<Action> = Vec::new();
         while steps.len() < stacks.len() + STEPS {
             if deck.is_empty() {
                 deck.clone_from(&kinds);
@@ -105,8 +106,12 @@ impl Generator {
             let kind = match () {
                 () if follows_up => **self.random.pick(&follow_ups),
                 () if is_faulty && self.random.chance(40) => Heal,
+                // A stop usually lasts for several steps.
+                () if !stops.is_empty() && self.random.chance(25) => Start,
                 () => deck.swap_remove(self.random.below(deck.len())),
             };
+            let previous = if kind == Start { stops.remove(0) } else { previous };
+            let follows_up = follows_up || kind == Start;
             let stays = follows_up || self.random.chance(30);
             let name = name_for(kind, if stays { &previous.stack } else { &self.random.pick(&steps).action.stack });
             let stack = stacks.iter().find(|stack| stack.name == original_name(&name)).unwrap_or(&stacks[0]);
@@ -122,6 +127,7 @@ impl Generator {
             is_faulty = (is_faulty && kind != Heal)
                 || starts_fault(&action)
                 || matches!(&timing, Some(Timing::Concurrent { action, .. }) if starts_fault(action));
+            stops.extend((kind == Stop).then(|| action.clone()));
             steps.push(Step { action, timing });
         }
         steps
@@ -174,7 +180,7 @@ fn name_for(kind: Feature, stack: &str) -> String {
 fn is_allowed(stack: &Stack, feature: Feature) -> bool {
     match feature {
         BindMount | VolumeName => !stack.has(LimitedUser),
-        SecretVariable | DependsOn => !stack.has(DockerClient),
+        SecretVariable | DependsOn | DataDirectory | SentFile | SentDirectory => !stack.has(DockerClient),
         ForeignVolume => stack.name != STACKS[0],
         _ => true,
     }

@@ -3,7 +3,7 @@
 use crate::checks::commands::{self as outcomes, Goal};
 use crate::checks::data::{Ledger, Warning};
 use crate::checks::independence::{self, Subject, Visitors};
-use crate::checks::{leaks, plans, progress, status};
+use crate::checks::{leaks, plans, progress, status, stops};
 use crate::commands::{self, Command, Context, Users};
 use crate::features::Feature::*;
 use crate::features::{Feature, Features, Scope};
@@ -99,6 +99,13 @@ impl Run<'_> {
         let names = scenario.stacks.iter().rev().flat_map(|stack| [copy_name(&stack.name), stack.name.clone()]);
         let names: Vec<String> = names.collect();
         for name in &names {
+            if now.services_of(name).any(Service::is_stopped) && !now.expires_soon(name) {
+                self.report
+                    .shell
+                    .require(&self.swarm.cluster.nodes[0], &format!("stack start --detach {name}"))
+                    .await?;
+                now = self.settle().await?;
+            }
             if events::wake(name, &now, self.swarm, &mut self.report.shell).await? {
                 now = self.settle().await?;
             }
@@ -127,6 +134,10 @@ impl Run<'_> {
             None => return Ok(()),
         };
         self.users.discard_failed_copies(&after);
+        let switches = |action: &Action| [Stop, Start].contains(&action.kind);
+        if !switches(action) && !matches!(&step.timing, Some(Timing::Concurrent { action, .. }) if switches(action)) {
+            stops::check_kept(&before, &after)?;
+        }
         if let Some((subject, visitors)) = subject.zip(visitors) {
             independence::check(&subject, &before, &after)?;
             visitors.stop().await?;
@@ -194,7 +205,7 @@ impl Run<'_> {
             plan.as_ref().is_some_and(|plan| plan.code == Some(2) && !plan.text.contains("would converge"));
         let is_stuck = before.services_of(&action.stack).any(|service| !progress::is_complete(before, service));
         let is_hopeless = cannot_converge || self.swarm.fault.is_some() || (is_stuck && action.kind == Deploy);
-        let is_hopeless = is_hopeless && action.kind != CopyWithData;
+        let is_hopeless = is_hopeless && ![CopyWithData, Stop].contains(&action.kind);
         let running = self.start(action, command, if is_hopeless { "3s" } else { "30s" }).await?;
         let output = match &step.timing {
             None => self.finish_alone(running, command, before).await?,
@@ -217,6 +228,8 @@ impl Run<'_> {
         if is_alone && is_refused {
             outcomes::check_unchanged("commands/refusal", &output, before, &after)?;
             plan.map_or(Ok(()), |plan| plans::check_refusal(&plan, &output))?;
+        } else if is_alone && action.kind == OneOff {
+            outcomes::check_unchanged("commands/one-off", &output, before, &after)?;
         } else if is_alone && was_unchanged && action.kind == Deploy && !is_stuck {
             outcomes::check_unchanged("commands/repetition", &output, before, &after)?;
         } else if let Some(plan) = plan.filter(|_| is_alone && !may_have_expired && !self.lacks_volume(&after)) {
@@ -235,7 +248,7 @@ impl Run<'_> {
         if !command.has_plan {
             return Ok(None);
         }
-        let args = format!("{} --plan", command.args.replace("--wait --timeout TIMEOUT", ""));
+        let args = format!("{} --plan", command.args.replace("--wait ", "").replace("--timeout TIMEOUT", ""));
         let manager = self.swarm.manager_for(command.client, action.variant).await?;
         let plan = self.report.shell.query(command.client, manager, &args).await?;
         self.ledger.read_warnings(&plan.text, Warning::Always);
@@ -382,6 +395,7 @@ impl Run<'_> {
             let changes: Vec<_> = now.activity().difference(earlier).cloned().collect();
             return fail("commands/quiet", format!("the swarm keeps changing: {changes:?}"));
         }
+        stops::check(now, self.swarm).await?;
         if !self.swarm.is_embedded {
             status::check_traffic(now, self.swarm).await?;
             self.ledger.check_and_write(now, self.swarm).await?;

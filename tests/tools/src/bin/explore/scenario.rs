@@ -24,7 +24,7 @@ pub(crate) struct Stack {
     pub(crate) name: String,
     pub(crate) features: Features,
     pub(crate) services: Vec<Service>,
-    /// The revision of the secret and of the config.
+    /// The revision of the secret, the config and the sent files.
     #[serde(skip)]
     pub(crate) secret_revision: u32,
 }

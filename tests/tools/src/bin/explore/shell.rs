@@ -25,7 +25,9 @@ pub(crate) enum Client {
 
 /// A working directory, and the record of what happened in it.
 pub(crate) struct Shell {
+    /// It is in `/run`, of which each host has its own. A relative mount stays a bind mount if a node has its path.
     dir: tempfile::TempDir,
+    shared_dir: tempfile::TempDir,
     files: BTreeMap<String, String>,
     started: Instant,
     /// The commands that change something, and the faults.
@@ -52,11 +54,24 @@ pub(crate) struct Output {
 
 impl Shell {
     pub(crate) fn new() -> Outcome<Self> {
-        let dir = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
-        Ok(Self { dir, files: BTreeMap::new(), started: Instant::now(), script: Vec::new(), log: String::new() })
+        let failed = |error| format!("failed to create a temporary directory: {error}");
+        let (dir, shared_dir) = (tempfile::tempdir_in("/run").map_err(failed)?, tempfile::tempdir().map_err(failed)?);
+        Ok(Self {
+            dir,
+            shared_dir,
+            files: BTreeMap::new(),
+            started: Instant::now(),
+            script: Vec::new(),
+            log: String::new(),
+        })
     }
 
-    pub(crate) fn dir(&self) -> &Path {
+    /// Returns a directory that all hosts can reach.
+    pub(crate) fn shared_dir(&self) -> &Path {
+        self.shared_dir.path()
+    }
+
+    fn dir(&self) -> &Path {
         self.dir.path()
     }
 
@@ -74,6 +89,11 @@ impl Shell {
     pub(crate) fn write(&mut self, name: &str, text: &str) -> Outcome<()> {
         if self.files.insert(name.into(), text.into()).as_deref() == Some(text) {
             return Ok(());
+        }
+        if let Some((parent, _)) = name.rsplit_once('/') {
+            self.record(format!("mkdir -p {parent}"));
+            let created = std::fs::create_dir_all(self.dir().join(parent));
+            created.map_err(|error| format!("failed to create {parent}: {error}"))?;
         }
         self.record(match text.lines().count() {
             1 => format!("echo {} >{name}", text.trim()),

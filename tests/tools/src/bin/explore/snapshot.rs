@@ -169,6 +169,12 @@ impl Snapshot {
         service.running().filter_map(move |task| Some((task, container(task)?)))
     }
 
+    /// Returns the tasks of a service that run on a node without a fault, according to the API or the engine.
+    pub(crate) fn live_tasks<'a>(&'a self, service: &'a Service, swarm: &'a Swarm) -> impl Iterator<Item = &'a Task> {
+        let tasks = service.tasks.iter().filter(|task| task.node.is_some_and(|node| !swarm.is_faulty(node)));
+        tasks.filter(|task| task.state == "running" || self.containers().any(|c| c.is_running && c.task == task.id))
+    }
+
     /// Returns whether a stack is a copy from `ExpiringCopy`, as opposed to one that outlasts the scenario.
     pub(crate) fn expires_soon(&self, stack: &str) -> bool {
         // The times are in RFC 3339. Only a short period leaves the creation and the expiry less than an hour apart.
@@ -201,7 +207,9 @@ impl Snapshot {
             (format!("service {}", service.name), spec.to_string())
         });
         let nodes = self.nodes.iter().map(|node| (format!("node {}", node.name), node.json["Spec"].to_string()));
-        services.chain(nodes).chain(self.objects.clone()).collect()
+        let stopped = self.services.iter().filter(|service| service.is_stopped());
+        let stops = stopped.map(|service| (format!("the stop of {}", service.name), String::new()));
+        services.chain(stops).chain(nodes).chain(self.objects.clone()).collect()
     }
 
     /// Returns a line for each part of the state that changes while the swarm is busy.
@@ -287,6 +295,10 @@ impl Service {
         self.json["Spec"]["Mode"].get("ReplicatedJob").is_some()
     }
 
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.json["Stopped"] == true
+    }
+
     pub(crate) fn is_scheduled(&self) -> bool {
         !self.label("swarmlite.cron.schedule").is_empty()
     }
@@ -327,9 +339,19 @@ impl Service {
         self.tasks.iter().filter(|task| task.is_wanted && task.state == "running")
     }
 
-    /// Returns the tasks that should run, but do not yet.
+    /// Returns the state that the wanted tasks should reach. Those of a stopped service only keep its places.
+    fn target_state(&self) -> &str {
+        if self.is_stopped() { "ready" } else { "running" }
+    }
+
+    /// Returns the wanted tasks that have reached their state.
+    pub(crate) fn settled(&self) -> impl Iterator<Item = &Task> {
+        self.tasks.iter().filter(|task| task.is_wanted && task.state == self.target_state())
+    }
+
+    /// Returns the wanted tasks that have yet to reach their state.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = &Task> {
-        self.tasks.iter().filter(|task| task.is_wanted && task.state != "running" && !task.has_ended())
+        self.tasks.iter().filter(|task| task.is_wanted && task.state != self.target_state() && !task.has_ended())
     }
 
     /// Returns the names of the volumes that a slot mounts.

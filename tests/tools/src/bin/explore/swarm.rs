@@ -95,7 +95,7 @@ impl Swarm {
             choose(NoTaskHistory, "1", "5")
         );
         if !self.is_embedded {
-            let repository = shell.dir().join("repository");
+            let repository = shell.shared_dir().join("repository");
             programs::run(Command::new("cp").arg("-rT").arg(EMPTY_REPOSITORY).arg(&repository))?;
             programs::run(
                 Command::new("mkdir").args(["data", "index", "locks", "snapshots"]).current_dir(&repository),

@@ -19,14 +19,18 @@ pub(crate) enum Goal {
     Deployed { stack: Stack, has_new_secret: bool },
     /// The stack has no services. If `waits`, it has no running containers either.
     Removed { stack: String, waits: bool },
+    /// The services are stopped, and have their specs. If `waits`, none of their tasks runs.
+    Stopped { services: Vec<String>, waits: bool },
+    /// The services are not stopped, and have their specs. If `waits`, those that were stopped have converged.
+    Started { services: Vec<String>, waits: bool },
     /// A field of a service's or a node's spec has a value.
     Spec { name: String, pointer: &'static str, value: Value },
     /// An object of [`Snapshot::configuration`] has changed.
     Changed(String),
     /// A new operation of this kind has succeeded. Unless it `may_fail`, only a fault is a reason for a failure.
     Operation { volume: String, kind: &'static str, may_fail: bool },
-    /// The command has printed a text. It has no reason to fail while the swarm is healthy.
-    Prints(String),
+    /// The command has printed these texts. It has no reason to fail while the swarm is healthy.
+    Prints(Vec<String>),
     /// The effect depends on a history that the scenario does not track, so only the other promises apply.
     Unknown,
 }
@@ -44,7 +48,13 @@ pub(crate) async fn check_exit(
         }
         (Some(0), Ok(())) => Ok(()),
         (_, Err(_))
-            if matches!(goal, Goal::Prints(_) | Goal::Operation { may_fail: false, .. }) && swarm.fault.is_none() =>
+            if matches!(
+                goal,
+                Goal::Prints(_)
+                    | Goal::Stopped { .. }
+                    | Goal::Started { waits: false, .. }
+                    | Goal::Operation { may_fail: false, .. }
+            ) && swarm.fault.is_none() =>
         {
             fail_finally("commands/succeeds", output.describe())
         }
@@ -55,21 +65,26 @@ pub(crate) async fn check_exit(
     }
 }
 
-/// Fails if a deployment that is still waiting has had nothing to wait for during a whole period.
+/// Fails if a deployment or a start that is still waiting has had nothing to wait for during a whole period.
 pub(crate) async fn check_timeout(
     goal: &Goal,
     output: &Output,
     (earlier, now): (&Snapshot, &Snapshot),
     swarm: &Swarm,
 ) -> Checked {
-    let Goal::Deployed { stack, .. } = goal else { return Ok(()) };
+    let subject = match goal {
+        Goal::Deployed { stack, .. } => stack.name.clone(),
+        Goal::Started { services, .. }
+            if services.iter().filter_map(|name| now.service(name)).all(|s| is_complete(now, s)) =>
+        {
+            services.join(", ")
+        }
+        _ => return Ok(()),
+    };
     let has_faulty_route = now.routes.iter().any(|route| items(&route["Problems"]).count() > 0);
     let is_quiet = earlier.activity() == now.activity() && swarm.fault.is_none() && !has_faulty_route;
     if output.code != Some(0) && is_quiet && goal.check(output, (earlier, now), swarm).await.is_ok() {
-        return fail_finally(
-            "commands/false-failure",
-            format!("{} had converged, but {}", stack.name, output.describe()),
-        );
+        return fail_finally("commands/false-failure", format!("{subject} had converged, but {}", output.describe()));
     }
     Ok(())
 }
@@ -121,6 +136,17 @@ impl Goal {
                 require(now.services_of(stack).count() == 0, format!("{stack} has services"))?;
                 require(!waits || !containers.any(|found| found.name.starts_with(&prefix)), format!("{stack} runs"))
             }
+            Goal::Stopped { services, waits } => services.iter().try_for_each(|name| {
+                let service = with_same_spec(name, before, now)?;
+                require(service.is_stopped(), format!("{name} is not stopped"))?;
+                require(!waits || now.live_tasks(service, swarm).count() == 0, format!("{name} runs"))
+            }),
+            Goal::Started { services, waits } => services.iter().try_for_each(|name| {
+                let service = with_same_spec(name, before, now)?;
+                let must_run = *waits && before.service(name).is_some_and(Service::is_stopped) && !service.can_sleep();
+                require(!service.is_stopped(), format!("{name} is stopped"))?;
+                require(!must_run || is_complete(now, service), format!("{name} has not converged"))
+            }),
             Goal::Spec { name, pointer, value } => {
                 let node = now.nodes.iter().find(|node| node.name == *name).map(|node| &node.json);
                 let found =
@@ -138,13 +164,20 @@ impl Goal {
                 let has_succeeded = operations.any(|o| o["Kind"] == *kind && o["Outcome"] == "succeeded" && covers(o));
                 require(has_succeeded, format!("no {kind} of {volume} succeeded"))
             }
-            Goal::Prints(text) => {
-                let is_printed = output.text.contains(text) || swarm.fault.is_some();
-                require(output.code == Some(0) && is_printed, format!("`{text}` is missing"))
+            Goal::Prints(texts) => {
+                let is_printed = texts.iter().all(|text| output.text.contains(text)) || swarm.fault.is_some();
+                require(output.code == Some(0) && is_printed, format!("one of {texts:?} is missing"))
             }
             Goal::Unknown => Ok(()),
         }
     }
+}
+
+/// Returns a service, unless its spec has changed. A release that fails at its start may be rolled back.
+fn with_same_spec<'a>(name: &str, before: &Snapshot, now: &'a Snapshot) -> Outcome<&'a Service> {
+    let key = format!("service {name}");
+    let is_same = before.configuration().get(&key) == now.configuration().get(&key);
+    now.service(name).filter(|service| is_same || service.has_broken_release()).ok_or(format!("{name} has changed"))
 }
 
 fn check_stack(stack: &Stack, must_run: bool, now: &Snapshot) -> Outcome<()> {
@@ -160,8 +193,8 @@ fn check_stack(stack: &Stack, must_run: bool, now: &Snapshot) -> Outcome<()> {
         if variable(service.template(), "RELEASE") != release && !is_rolled_back {
             return Err(format!("{name} does not have release {release}"));
         }
-        // A service may fall asleep at any time.
-        if !must_run || service.can_sleep() {
+        // A service may fall asleep at any time, and a deployment does not wait for a stopped one.
+        if !must_run || service.can_sleep() || service.is_stopped() {
             continue;
         }
         if !is_complete(now, service) {
@@ -184,6 +217,11 @@ async fn check_secrets(stack: &Stack, now: &Snapshot, swarm: &Swarm) -> Outcome<
                 && !identity.ends_with(&expected)
             {
                 return Err(format!("{} is `{identity}`, without the revisions{expected}", container.name));
+            }
+            if let Ok(sent) = container.request(swarm, "/sent").await
+                && !(sent.is_empty() || sent.ends_with(&format!("-{}", stack.secret_revision)))
+            {
+                return Err(format!("{} still has the file `{sent}`", container.name));
             }
         }
     }

@@ -136,13 +136,17 @@ impl Ledger {
         self.backups.retain(|key, _| self.stores.contains_key(key));
     }
 
-    /// Accepts the loss of the data that no task uses, except that of sleeping services. A user has pruned a node.
+    /// Accepts the loss of the data that no task uses, except that of sleeping and stopped services. A user has pruned
+    /// a node.
     pub(crate) fn forget_unused(&mut self, now: &Snapshot) {
         let is_used = |store: &Store| {
             let service = now.service(&store.service);
             service.is_some_and(|service| service.can_sleep() || service.running().any(|task| task.id == store.task))
         };
-        self.stores.retain(|_, store| is_used(store));
+        let stopped = now.services.iter().filter(|service| service.is_stopped());
+        let reserved: BTreeSet<String> =
+            stopped.flat_map(|service| service.settled().flat_map(|task| service.volumes(task.slot))).collect();
+        self.stores.retain(|key, store| is_used(store) || reserved.contains(key));
         self.forget(|_, _| false);
     }
 

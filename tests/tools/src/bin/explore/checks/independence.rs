@@ -44,8 +44,8 @@ pub(crate) fn check(subject: &Subject, before: &Snapshot, after: &Snapshot) -> C
     let broken = |check, change: String| fail_finally(check, format!("a step on {:?} {change}", subject.stacks));
     let (old, new) = (before.configuration(), after.configuration());
     for service in bystanders(subject, before) {
-        let key = format!("service {}", service.name);
-        if has_lost_task(service, before, after) || old.get(&key) != new.get(&key) {
+        let keys = [format!("service {}", service.name), format!("the stop of {}", service.name)];
+        if has_lost_task(service, before, after) || keys.iter().any(|key| old.get(key) != new.get(key)) {
             return broken("independence/tasks", format!("changed {} or stopped its task", service.name));
         }
     }

@@ -7,3 +7,4 @@ pub(crate) mod leaks;
 pub(crate) mod plans;
 pub(crate) mod progress;
 pub(crate) mod status;
+pub(crate) mod stops;

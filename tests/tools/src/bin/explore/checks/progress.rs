@@ -31,30 +31,35 @@ pub(crate) fn check(now: &Snapshot, swarm: &Swarm, deleted_volumes: &BTreeSet<St
         }
         is_finished = false;
     }
+    if let Some(job) = now.services.iter().find(|service| !service.json["OneOffOf"].is_null()) {
+        return fail("leaks/one-off", format!("{} outlives its client", job.name));
+    }
     for service in now.services.iter().filter(|service| !service.is_scheduled()) {
         is_finished &= progress.check_service(service)?;
     }
     Ok(is_finished)
 }
 
-/// Returns whether all tasks of a service run or have completed.
+/// Returns whether all tasks of a service run or have completed, or are ready to start if it is stopped.
 pub(crate) fn is_complete(now: &Snapshot, service: &Service) -> bool {
     let count = match service.is_job() {
         true if service.is_scheduled() => return true,
+        true if service.is_stopped() => return service.waiting().count() == 0,
         true => {
             let is_current = |task: &&Task| task.json["JobIteration"] == service.json["JobStatus"]["JobIteration"];
             return service.tasks.iter().filter(is_current).any(|task| task.state == "complete");
         }
-        false => service.running().count(),
+        false => service.settled().count(),
     };
     let has_all = match service.replicas() {
         Some(replicas) => count as u64 == replicas,
         None => (0..now.nodes.len()).all(|node| {
             let is_wanted = now.nodes[node].is_available() && meets_constraints(now, service, node);
-            !is_wanted || service.running().any(|task| task.node == Some(node))
+            !is_wanted || service.settled().any(|task| task.node == Some(node))
         }),
     };
-    has_all && service.waiting().count() == 0 && service.is_up_to_date()
+    // An update does not go on during a stop.
+    has_all && service.waiting().count() == 0 && (service.is_up_to_date() || service.is_stopped())
 }
 
 fn meets_constraints(now: &Snapshot, service: &Service, node: usize) -> bool {
@@ -111,7 +116,8 @@ impl Progress<'_> {
 
     fn waits_for_dependency(&self, service: &Service) -> bool {
         let names = service.label("swarmlite.depends-on").split(',').filter_map(|entry| entry.split(':').next());
-        let is_ready = |other: &Service| is_complete(self.now, other) && other.replicas() != Some(0);
+        let is_ready =
+            |other: &Service| is_complete(self.now, other) && other.replicas() != Some(0) && !other.is_stopped();
         names.filter(|name| !name.is_empty()).any(|name| !self.now.service(name).is_some_and(is_ready))
     }
 

@@ -40,7 +40,7 @@ pub(crate) fn check_state(now: &Snapshot, swarm: &Swarm) -> Checked {
             return fail("status/containers", format!("{} runs on {}, but has no task", container.name, node.name));
         }
     }
-    for service in now.services.iter().filter(|service| !service.is_in_copy) {
+    for service in now.services.iter().filter(|service| !service.is_in_copy && !service.is_stopped()) {
         // A task that waits says why. A slot without any task is visible only through an alert.
         let present = service.running().count() + service.waiting().count();
         let is_short =
@@ -79,6 +79,12 @@ pub(crate) async fn check_traffic(now: &Snapshot, swarm: &Swarm) -> Checked {
             if !identity.starts_with(&format!("{} {} ", service.name, variable(&task.json["Spec"], "RELEASE"))) {
                 return fail_finally("status/release", format!("{}, but it is {identity}", task.describe(service)));
             }
+            if !variable(&task.json["Spec"], "SENT").is_empty() {
+                let sent = container.request(swarm, "/sent").await.map_err(unresponsive)?;
+                if !sent.starts_with(&format!("sent-{}-", variable(&task.json["Spec"], "RELEASE"))) {
+                    return fail_finally("status/sent-file", format!("{identity} has the file `{sent}`"));
+                }
+            }
             for peer in now.services_of(&service.stack).filter(|peer| !peer.is_job() && peer.running().count() > 0) {
                 let response = container.request(swarm, &format!("/ask/{}", peer.short_name())).await;
                 check_responder(peer, &format!("the name {} in {}", peer.short_name(), container.name), response)?;
@@ -103,7 +109,8 @@ pub(crate) fn routes<'a>(
     now: &'a Snapshot,
     filter: impl Fn(&Value) -> bool + 'a,
 ) -> impl Iterator<Item = (&'a Service, &'a str)> {
-    let routes = now.routes.iter().filter(move |route| items(&route["Problems"]).count() == 0 && filter(route));
+    let is_served = |route: &Value| items(&route["Problems"]).all(|problem| text(problem).ends_with("is stopped"));
+    let routes = now.routes.iter().filter(move |route| is_served(route) && filter(route));
     routes.filter_map(|route| Some((now.service(text(&route["ServiceName"]))?, route["Hosts"][0].as_str()?)))
 }
 
