@@ -25,6 +25,8 @@ pub struct Laptop {
     pub engine: PrivateEngine,
     /// The network namespace in which commands run. Defaults to the engine's namespace.
     pub namespace: PathBuf,
+    /// The time limit for each command.
+    pub timeout: Duration,
     dir: TempDir,
 }
 
@@ -46,7 +48,7 @@ impl Laptop {
         let host = cluster.nodes.len();
         let mut engine = PrivateEngine::new(host, dir.path().join("e")).with_args(engine_args);
         engine.up(cluster.network()).await?;
-        Ok(Self { engine, namespace: cluster.network().namespace_path(host), dir })
+        Ok(Self { engine, namespace: cluster.network().namespace_path(host), timeout: COMMAND_TIMEOUT, dir })
     }
 
     /// Writes a file in the project directory.
@@ -125,9 +127,9 @@ impl Laptop {
         command.arg(format!("--net={}", self.namespace.display())).arg("--").arg(program).args(args.split_whitespace());
         command.env("DOCKER_HOST", self.engine.address()).env("DOCKER_CONFIG", self.dir.path().join(".docker"));
         command.env_remove("DOCKER_CONTEXT").current_dir(self.dir.path()).stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output())
+        let output = tokio::time::timeout(self.timeout, command.output())
             .await
-            .map_err(|_| format!("`{line}` took longer than {COMMAND_TIMEOUT:?}"))?
+            .map_err(|_| format!("`{line}` took longer than {:?}", self.timeout))?
             .map_err(|error| format!("failed to start `{line}`: {error}"))?;
         let output = CommandOutput {
             command: line,

@@ -70,6 +70,11 @@ impl PrivateEngine {
         self.dir.with_file_name("host-data")
     }
 
+    /// Returns the path at which the test process finds this host's [`PrivateEngine::host_data`].
+    pub fn host_data_source(&self) -> PathBuf {
+        self.dir.join("host-data")
+    }
+
     fn socket(&self) -> PathBuf {
         self.dir.join("docker.sock")
     }
@@ -110,7 +115,7 @@ impl PrivateEngine {
                 self.host + 1
             ))
             .arg("sh")
-            .args([self.dir.join("host-data"), self.host_data()])
+            .args([self.host_data_source(), self.host_data()])
             .args(["dockerd", "--data-root"])
             .arg(self.dir.join("data"))
             .arg("--exec-root")

@@ -1,6 +1,7 @@
 //! Volume tests. A client commits numbered rows to a real PostgreSQL server while the server's volume is moved, backed
 //! up and restored. Each test host has its own Docker Engine. `basic` does the same with a single file. The other
-//! modules test stack copies, restore drills, the choices of a restore, and debugging across nodes.
+//! modules test stack copies, restore drills, the choices of a restore, debugging across nodes, and the example of a
+//! replicated PostgreSQL.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
@@ -8,6 +9,8 @@
 mod backups;
 #[path = "volumes/basic.rs"]
 mod basic;
+#[path = "volumes/commits.rs"]
+mod commits;
 #[path = "volumes/copies.rs"]
 mod copies;
 #[path = "volumes/debugging.rs"]
@@ -18,6 +21,8 @@ mod drills;
 mod inventory;
 #[path = "volumes/moves.rs"]
 mod moves;
+#[path = "volumes/postgres_ha.rs"]
+mod postgres_ha;
 #[path = "volumes/restores.rs"]
 mod restores;
 #[path = "volumes/support.rs"]

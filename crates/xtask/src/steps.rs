@@ -80,7 +80,7 @@ pub(crate) const DEFAULT: &[Step] = &[
 /// The steps that `--all` adds. They are slow, or their result depends on chance or on third-party releases.
 pub(crate) const EXTENDED: &[Step] = &[
     step("advisories", "cargo-deny, with the RustSec advisory database", Foreground, 20, advisories),
-    step("clients", "Traefik, Portainer, the examples and the manual", Foreground, 21, |c| {
+    step("clients", "Traefik, Portainer, the examples and the manual", Foreground, 30, |c| {
         end_to_end(c, "conformance", CLIENT_TESTS)
     }),
     step("client", "the CLI's tests with a build that has no daemon", Foreground, 45, client),
@@ -88,11 +88,12 @@ pub(crate) const EXTENDED: &[Step] = &[
         end_to_end(c, "chaos", SLOW_CHAOS_TESTS)
     }),
     step("volumes", "moves, backups and restores of a real PostgreSQL", Foreground, 20, |c| {
-        on_hosts(c, "volumes", &skip(&[BASIC_VOLUME_TESTS, COPY_TESTS].concat()))
+        on_hosts(c, "volumes", &skip(&[BASIC_VOLUME_TESTS, COPY_TESTS, POSTGRES_HA_TESTS].concat()))
     }),
     step("copies", "stack copies, restore drills and debugging across nodes", Foreground, 20, |c| {
         on_hosts(c, "volumes", COPY_TESTS)
     }),
+    step("postgres-ha", "the replicated PostgreSQL example loses each machine", Foreground, 30, postgres_ha),
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
         on_hosts(c, "operations", &[])
     }),
@@ -122,6 +123,8 @@ const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
 const BASIC_VOLUME_TESTS: &[&str] = &["basic::"];
 /// The volume tests of the `copies` step. The `volumes` step skips them.
 const COPY_TESTS: &[&str] = &["copies::", "debugging::", "drills::", "restores::"];
+/// The volume tests of the `postgres-ha` step. The `volumes` step skips them.
+const POSTGRES_HA_TESTS: &[&str] = &["postgres_ha::"];
 /// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.
 const MIGRATE_TESTS: &[&str] = &["migrate::"];
 
@@ -208,6 +211,11 @@ fn on_hosts(context: Context, target: &str, filters: &[&str]) -> StepResult {
     docker::ensure_installed().map_err(Outcome::failed)?;
     command.args(end_to_end::test_args(target)).args(filters);
     Ok(context.tests(end_to_end::set_test_env(&mut command, None, false)))
+}
+
+fn postgres_ha(context: Context) -> StepResult {
+    tools::ensure(&[("mmdebstrap", "mmdebstrap")]).map_err(Outcome::failed)?;
+    on_hosts(context, "volumes", POSTGRES_HA_TESTS)
 }
 
 fn internet(context: Context) -> StepResult {
