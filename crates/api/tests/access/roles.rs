@@ -107,7 +107,7 @@ async fn each_role_reaches_exactly_its_routes() {
 }
 
 // Promise: access-roles, service-run, stop-start
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn commands_and_stops_need_the_role_deploy_for_their_stack() {
     let (team, ..) = Team::with_stacks().await;
     let body = json!({});

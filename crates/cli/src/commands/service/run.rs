@@ -16,7 +16,9 @@ use tokio::time::{sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between two renewals of the lease. It must be well below the grace period after its expiry.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a node may take to be chosen and to pull the image.
+/// How long the command waits for a suitable node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long that node may take to pull the image.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the exit code may take to reach the managers after the output has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -142,6 +144,9 @@ impl Job<'_> {
 
     /// Starts the command, and relays its streams until it ends.
     async fn follow(&self, request: &RunRequest) -> Result<(), CliError> {
+        let placed = timeout(NODE_TIMEOUT, self.wait_for(|task| !task.node_id.is_empty())).await;
+        placed
+            .map_err(|_| CliError::text("no node could run the command; check `swarmlite node ls`, and try again"))??;
         let ready = timeout(START_TIMEOUT, self.wait_for(|task| task.status.state == "ready")).await;
         let late =
             |_| CliError::text(format!("the command did not start within {} minutes", START_TIMEOUT.as_secs() / 60));
