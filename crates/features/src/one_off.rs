@@ -21,7 +21,7 @@ use store::{Change, Object, Snapshot, Transaction};
 /// The number of characters of the job's ID that its name ends with.
 const NAME_ID_CHARS: usize = 6;
 
-/// What a one-off command changes in its service's container. An empty value changes nothing.
+/// The container settings that a one-off command overrides. An empty value changes nothing.
 #[derive(Clone, Default)]
 pub struct Command {
     /// Replaces the entrypoint, and drops the service's arguments.

@@ -17,7 +17,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, out: &mut Vec<Vio
     }
 }
 
-/// S50: no task of a stopped service, or of a one-off command without a client, is told to run.
+/// S50: the leader starts no task of a stopped service, or of a one-off command without a client.
 // Promise: S50
 pub(crate) fn check_held_back(commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let is_released = |task: &Task| task.should_run() && !task.is_held_back();

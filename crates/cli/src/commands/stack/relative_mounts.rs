@@ -36,7 +36,7 @@ struct Source<'a> {
     origin: Origin,
     /// At least one mount, each with the name of its service.
     mounts: Vec<(String, Mount)>,
-    /// What the source is in the running stack, unless that is a bind mount.
+    /// The meaning of the source in the running stack, or `None` if it is new or a bind mount.
     earlier: Option<Meaning>,
     /// The host paths that the running stack binds in its place.
     earlier_binds: Vec<String>,

@@ -8,12 +8,12 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// What version control and file managers leave in a directory. It is never sent.
+/// The metadata files of version control and file managers, which are never sent.
 const IGNORED: [&str; 5] = [".git", ".gitignore", ".gitkeep", ".keep", ".DS_Store"];
 /// The size of an entry's header in a tar archive.
 const HEADER_BYTES: usize = 512;
 
-/// What this machine has at a path.
+/// The content of a local path.
 pub(super) enum Content {
     Absent,
     File {

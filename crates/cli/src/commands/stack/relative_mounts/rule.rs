@@ -76,7 +76,7 @@ const ASSET_EXTENSIONS: [&str; 9] = ["gif", "ico", "jpeg", "jpg", "png", "ttf", 
 /// The directory from which the images of databases run scripts at their first start.
 const INIT_SCRIPTS: &str = "/docker-entrypoint-initdb.d";
 
-/// What a source stands for.
+/// The purpose of a relative source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Meaning {
     Configuration,
