@@ -25,6 +25,7 @@ pub(crate) async fn soak(options: &Options) -> Outcome<()> {
     histories::fill(&swarm.cluster).await?;
     let started = Instant::now();
     let (mut baseline, mut manager_memory) = (ResourceUsage::measure(&swarm.cluster).await?, Vec::new());
+    let mut leaks = Vec::new();
     for (number, seed) in (options.seed..).enumerate() {
         let scenario = generate::scenario(seed, swarm.is_embedded, Some(SIZE));
         let report = run::run(&scenario, &mut swarm, Shell::new()?).await;
@@ -32,13 +33,24 @@ pub(crate) async fn soak(options: &Options) -> Outcome<()> {
             return Err(saved::save(options, seed, &scenario, &report, &swarm.stop())?);
         }
         if number < WARM_UP_SCENARIOS {
-            baseline = baseline.max_with(ResourceUsage::measure(&swarm.cluster).await?);
+            baseline = baseline.max_with(&ResourceUsage::measure(&swarm.cluster).await?);
             continue;
         }
         let cleared = wait::until_command("resource usage returns to the baseline", CLEANUP_TIMEOUT, || async {
             ResourceUsage::measure(&swarm.cluster).await?.check_growth(&baseline)
         });
-        let now = cleared.await.map_err(|growth| format!("after the scenario of seed {seed}: {growth}"))?;
+        let now = match cleared.await {
+            Ok(now) => now,
+            // The test continues, to show whether the resource grows again, and whether others do.
+            Err(growth) => {
+                let leak = format!("after the scenario of seed {seed}: {growth}");
+                println!("{leak}");
+                leaks.push(leak);
+                let now = ResourceUsage::measure(&swarm.cluster).await?;
+                baseline = baseline.max_with(&now);
+                now
+            }
+        };
         println!("minute {}, seed {seed}: {}", started.elapsed().as_secs() / 60, now.memory());
         manager_memory.push((started.elapsed(), now.first_manager_kib(&swarm.cluster)?));
         if started.elapsed() >= options.time {
@@ -46,5 +58,6 @@ pub(crate) async fn soak(options: &Options) -> Outcome<()> {
             break;
         }
     }
-    memory_trend::check(&manager_memory).map(|report| println!("{report}"))
+    leaks.extend(memory_trend::check(&manager_memory).map(|report| println!("{report}")).err());
+    if leaks.is_empty() { Ok(()) } else { Err(leaks.join("\n")) }
 }

@@ -8,11 +8,13 @@ use swarmlite_tests::node::memory;
 use swarmlite_tests::{Cluster, Outcome};
 
 /// A script that counts a host's kernel objects and the resources of each Swarmlite process. It prints `NAME COUNT`
-/// lines. It skips the chain `INPUT`, which iptables creates for the first one-way link and never removes.
+/// lines. It skips the chain `INPUT`, which iptables creates for the first one-way link and never removes. It also
+/// skips the kernel's own routes, one of which appears only when a bridge has been up for a while.
 const COUNT_SCRIPT: &str = r#"
 echo "rules $(nft list ruleset 2>/dev/null | sed '/chain INPUT {/,/}/d' | grep -c .)"
 echo "links $(ip -o link | wc -l)"
-echo "routes $(ip route show table all | wc -l)"
+echo "routes $(ip route show table all | grep -vc ' proto kernel ')"
+echo "addresses $(ip -o address show scope global | wc -l)"
 echo "neighbours $(ip neigh show nud permanent | wc -l)"
 echo "mounts $(grep -cE ' /run/swarmlite|/exec/netns/|/merged ' /proc/mounts)"
 echo "files in /run $(find /run/swarmlite /run/docker/plugins 2>/dev/null | wc -l)"
@@ -66,10 +68,10 @@ impl ResourceUsage {
 
     /// Merges two measurements into a baseline by taking the maximum of each count. A single measurement could be too
     /// low, because a host uses fewer resources right after a reboot.
-    pub(crate) fn max_with(mut self, other: Self) -> Self {
-        for (resource, count) in other.0 {
-            let highest = self.0.entry(resource).or_default();
-            *highest = count.max(*highest);
+    pub(crate) fn max_with(mut self, other: &Self) -> Self {
+        for (resource, count) in &other.0 {
+            let highest = self.0.entry(resource.clone()).or_default();
+            *highest = (*count).max(*highest);
         }
         self
     }
