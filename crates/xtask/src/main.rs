@@ -11,6 +11,7 @@
 
 mod artifacts;
 mod bench;
+mod cited_sections;
 mod cited_tests;
 mod compatibility_table;
 mod context;

@@ -3,7 +3,7 @@
 //! The site contains the README and every file that can be reached from it by links, at the same paths as in the
 //! repository. The Markdown files therefore need no changes. The table of contents is derived from [`INDEX`].
 
-use crate::{run, tools};
+use crate::{cited_sections, run, tools};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,7 +73,7 @@ pub(crate) fn build() -> Result<PathBuf, String> {
     if !logged.ok || logged.log.contains("WARN") {
         return Err(format!("mdBook reported problems in the manual:\n{}", run::tail(&logged.log, 30)));
     }
-    let broken = broken_links(&read_all(&site)?);
+    let broken = [broken_links(&read_all(&site)?), cited_sections::violations()].concat();
     if broken.is_empty() { Ok(site) } else { Err(broken.join("\n")) }
 }
 
