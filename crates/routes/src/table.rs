@@ -5,7 +5,7 @@
 //! and inactive routes are both called blocked: they still match requests, but reject them.
 
 use crate::parsed::ParsedLabels;
-use crate::{Host, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
+use crate::{Host, MiddlewareStep, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
 use compact::Sort;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -232,6 +232,27 @@ impl RouteTable {
         found
     }
 
+    /// Lists each native route that takes the requests of a Traefik router with more middlewares, and that router.
+    pub fn bypassed_routers(&self) -> Vec<(&Route, &Route)> {
+        let natives = self.routes.iter().map(|(_, route)| route).filter(|route| route.is_native);
+        let bypassed_by = |native: &Route| {
+            let host = native.rule.hosts().first()?.to_string().replace('*', "any");
+            let mut paths = Vec::new();
+            native.rule.samples(&mut paths, &mut Vec::new());
+            let request = RouteRequest::new(&host, paths.first().unwrap_or(&"/"), "GET");
+            self.find(true, &request).filter(|(_, found)| std::ptr::eq(*found, native))?;
+            let is_missing = |step: &MiddlewareStep| {
+                !matches!(step, MiddlewareStep::RedirectToHttps(_)) && !native.middlewares.steps.contains(step)
+            };
+            let mut others = self.candidates(&host).iter().filter_map(|at| Some(&self.routes.get(*at)?.1));
+            others.find(|other| {
+                (other.middlewares.cookie.is_some() || other.middlewares.steps.iter().any(is_missing))
+                    && other.rule.matches(&request)
+            })
+        };
+        natives.filter_map(|native| Some((native, bypassed_by(native)?))).collect()
+    }
+
     /// Returns the host names to use in sample requests for `host`. For a wildcard, these are one made-up name and all
     /// matching names from other routes.
     fn sample_hosts(&self, host: &Host) -> Vec<String> {
@@ -330,6 +351,34 @@ mod tests {
         let (table, _) = RouteTable::new(read([&all, &own]));
         let found = |host| table.find(false, &RouteRequest::new(host, "/", "GET")).map(|(_, route)| &*route.name);
         assert_eq!((found("a.org"), found("b.org"), found("c.org")), (Some("a.org"), Some("all"), Some("all")));
+    }
+
+    #[test]
+    fn native_route_that_bypasses_middlewares_is_reported() {
+        let limit = ("ratelimit.average", "5");
+        let allow = ("ipallowlist.sourcerange", "10.0.0.0/8");
+        for (native, rule, (option, value), is_bypassed) in [
+            ("a.org", "Host(`a.org`)", limit, true),
+            ("a.org/api", "Host(`a.org`)", allow, true),
+            // The router wins, because it restricts access or has the longer rule.
+            ("a.org", "Host(`a.org`)", allow, false),
+            ("a.org", "Host(`a.org`) || Host(`b.org`)", limit, false),
+            ("a.org", "Host(`a.org`) && PathPrefix(`/login`)", limit, false),
+            ("b.org", "Host(`a.org`)", limit, false),
+            ("a.org", "Host(`a.org`)", ("redirectscheme.scheme", "https"), false),
+        ] {
+            let labels: Labels = [
+                ("swarmlite.route", native),
+                ("traefik.http.routers.web.rule", rule),
+                ("traefik.http.routers.web.middlewares", "m"),
+                (&format!("traefik.http.middlewares.m.{option}"), value),
+            ]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
+            let (table, _) = RouteTable::new(read([&labels]));
+            let found = Vec::from_iter(table.bypassed_routers().iter().map(|(by, router)| (&*by.name, &*router.name)));
+            assert_eq!(found, Vec::from_iter(is_bypassed.then_some((native, "web"))), "{native} {rule} {option}");
+        }
     }
 
     #[test]

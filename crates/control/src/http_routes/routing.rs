@@ -139,6 +139,14 @@ pub fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
 pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (own, others): (Vec<_>, Vec<_>) =
         parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
+    let (table, _) = RouteTable::new(own.iter().map(|(_, parsed)| parsed.clone()));
+    let bypassed = table.bypassed_routers().into_iter().map(|(native, router)| {
+        format!(
+            "requests for {} skip the middlewares of Traefik router {}, because the label swarmlite.route takes \
+             precedence: to apply them, remove that route from the label",
+            native.name, router.name
+        )
+    });
     let errors = own.into_iter().flat_map(|(_, parsed)| parsed.errors).map(|error| error.expose());
     let ports = others.iter().find(|(_, parsed)| !parsed.routes.is_empty()).into_iter().flat_map(|(other, _)| {
         let taken =
@@ -163,6 +171,7 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     errors
         .chain(ignored_options(snapshot, id))
         .chain(override_warnings(snapshot, id))
+        .chain(bypassed)
         .chain(ports)
         .chain(hidden)
         .collect()
