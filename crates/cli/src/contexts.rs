@@ -56,6 +56,11 @@ impl Endpoint {
         Endpoint { host: host.to_owned(), ..Endpoint::default() }
     }
 
+    /// Returns the SSH destinations of all managers, in the order in which they are tried.
+    pub(crate) fn managers(&self) -> Vec<Destination> {
+        self.host.parse().into_iter().chain(self.fallbacks.iter().cloned()).collect()
+    }
+
     /// Returns the endpoint for the value of `--host`: one address, or `ssh://` addresses of managers separated by commas.
     pub(crate) fn parse(hosts: &str) -> Result<Endpoint, CliError> {
         let Some((first, rest)) = hosts.split_once(',').filter(|_| hosts.starts_with("ssh://")) else {
@@ -121,6 +126,20 @@ impl Store {
         names
     }
 
+    /// Removes a manager from each context of the swarm that has another one. Returns the names of those contexts.
+    pub(crate) async fn remove_manager(&self, swarm_id: &str, manager: &Destination) -> Result<Vec<String>, CliError> {
+        let mut changed = Vec::new();
+        for name in self.saved_names().await {
+            let endpoint = self.endpoint(&name).await?;
+            let (removed, kept): (Vec<_>, Vec<_>) = endpoint.managers().into_iter().partition(|other| other == manager);
+            if endpoint.swarm_id.as_deref() == Some(swarm_id) && !removed.is_empty() && !kept.is_empty() {
+                self.save(&name, swarm_id, &kept).await?;
+                changed.push(name);
+            }
+        }
+        Ok(changed)
+    }
+
     async fn save(&self, name: &str, swarm_id: &str, managers: &[Destination]) -> Result<(), CliError> {
         let failed = |reason: &str| CliError::text(format!("cannot save context {name:?}: {reason}"));
         if !is_valid_name(name) {
@@ -182,6 +201,21 @@ mod tests {
         for hosts in ["ssh://one,", "ssh://one,two", "ssh://one,tcp://two:1", "ssh://one,ssh://-v"] {
             assert!(Endpoint::parse(hosts).is_err(), "{hosts}");
         }
+    }
+
+    #[tokio::test]
+    async fn removed_manager_leaves_only_the_contexts_of_its_swarm() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store { root: Some(root.path().into()), disk: seams::real::env().disk };
+        let managers: [Destination; 2] = ["root@one".parse().unwrap(), "two:2222".parse().unwrap()];
+        store.save("prod", "id", &managers).await.unwrap();
+        store.save("staging", "other", &managers).await.unwrap();
+        assert_eq!(store.remove_manager("id", &managers[0]).await.unwrap(), ["prod"]);
+        for absent_or_last in &managers {
+            assert!(store.remove_manager("id", absent_or_last).await.unwrap().is_empty());
+        }
+        assert_eq!(store.endpoint("prod").await.unwrap().managers(), managers[1..]);
+        assert_eq!(store.endpoint("staging").await.unwrap().managers(), managers);
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ mod address;
 mod cloud_init;
 pub(super) mod facts;
 pub(super) mod machine;
+mod remove;
 #[cfg(all(test, target_os = "linux"))]
 mod script_tests;
 pub(super) mod software;
@@ -178,7 +179,7 @@ pub(crate) async fn run(ctx: &Context, command: NodeCommand) -> Result<(), CliEr
                 if args.plan.plan {
                     return plan::delete(ctx, &path, &query).await;
                 }
-                ctx.client.delete(&path, &query).await?;
+                remove::remove(ctx, &path, &query).await?;
                 ctx.line(name)
             })
         }

@@ -281,8 +281,7 @@ async fn check_manager_is_reachable(jobs: &[Job<'_>], target: &Target) -> Result
 
 /// Returns the managers of a context, or `None` if the context cannot be read.
 pub(crate) async fn managers_of(name: &str) -> Option<Vec<Destination>> {
-    let endpoint = Store::of_user().endpoint(name).await.ok()?;
-    Some(endpoint.host.parse().into_iter().chain(endpoint.fallbacks).collect())
+    Some(Store::of_user().endpoint(name).await.ok()?.managers())
 }
 
 /// Fails if saving the context `name` would overwrite an unrelated context. A context counts as related if one of its
