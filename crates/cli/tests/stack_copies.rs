@@ -107,14 +107,17 @@ async fn copy_starts_with_a_backup_and_expires() {
     swarm.fails(&format!("{DEPLOY} --ttl 1s shop"), SHOP, "exists and is not a copy").await;
 
     swarm.fails(&format!("{DEPLOY} --plan --data-from shoq pr"), SHOP, "stack shoq, does not exist").await;
-    let plan = swarm.run(&format!("{DEPLOY} --plan --data-from shop pr"), SHOP).await;
-    assert!(plan.code == Some(2) && plan.stdout.contains("the newest backups of stack shop"), "{plan:?}");
+    for flags in ["--plan --data-from shop", "--data-from shop"] {
+        swarm.fails(&format!("{DEPLOY} {flags} pr"), SHOP, "no volume of stack shop has a backup").await;
+    }
     assert_eq!(swarm.stdout(LIST).await, "");
 
     let run = swarm.ok(&format!("{DEPLOY} --data-from shop --fresh --ttl 3d pr"), SHOP).await;
     assert!(run.stdout.contains("Volume pr_rows started with the backup of shop_rows"), "{run:?}");
     assert!(run.stderr.contains("the copy publishes no ports"), "{run:?}");
     assert!(run.stderr.contains("volume shop_rows was backed up while its tasks ran"), "{run:?}");
+    let plan = swarm.run(&format!("{DEPLOY} --plan --data-from shop pr2"), SHOP).await;
+    assert!(plan.code == Some(2) && plan.stdout.contains("the newest backups of stack shop"), "{plan:?}");
     assert_eq!(swarm.stdout(LIST).await, "pr:shop:ready\n");
     assert_eq!(swarm.stdout("stack services --format {{.Replicas}}{{.Ports}} pr").await, "1/1\n");
 

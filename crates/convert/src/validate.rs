@@ -195,6 +195,11 @@ impl<'a> DryRun<'a> {
         match stack_copies::start(&self.store.snapshot(), stack, is_fresh, None, self.now) {
             Ok(start) => self.apply(&start),
             Err(CopyError::TooManyVolumes(_, reason)) => Err(Failure::new(409, reason).into()),
+            // The client may not see the volume.
+            Err(CopyError::NoBackup(_, source, _)) => {
+                let advice = "add --fresh to take one now, or run `swarmlite volume backup VOLUME`";
+                Err(Failure::new(409, format!("no volume of stack {source} has a backup; {advice}")).into())
+            }
             // These errors can name a volume that the client may not see, so the deployment reports them.
             Err(_) => Ok(()),
         }

@@ -107,7 +107,7 @@ fn failure(api: &Api, error: CopyError) -> Failure {
     let status = match &error {
         CopyError::NotFound(_) => 404,
         CopyError::Invalid(..) => 400,
-        CopyError::Conflict(..) | CopyError::TooManyVolumes(..) => 409,
+        CopyError::Conflict(..) | CopyError::TooManyVolumes(..) | CopyError::NoBackup(..) => 409,
         CopyError::Denied(denial) => return api.denied(denial),
     };
     Failure::new(status, error)

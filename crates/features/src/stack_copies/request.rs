@@ -58,6 +58,12 @@ pub enum CopyError {
     /// The copy, or all copies together, would have too many volumes. The second field has the limit and the remedy.
     #[error("cannot deploy stack copy {0}: {1}")]
     TooManyVolumes(String, String),
+    /// No volume of the source has a backup. The fields are the copy, its source, and one of those volumes.
+    #[error(
+        "cannot deploy stack copy {0}: no volume of stack {1} has a backup; add --fresh to take one now, or run \
+         `swarmlite volume backup {2}`"
+    )]
+    NoBackup(String, String, VolumeName),
     /// The grant does not allow the request.
     #[error("permission denied")]
     Denied(Denial),
@@ -166,10 +172,7 @@ pub fn start(
     }
     if copy.volumes.values().all(|volume| volume.from.is_none()) {
         if let Some(example) = without_backup {
-            return Err(conflict(format!(
-                "no volume of stack {source} has a backup; add --fresh to take one now, or run `swarmlite volume backup \
-                 {example}`"
-            )));
+            return Err(CopyError::NoBackup(stack.to_owned(), source.clone(), example));
         }
         copy.volumes.values_mut().for_each(|volume| volume.data = CopiedData::Ready(None));
     }

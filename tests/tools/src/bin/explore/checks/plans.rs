@@ -71,9 +71,9 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
     Ok(())
 }
 
-/// Checks that the plan predicted a command's refusal. The plan of a copy does not look for backups.
+/// Checks that the plan predicted a command's refusal.
 pub(crate) fn check_refusal(plan: &Output, refused: &Output) -> Checked {
-    if plan.code == Some(1) || refused.line.contains("--data-from") {
+    if plan.code == Some(1) {
         return Ok(());
     }
     fail_finally("plans/refusal", format!("{}\nalthough {}", refused.describe(), plan.describe()))
