@@ -521,6 +521,20 @@ fn backup_health_follows_the_schedule() {
 }
 
 #[test]
+fn doctor_advises_a_schedule_despite_a_manual_backup() {
+    let (mut world, db, _) = database();
+    let has_advice = |world: &World| {
+        let found = diagnostics::doctor::examine(&world.snapshot(), &Default::default(), world.now).findings;
+        found.iter().any(|finding| finding.check == "no-backup")
+    };
+    set_repository(&mut world);
+    record_backup(&mut world);
+    assert!(has_advice(&world));
+    world.change_service(&db, |spec| drop(spec.labels.insert(SCHEDULE_LABEL.into(), "* * * * *".into())));
+    assert!(!has_advice(&world));
+}
+
+#[test]
 fn backup_secret_cannot_be_removed() {
     let (mut world, _, _) = database();
     set_repository(&mut world);

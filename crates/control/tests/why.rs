@@ -207,6 +207,22 @@ fn restart_reports_delay_and_last_error() {
 }
 
 #[test]
+fn starting_task_reports_the_previous_failure() {
+    let (mut world, _) = world(&["a"]);
+    let id = world.create_service_with("web", 1, image("nginx"), |s| s.backoff.on = false);
+    world.settle();
+    let first = world.running(&id)[0].clone();
+    world.set_status_with(&first.id, TaskState::Failed, |s| s.err = "unhealthy".into());
+    world.run();
+    world.pass(SECOND * 5);
+    world.control();
+    let second = world.active(&id)[0].clone();
+    world.set_status(&second.id, TaskState::Starting);
+    world.pass(SECOND);
+    assert_eq!(lines(&explain(&world, &id)), ["web.1: has been starting on node a for 1 s; last error: unhealthy"]);
+}
+
+#[test]
 fn oom_kill_is_reported() {
     let (mut world, _) = world(&["a"]);
     let none = RestartPolicy { condition: Some(RestartCondition::None), ..RestartPolicy::default() };

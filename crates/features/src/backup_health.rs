@@ -45,14 +45,17 @@ impl BackupHealth {
 
 /// Returns the health of a volume's backups, given the schedules of the services that use it.
 pub fn of_volume(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> BackupHealth {
+    evaluate(snapshot, &volume.backup, &schedules(snapshot, volume), SwarmBackup::of(snapshot).as_ref(), now)
+}
+
+/// Returns the backup schedules of the services that use a volume.
+pub fn schedules(snapshot: &Snapshot, volume: &Volume) -> Vec<BackupSchedule> {
     let names = volume.copies.iter().flat_map(|copy| &copy.services);
     let services = names.filter_map(|name| snapshot.service_named(name)).filter(|service| {
         let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
         mounts.any(|mount| mount.per_slot || mount.name == volume.id)
     });
-    let schedules: Vec<BackupSchedule> =
-        services.filter_map(|service| ServiceBackup::of(&service.spec)?.schedule).collect();
-    evaluate(snapshot, &volume.backup, &schedules, SwarmBackup::of(snapshot).as_ref(), now)
+    services.filter_map(|service| ServiceBackup::of(&service.spec)?.schedule).collect()
 }
 
 /// Returns the health of the backups of the swarm's state.

@@ -10,7 +10,7 @@ use crate::why::format::join_list;
 use compact::{Collect, Sort};
 use control::plural::pluralize;
 use control::volume_location::node_name;
-use features::backup_health::{self, BackupHealth};
+use features::backup_health;
 use model::{Availability, NodeState};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,7 +72,8 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
         Some(Kind::NodeDown | Kind::ManagerUnreachable) => format!(
             "Check that {subject} is on and reaches the managers, and run `systemctl status swarmlite docker` there. \
              If an address has changed, allow the new one in the other nodes' firewalls, and see \"A changed address\" \
-             in the recovery guide. If the node is gone for good, remove it with `swarmlite node rm`."
+             in the recovery guide. If the node is gone for good, remove it with `swarmlite node rm`; for a manager, \
+             see \"Replace a failed manager\" in the manual."
         ),
         Some(Kind::QuorumLost | Kind::QuorumAtRisk) => {
             "Bring the unreachable managers back, or demote them and promote other nodes.".to_owned()
@@ -179,11 +180,12 @@ fn volumes_without_backups(case: &Case<'_>) -> Option<Finding> {
     let (snapshot, mut names) = (case.snapshot, Vec::new());
     for volume in snapshot.volumes() {
         let is_used = volume.copies.iter().flat_map(|copy| &copy.services).any(|s| snapshot.service_named(s).is_some());
-        if is_used && backup_health::of_volume(snapshot, volume, case.now) == BackupHealth::NotConfigured {
+        if is_used && backup_health::schedules(snapshot, volume).is_empty() {
             names.push(volume.id.as_str().to_owned());
         }
     }
-    let message = format!("volumes without backups are lost with their node: {}", join_list(&names, "and", NAMED_MAX));
+    let list = join_list(&names, "and", NAMED_MAX);
+    let message = format!("volumes without scheduled backups lose data if their node is lost: {list}");
     let remedy = "Unless you back up their data in another way, such as a dump, set up a repository and give their \
                   services the label `swarmlite.backup.schedule`. See the backups guide.";
     (!names.is_empty()).then(|| Advice.finding("no-backup", "", &message, remedy))

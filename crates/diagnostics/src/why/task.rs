@@ -101,11 +101,14 @@ fn describe_active(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected
     if state == TaskState::Running {
         return format!("{}{}", describe_outdated(explainer, task, &name), replacement_error(explainer, slot));
     }
+    // A task whose health check never passes spends most of its life in this state.
+    let failure = describe_previous_failure(slot, task).filter(|_| state == TaskState::Starting && task.failures > 0);
     format!(
-        "{}{}{}",
+        "{}{}{}{}",
         describe_starting(explainer, task, &name),
         describe_old_task(explainer, slot, task),
-        error_suffix(task)
+        error_suffix(task),
+        failure.map_or_else(String::new, |failure| format!("; {failure}"))
     )
 }
 
@@ -147,12 +150,10 @@ fn describe_held_back(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> St
     if explainer.service.holds_back_tasks() {
         return format!("is prepared for the start{}", error_suffix(task));
     }
-    let before: Vec<&SlotTask> = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted()).collect();
     let delay = restart_delay(explainer.service, task.failures);
     // If `run_after` is more than one restart delay in the future, the clock was set back. Treat the delay as over.
     if let Some(at) = task.run_after.filter(|at| *at > explainer.now && at.since(explainer.now) <= delay) {
-        let last = before.iter().rev().find(|i| i.ended_on_its_own());
-        let cause = last.map_or_else(String::new, |i| format!(": {}", describe_failure(&i.task, task.failures)));
+        let cause = describe_previous_failure(slot, task).map_or_else(String::new, |failure| format!(": {failure}"));
         return format!("restarts in {}{cause}", format_duration(at.since(explainer.now)));
     }
     describe_predecessor_wait(explainer, slot).unwrap_or_else(|| "is about to start".into())
@@ -173,6 +174,12 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
             })
         }
     })
+}
+
+/// Describes the last other task of the slot that ended on its own.
+fn describe_previous_failure(slot: &Slot, task: &Task) -> Option<String> {
+    let last = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted() && i.ended_on_its_own()).last()?;
+    Some(describe_failure(&last.task, task.failures))
 }
 
 /// Describes how the previous task ended, such as `3rd failure in a row, last error: …`.
