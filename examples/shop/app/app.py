@@ -53,8 +53,12 @@ def migrate():
 def work():
     """Ship new orders."""
     while True:
-        for (number,) in query("UPDATE orders SET status = 'shipped' WHERE status = 'new' RETURNING id"):
-            print(f"Shipped order {number}", flush=True)
+        try:
+            for (number,) in query("UPDATE orders SET status = 'shipped' WHERE status = 'new' RETURNING id"):
+                print(f"Shipped order {number}", flush=True)
+        except psycopg.OperationalError as error:
+            # The database stops briefly for a backup or a move.
+            print(f"Waiting for the database: {error}", flush=True)
         time.sleep(2)
 
 
