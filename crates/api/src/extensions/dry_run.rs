@@ -71,16 +71,6 @@ pub(crate) fn not_plannable() -> Failure {
     )
 }
 
-/// Responds with the predicted effect of `changes`.
-pub(crate) async fn respond_with(
-    api: &Api,
-    before: Snapshot,
-    changes: Vec<Transaction>,
-    options: DryRunOptions,
-) -> Result<Reply, Failure> {
-    Ok(json(&predict(api, before, changes, options).await?))
-}
-
 /// Returns the predicted effect of `changes`.
 pub(crate) async fn predict(
     api: &Api,

@@ -1,7 +1,7 @@
 //! `POST /swarmlite/simulate`: predicts the effect of failed or drained nodes and of scaled services. Nothing is
 //! changed.
 
-use crate::transport::reply::Reply;
+use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use crate::{Api, extensions::dry_run};
 use convert::lookup;
@@ -27,7 +27,7 @@ pub(crate) async fn simulate(api: &Api, mut request: Request) -> Result<Reply, F
     }
     let change = what_if(&snapshot, &kill, &drain, &scale, api.now()).map_err(failure)?;
     let options = DryRunOptions { show_all_placements: true, ..DryRunOptions::default() };
-    dry_run::respond_with(api, snapshot, vec![change], options).await
+    Ok(json(&dry_run::predict(api, snapshot, vec![change], options).await?))
 }
 
 fn nodes(snapshot: &Snapshot, names: &[String]) -> Result<Vec<NodeId>, Failure> {

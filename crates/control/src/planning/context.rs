@@ -51,6 +51,11 @@ pub(crate) fn effective_config(service: &Service) -> UpdateConfig {
 // === impl ServiceContext ===
 
 impl<'a> ServiceContext<'a> {
+    /// Returns the service with its newest spec. During a deferred change, `self.service` has the previous one.
+    pub(crate) fn stored_service(&self) -> &'a Service {
+        self.snapshot.service(&self.service.id).map_or(self.service, AsRef::as_ref)
+    }
+
     /// Returns a context for another version of the same replicated service.
     pub(crate) fn for_service<'s>(&self, service: &'s Service) -> ServiceContext<'s>
     where

@@ -85,7 +85,7 @@ pub(crate) fn paused_node(context: &ServiceContext<'_>, slot: &Slot) -> Option<N
 /// reset it with `docker volume rm`.
 pub(crate) fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: &NodeId) -> Vec<VolumeName> {
     let snapshot = context.snapshot;
-    let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
+    let service = context.stored_service();
     let has_backup = |name: &VolumeName| snapshot.volume(name).is_some_and(|v| v.backup.last_success.is_some());
     let had_data = |name: &VolumeName| has_backup(name) || expects_data(snapshot, service, name);
     let is_required = |name: &VolumeName| may_start_empty(snapshot, service, name, node) == Some(false);
@@ -104,7 +104,7 @@ fn may_start_empty(snapshot: &Snapshot, service: &Service, name: &VolumeName, no
 /// Lets the tasks that wait for a missing volume start with an empty one, once a user has set `start-empty`.
 pub(crate) fn release_waiting_tasks(context: &ServiceContext<'_>, slots: &mut Slots) {
     let snapshot = context.snapshot;
-    let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
+    let service = context.stored_service();
     let waits = |task: &Task| task.is_active() && task.status.cause == Some(TaskCause::WaitingForVolume);
     for item in slots.values_mut().flat_map(Slot::present_mut).filter(|item| waits(&item.task)) {
         let Some(node) = &item.task.node_id else { continue };
@@ -133,10 +133,9 @@ impl Affinity {
         if task.for_node.is_some() || !task.spec.has_local_volumes() {
             return Affinity::None;
         }
-        // While an update waits for the service's dependencies, `context.service` still has the previous spec. Read the
-        // service from the snapshot instead, so that a new volume policy takes effect immediately.
         let snapshot = context.snapshot;
-        let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
+        // A new volume policy takes effect even while the update is deferred.
+        let service = context.stored_service();
         let mode = &service.spec.mode;
         if pinned_volumes(task, mode).next().is_none() {
             // Prefer the slot's previous node. That node may be unknown, because a service that was scaled up may have

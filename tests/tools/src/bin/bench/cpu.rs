@@ -28,11 +28,20 @@ struct Counters {
     threads: BTreeMap<OsString, f64>,
 }
 
-/// Returns the seconds that all CPUs have worked since the host started.
-pub(crate) fn host_seconds() -> Outcome<f64> {
-    let stat = fs::read_to_string("/proc/stat").map_err(|error| error.to_string())?;
-    // The first line is `cpu user nice system idle iowait irq softirq …`.
-    Ok(sum_fields(&stat, &[1, 2, 3, 6, 7]) * TICK)
+/// The seconds of all CPUs since the host started.
+pub(crate) struct HostTime {
+    pub(crate) busy: f64,
+    pub(crate) idle: f64,
+    pub(crate) total: f64,
+}
+
+impl HostTime {
+    pub(crate) fn now() -> Outcome<Self> {
+        let stat = fs::read_to_string("/proc/stat").map_err(|error| error.to_string())?;
+        // The first line is `cpu user nice system idle iowait irq softirq steal …`.
+        let seconds = |fields: &[usize]| sum_fields(&stat, fields) * TICK;
+        Ok(Self { busy: seconds(&[1, 2, 3, 6, 7]), idle: seconds(&[4]), total: seconds(&[1, 2, 3, 4, 5, 6, 7, 8]) })
+    }
 }
 
 /// Returns a process and the descendants of its main thread.

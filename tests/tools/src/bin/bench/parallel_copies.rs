@@ -79,13 +79,13 @@ async fn run_batch(bench: &CopyBench<'_>, prefix: &str, count: usize) -> Outcome
     settle().await;
     let daemon = bench.cluster.nodes[0].pid().ok_or("the daemon is not running")?;
     let (daemons, harness) = (CpuMeter::start(&processes_beside(daemon)?)?, CpuMeter::start(&[std::process::id()])?);
-    let (started, host_before) = (Instant::now(), cpu::host_seconds()?);
+    let (started, host_before) = (Instant::now(), cpu::HostTime::now()?.busy);
     try_join_all(stacks.iter().map(|stack| deploy(bench, stack))).await?;
     let cost = Cost {
         daemons: daemons.read()?.own,
         // The commands are the only children that have ended since the start.
         cli: harness.read()?.children,
-        host: cpu::host_seconds()? - host_before,
+        host: cpu::HostTime::now()?.busy - host_before,
         elapsed: started.elapsed().as_secs_f64(),
     };
     eprintln!("  batch of {count}: daemons {:.2} s, CLI {:.2} s", cost.daemons, cost.cli);
