@@ -15,6 +15,7 @@ use crate::swarm::{Swarm, owner};
 use crate::{events, faults};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use swarmlite_tests::wait;
 use tokio::time::{Instant, sleep};
 
 /// How long the swarm may take to become quiet and to pass the checks.
@@ -76,6 +77,32 @@ pub(crate) async fn run(scenario: &Scenario, swarm: &mut Swarm, shell: Shell) ->
     run.report
 }
 
+/// Removes all that a scenario with a finding has left, so that the swarm can run another one.
+pub(crate) async fn clean_up(scenario: &Scenario, swarm: &mut Swarm, shell: &mut Shell) -> Checked {
+    faults::heal(swarm, shell).await?;
+    let now = wait::until_command("the swarm responds", SETTLE_TIMEOUT, || Snapshot::take(swarm)).await?;
+    restore_nodes(scenario, &now, swarm, shell).await?;
+    leaks::remove_stacks(&stack_names(scenario), &leaks::Traces::default(), swarm, shell).await?;
+    swarm.unconfigure(scenario, shell).await
+}
+
+/// Makes each node active, with its first role.
+async fn restore_nodes(scenario: &Scenario, now: &Snapshot, swarm: &Swarm, shell: &mut Shell) -> Checked {
+    for (index, node) in now.nodes.iter().enumerate() {
+        let role = if index < scenario.size.managers { "manager" } else { "worker" };
+        if node.json["Spec"]["Availability"] != "active" || node.json["Spec"]["Role"] != role {
+            let update = format!("node update --availability active --role {role} {}", node.name);
+            shell.require(&swarm.cluster.nodes[0], &update).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the stacks and their possible copies, in the order of their removal.
+fn stack_names(scenario: &Scenario) -> Vec<String> {
+    scenario.stacks.iter().rev().flat_map(|stack| [copy_name(&stack.name), stack.name.clone()]).collect()
+}
+
 // === impl Run ===
 
 impl Run<'_> {
@@ -88,16 +115,9 @@ impl Run<'_> {
         // Restore the swarm, so that all data is read once more.
         faults::heal(self.swarm, &mut self.report.shell).await?;
         let mut now = self.settle().await?;
-        for (index, node) in now.nodes.iter().enumerate() {
-            let role = if index < scenario.size.managers { "manager" } else { "worker" };
-            if node.json["Spec"]["Availability"] != "active" || node.json["Spec"]["Role"] != role {
-                let update = format!("node update --availability active --role {role} {}", node.name);
-                self.report.shell.require(&self.swarm.cluster.nodes[0], &update).await?;
-            }
-        }
+        restore_nodes(scenario, &now, self.swarm, &mut self.report.shell).await?;
         now = self.settle().await?;
-        let names = scenario.stacks.iter().rev().flat_map(|stack| [copy_name(&stack.name), stack.name.clone()]);
-        let names: Vec<String> = names.collect();
+        let names = stack_names(scenario);
         for name in &names {
             if now.services_of(name).any(Service::is_stopped) && !now.expires_soon(name) {
                 self.report
@@ -366,6 +386,7 @@ impl Run<'_> {
         self.traces.collect(&now);
         self.swarm.managers =
             (0..now.nodes.len()).filter(|n| now.nodes[*n].json["Spec"]["Role"] == "manager").collect();
+        self.swarm.past_managers.extend(&self.swarm.managers);
         Ok(now)
     }
 

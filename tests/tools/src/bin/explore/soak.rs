@@ -25,27 +25,36 @@ pub(crate) async fn soak(options: &Options) -> Outcome<()> {
     histories::fill(&swarm.cluster).await?;
     let started = Instant::now();
     let (mut baseline, mut manager_memory) = (ResourceUsage::measure(&swarm.cluster).await?, Vec::new());
-    let mut leaks = Vec::new();
+    // The test continues after a failure, so that an early one does not hide what grows in two hours.
+    let mut failures = Vec::new();
+    let mut record = |failure: String| {
+        println!("{failure}");
+        failures.push(failure);
+    };
     for (number, seed) in (options.seed..).enumerate() {
         let scenario = generate::scenario(seed, swarm.is_embedded, Some(SIZE));
-        let report = run::run(&scenario, &mut swarm, Shell::new()?).await;
-        if report.finding.is_some() {
-            return Err(saved::save(options, seed, &scenario, &report, &swarm.stop())?);
+        let mut report = run::run(&scenario, &mut swarm, Shell::new()?).await;
+        if let Some(finding) = &report.finding {
+            saved::save(options, seed, &scenario, &report, &swarm.logs())?;
+            record(format!("the scenario in {}/{seed} failed: {finding}", options.output.display()));
+            if let Err(error) = run::clean_up(&scenario, &mut swarm, &mut report.shell).await {
+                record(format!("failed to clean up after that scenario: {error}"));
+                break;
+            }
         }
         if number < WARM_UP_SCENARIOS {
             baseline = baseline.max_with(&ResourceUsage::measure(&swarm.cluster).await?);
             continue;
         }
+        // Any manager can become the leader, and the allocator keeps memory after a demotion.
+        baseline.level_daemon_memory(swarm.past_managers.iter().map(|node| swarm.name(*node)));
         let cleared = wait::until_command("resource usage returns to the baseline", CLEANUP_TIMEOUT, || async {
             ResourceUsage::measure(&swarm.cluster).await?.check_growth(&baseline)
         });
         let now = match cleared.await {
             Ok(now) => now,
-            // The test continues, to show whether the resource grows again, and whether others do.
             Err(growth) => {
-                let leak = format!("after the scenario of seed {seed}: {growth}");
-                println!("{leak}");
-                leaks.push(leak);
+                record(format!("after the scenario of seed {seed}: {growth}"));
                 let now = ResourceUsage::measure(&swarm.cluster).await?;
                 baseline = baseline.max_with(&now);
                 now
@@ -58,6 +67,7 @@ pub(crate) async fn soak(options: &Options) -> Outcome<()> {
             break;
         }
     }
-    leaks.extend(memory_trend::check(&manager_memory).map(|report| println!("{report}")).err());
-    if leaks.is_empty() { Ok(()) } else { Err(leaks.join("\n")) }
+    swarm.stop();
+    failures.extend(memory_trend::check(&manager_memory).map(|report| println!("{report}")).err());
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
 }

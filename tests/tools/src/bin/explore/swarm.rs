@@ -35,6 +35,8 @@ pub(crate) struct Swarm {
     /// The memory of a node, in bytes.
     pub(crate) memory: u64,
     pub(crate) managers: BTreeSet<usize>,
+    /// The nodes that have been seen as managers at any time.
+    pub(crate) past_managers: BTreeSet<usize>,
     pub(crate) proxy_on_managers: bool,
     /// At most one fault lasts at a time, so that the managers keep their quorum.
     pub(crate) fault: Option<Fault>,
@@ -78,6 +80,7 @@ impl Swarm {
             is_embedded: engine.is_embedded,
             memory,
             managers: (0..size.managers).collect(),
+            past_managers: BTreeSet::new(),
             proxy_on_managers: false,
             fault: None,
             stalled_clients: Vec::new(),
@@ -209,11 +212,16 @@ impl Swarm {
 
     /// Stops the swarm, and returns each node's name and log.
     pub(crate) fn stop(self) -> Vec<(String, String)> {
-        let logs = self.cluster.nodes.iter().map(|node| (node.name(), node.log())).collect();
+        let logs = self.logs();
         for node in &self.cluster.nodes {
             // A node fails its test if it is dropped with a panic in its log. Here, a panic is only one more finding.
             let _ = std::fs::remove_file(node.log_path());
         }
         logs
+    }
+
+    /// Returns the name and the log of each node.
+    pub(crate) fn logs(&self) -> Vec<(String, String)> {
+        self.cluster.nodes.iter().map(|node| (node.name(), node.log())).collect()
     }
 }

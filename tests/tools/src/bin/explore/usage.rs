@@ -76,6 +76,13 @@ impl ResourceUsage {
         self
     }
 
+    /// Raises the daemon's memory on each of these nodes to the highest among them.
+    pub(crate) fn level_daemon_memory(&mut self, nodes: impl Iterator<Item = String>) {
+        let keys: Vec<String> = nodes.map(|name| format!("{name} daemon KiB")).collect();
+        let highest = keys.iter().filter_map(|key| self.0.get(key)).copied().max().unwrap_or_default();
+        self.0.extend(keys.into_iter().map(|key| (key, highest)));
+    }
+
     /// Returns `self`, or an error that lists the resources that grew beyond their tolerance.
     pub(crate) fn check_growth(self, baseline: &Self) -> Outcome<Self> {
         let grown = |(resource, now): (&String, &u64)| {
@@ -125,8 +132,11 @@ fn length(list: &Value) -> u64 {
     list.as_array().map_or(0, Vec::len) as u64
 }
 
+/// Counts the files in a data directory. It skips restic's cache, which follows the repository, and the snapshot that
+/// sled writes at a restart.
 fn count_files(directory: &Path) -> u64 {
+    let is_skipped = |name: &str| name == "restic-cache" || name.starts_with("snap.");
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-
+    let entries = entries.filter(|entry| !is_skipped(&entry.file_name().to_string_lossy()));
     entries.map(|entry| if entry.path().is_dir() { count_files(&entry.path()) } else { 1 }).sum()
 }

@@ -150,7 +150,10 @@ impl Progress<'_> {
         let rivals = self.now.services.iter().filter(|other| service.is_in_copy || !other.is_in_copy);
         let reserved = rivals.map(|other| {
             let used: u64 = other.tasks.iter().filter(is_here).map(|task| reservation(&task.json["Spec"])).sum();
-            let may_keep_place = other.id != service.id && other.can_sleep() && other.replicas() == Some(0);
+            let may_keep_place = other.id != service.id
+                && other.can_sleep()
+                && other.replicas() == Some(0)
+                && other.volumes(1).iter().any(|volume| !self.is_elsewhere(volume, node));
             used + if may_keep_place { other.reservation() } else { 0 }
         });
         host.is_available()
