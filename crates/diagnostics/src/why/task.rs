@@ -178,7 +178,7 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
 
 /// Describes the last other task of the slot that ended on its own.
 fn describe_previous_failure(slot: &Slot, task: &Task) -> Option<String> {
-    let last = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted() && i.ended_on_its_own()).last()?;
+    let last = slot.present().rfind(|i| i.task.id != task.id && !i.is_wanted() && i.ended_on_its_own())?;
     Some(describe_failure(&last.task, task.failures))
 }
 
