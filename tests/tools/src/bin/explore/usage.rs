@@ -30,6 +30,8 @@ done
 const DESCRIPTOR_TOLERANCE: u64 = 24;
 /// The allowed increase in memory. The allocator retains a varying amount of freed memory.
 const MEMORY_TOLERANCE_PERCENT: u64 = 40;
+/// The allowed increase in a proxy's memory: the limit of its access log, which the scenarios do not fill.
+const ACCESS_LOG_KIB: u64 = 8 << 10;
 /// The allowed increase in threads. Tokio's blocking pool keeps idle threads for a while.
 const THREAD_TOLERANCE: u64 = 16;
 
@@ -121,6 +123,7 @@ impl ResourceUsage {
 /// Returns the highest count of a resource that is not considered a leak.
 fn allowed(resource: &str, before: u64) -> u64 {
     match resource.rsplit(' ').next() {
+        Some("KiB") if resource.ends_with(" proxy KiB") => before + ACCESS_LOG_KIB,
         Some("KiB") => before + before * MEMORY_TOLERANCE_PERCENT / 100,
         Some("descriptors") => before + DESCRIPTOR_TOLERANCE,
         Some("threads") => before + THREAD_TOLERANCE,
