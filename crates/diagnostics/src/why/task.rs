@@ -176,19 +176,14 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
     })
 }
 
-/// Describes the last other task of the slot that ended on its own.
+/// Describes the last other task of the slot that ended on its own, such as `3rd failure in a row, last error: …`.
 fn describe_previous_failure(slot: &Slot, task: &Task) -> Option<String> {
     let last = slot.present().rfind(|i| i.task.id != task.id && !i.is_wanted() && i.ended_on_its_own())?;
-    Some(describe_failure(&last.task, task.failures))
-}
-
-/// Describes how the previous task ended, such as `3rd failure in a row, last error: …`.
-fn describe_failure(before: &Task, failures: u32) -> String {
-    let error = match before.status.err.as_str() {
-        "" => format!("the previous task {}", describe_end(before)),
+    let error = match last.task.status.err.as_str() {
+        "" => format!("the previous task {}", describe_end(&last.task)),
         err => format!("last error: {err}"),
     };
-    if failures > 1 { format!("{} failure in a row, {error}", ordinal(failures)) } else { error }
+    Some(if task.failures > 1 { format!("{} failure in a row, {error}", ordinal(task.failures)) } else { error })
 }
 
 fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> String {
