@@ -71,8 +71,8 @@ impl Dependencies {
     pub(super) fn license_texts(&self) -> Result<String, String> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for Dependency { name, version, license } in &self.0 {
-            let mut texts = BTreeSet::new();
-            for entry in fs::read_dir(source_directory(name, version)?).into_iter().flatten().flatten() {
+            let (source, mut texts) = (source_directory(name, version)?, BTreeSet::new());
+            for entry in fs::read_dir(&source).into_iter().flatten().flatten() {
                 let file = entry.file_name().to_string_lossy().to_uppercase();
                 if LICENSE_FILES.iter().any(|prefix| file.starts_with(prefix)) {
                     let files = run::files(&entry.path());
@@ -81,7 +81,10 @@ impl Dependencies {
                 }
             }
             if texts.is_empty() {
-                texts.insert(format!("These crates ship no license file. Their manifests name the license {license}."));
+                let path = source.join("Cargo.toml");
+                let manifest =
+                    fs::read_to_string(&path).map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+                texts.insert(credit(license, &manifest));
             }
             for text in texts {
                 users.entry(text).or_default().push(format!("{name} {version}"));
@@ -90,6 +93,13 @@ impl Dependencies {
         let sections = users.iter().map(|(text, crates)| format!("\n==== {}\n\n{text}\n", crates.join("\n==== ")));
         Ok(format!("Swarmlite contains the following Rust crates.\n{}", sections.collect::<String>()))
     }
+}
+
+/// Names the license and the authors of a crate without a license file. `manifest` is in the form that cargo publishes.
+fn credit(license: &str, manifest: &str) -> String {
+    let list = manifest.split_once("\nauthors = [").and_then(|(_, rest)| rest.split_once("]\n")).unwrap_or_default().0;
+    let authors = list.split('"').skip(1).step_by(2).map(|author| format!("\nAuthor: {author}")).collect::<String>();
+    format!("These crates ship no license file. Their manifests name the license {license}.{authors}")
 }
 
 /// Returns the directory into which cargo has unpacked a crate.
@@ -105,6 +115,13 @@ fn source_directory(name: &str, version: &str) -> Result<PathBuf, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn crate_without_a_license_file_credits_its_authors() {
+        let manifest = "[package]\nauthors = [\n    \"A, Inc.\",\n    \"B\",\n]\nkeywords = [\"c\"]\n";
+        assert!(credit("MIT", manifest).ends_with("license MIT.\nAuthor: A, Inc.\nAuthor: B"));
+        assert!(credit("MIT", "[package]\n").ends_with("license MIT."));
+    }
 
     #[test]
     fn sbom_lists_each_third_party_crate_once() {
