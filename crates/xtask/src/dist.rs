@@ -32,6 +32,17 @@ pub(crate) fn build_all() -> Result<PathBuf, String> {
     build(&TARGETS)
 }
 
+/// Builds the Debian package that a release has for this host, and returns its path. It needs no secret key.
+pub(crate) fn build_host_deb() -> Result<PathBuf, String> {
+    tools::ensure(TOOLS)?;
+    let (dist, targets) = (run::target().join("dist"), [Target::HOST]);
+    compile::compile(&targets, &Keys::public(&dist.join("keys"))?)?;
+    let work = dist.join("host");
+    run::empty_directory(&work)?;
+    package_target(Target::HOST, &Dependencies::of(&targets)?.license_texts()?, &work, &work)?;
+    Ok(work.join(Target::HOST.deb_name()))
+}
+
 /// Returns the selected targets. The daemon for this host is always among them, because it writes the man pages.
 fn parse_targets(args: &[String]) -> Result<Vec<Target>, String> {
     let mut names = Vec::new();
@@ -96,10 +107,7 @@ fn package_target(target: Target, licenses: &str, work: &Path, files: &Path) -> 
     package::archive(&staged, &target.archive_name(), files)?;
     if target.kind == Kind::Daemon {
         let variant = ["--variant", "dist", "--no-strip", "--compress-system", "--target", &target.triple()];
-        // The CLI looks for this name. cargo-deb's own name differs for a pre-release.
-        let architecture = if target.architecture == "aarch64" { "arm64" } else { "amd64" };
-        let deb = files.join(format!("swarmlite_{VERSION}-1_{architecture}.deb"));
-        run::output(package::cargo_deb(work, &deb, "1")?.args(variant))?;
+        run::output(package::cargo_deb(work, &files.join(target.deb_name()), "1")?.args(variant))?;
         build_rpm(target, &staged, work, files)?;
     }
     Ok(())

@@ -25,8 +25,7 @@ pub(crate) fn run(context: Context) -> StepResult {
         let mut command = command()?;
         let earlier = upgrade::sources(upgrade::RELEASE_0_2)?;
         let old = package::build_deb_from(&earlier, &package::build_release(&earlier, &earlier.join("target"))?, "1")?;
-        let new = package::build_deb(&package::build_release(&run::root(), &run::target())?, "2")?;
-        command.args([old, new]);
+        command.args([old, dist::build_host_deb()?]);
         Ok(command)
     };
     Ok(context.tests(&mut prepare().map_err(Outcome::failed)?))

@@ -32,6 +32,11 @@ impl Keys {
         }
     }
 
+    /// Returns the public key of [`Keys::load`], also if the secret key is missing.
+    pub(super) fn public(directory: &Path) -> Result<String, String> {
+        run::setting(ENV_PUBLIC_KEY).map_or_else(|| Keys::local(directory).map(|keys| keys.public), Ok)
+    }
+
     fn local(directory: &Path) -> Result<Keys, String> {
         let (public, secret) = (directory.join("minisign.pub"), directory.join("minisign.key"));
         if !secret.exists() {

@@ -51,6 +51,13 @@ impl Target {
         format!("{product}-{VERSION}-{}-{system}", self.architecture)
     }
 
+    /// Returns the name of a daemon's Debian package, which the CLI looks for. cargo-deb's own name differs for a
+    /// pre-release.
+    pub(super) fn deb_name(self) -> String {
+        let architecture = if self.architecture == "aarch64" { "arm64" } else { "amd64" };
+        format!("swarmlite_{VERSION}-1_{architecture}.deb")
+    }
+
     /// Returns Rust's name of the target.
     pub(super) fn triple(self) -> String {
         let system = match self.kind {

@@ -62,6 +62,15 @@ pub(crate) fn selected<T>(events: &'static [(&'static str, T)]) -> Outcome<Vec<&
     names.split(',').map(find).collect()
 }
 
+/// Fails if a process has panicked, or was taken for hung. No event makes one hang.
+fn check_journal(machine: &str, log: &str) -> Outcome<()> {
+    let is_hang = |line: &&str| ["after a hang", "because it has not responded"].iter().any(|text| line.contains(text));
+    match log.lines().find(is_hang) {
+        Some(line) => Err(format!("the log of {machine} reports a hang:\n{line}")),
+        None => swarmlite_tests::panics::check(machine, log),
+    }
+}
+
 // === impl Machine ===
 
 impl Machine {
@@ -282,7 +291,7 @@ impl Lab {
             if outcome.is_ok() {
                 let log =
                     self.laptop().run(&format!("ssh {name} journalctl --identifier=swarmlite --output=cat")).await;
-                outcome = log.and_then(|log| swarmlite_tests::panics::check(name, &log));
+                outcome = log.and_then(|log| check_journal(name, &log));
             }
         }
         if outcome.is_err() {
