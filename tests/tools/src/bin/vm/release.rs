@@ -225,7 +225,10 @@ async fn rpm(lab: &Lab) -> Outcome<()> {
     on_both(lab, "apt-get -q -y --no-install-recommends install rpm").await?;
     on_both(lab, &script).await?;
     traffic_crosses(lab).await?;
-    on_both(lab, &format!("rpm --erase --nodeps swarmlite; [ -z \"$({containers})\" ]; ! pgrep swarmlite")).await
+    on_both(lab, &format!("rpm --erase --nodeps swarmlite; [ -z \"$({containers})\" ]")).await?;
+    // The proxy drains its connections before it exits.
+    let exits = async |machine| lab.on(machine).until("all processes have exited", "! pgrep swarmlite").await;
+    try_join_all(ALL.map(exits)).await.map(drop)
 }
 
 /// Installs the Debian package, which continues with the state that the RPM left.

@@ -7,8 +7,10 @@ use swarmlite_tests::Outcome;
 use swarmlite_tests::cluster::log_step;
 use tokio::process::Command;
 
-/// The time limit of a command, and of a wait. An emulated machine is about twenty times slower than a real one.
+/// The time limit of a wait. An emulated machine is about twenty times slower than a real one.
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// The time limit of a command. `node add` takes seven minutes on a fast host if it installs Docker Engine.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The pause between two checks. Each SSH login takes CPU time from the machine under test.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a long wait prints its reason.
@@ -74,8 +76,9 @@ impl Shell {
         };
         let path = format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.home.display());
         command.env_clear().env("HOME", &self.home).env("PATH", path).current_dir(&self.home);
-        let output = tokio::time::timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-        let output = output.map_err(|_| format!("`{script}` took longer than {TIMEOUT:?}"))?;
+        let output =
+            tokio::time::timeout(COMMAND_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let output = output.map_err(|_| format!("`{script}` took longer than {COMMAND_TIMEOUT:?}"))?;
         let output = output.map_err(|error| format!("failed to start `{script}`: {error}"))?;
         Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&output.stdout).trim().to_owned()))
     }
