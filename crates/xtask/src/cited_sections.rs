@@ -1,29 +1,24 @@
 //! Checks that the manual has each section that a message cites, as in `see "Starting over" in the manual`.
 
-use crate::run;
-use std::collections::BTreeSet;
-use std::fs;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns a line for each citation without a section.
-pub(crate) fn violations() -> Vec<String> {
-    let pages = read("docs", "md");
-    let lines = pages.iter().flat_map(|(_, text)| text.lines());
+/// Returns a line for each citation in the files of `crates` for which `manual` has no section.
+pub(crate) fn violations(manual: &BTreeMap<String, Vec<u8>>, crates: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
+    let lines = texts(manual, ".md").flat_map(|(_, text)| text.lines());
     let headings: BTreeSet<&str> =
         lines.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches(['#', ' '])).collect();
     let mut found = Vec::new();
-    for (path, source) in read("crates", "rs") {
-        for title in citations(&source).into_iter().filter(|title| !headings.contains(title.as_str())) {
-            found.push(format!("{}: the manual has no section `{title}`", path.display()));
+    for (name, source) in texts(crates, ".rs") {
+        for title in citations(source).into_iter().filter(|title| !headings.contains(title.as_str())) {
+            found.push(format!("crates/{name}: the manual has no section `{title}`"));
         }
     }
     found
 }
 
-fn read(directory: &str, extension: &str) -> Vec<(PathBuf, String)> {
-    let files = run::files(&run::root().join(directory)).into_iter();
-    let files = files.filter(|path| path.extension().is_some_and(|found| found == extension));
-    files.filter_map(|path| fs::read_to_string(&path).ok().map(|text| (path, text))).collect()
+fn texts<'a>(files: &'a BTreeMap<String, Vec<u8>>, extension: &str) -> impl Iterator<Item = (&'a String, &'a str)> {
+    let files = files.iter().filter(move |(name, _)| name.ends_with(extension));
+    files.filter_map(|(name, content)| Some((name, str::from_utf8(content).ok()?)))
 }
 
 /// Returns the titles that the string literals of a Rust file cite.

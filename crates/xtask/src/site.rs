@@ -73,7 +73,8 @@ pub(crate) fn build() -> Result<PathBuf, String> {
     if !logged.ok || logged.log.contains("WARN") {
         return Err(format!("mdBook reported problems in the manual:\n{}", run::tail(&logged.log, 30)));
     }
-    let broken = [broken_links(&read_all(&site)?), cited_sections::violations()].concat();
+    let crates = read_all(&run::root().join("crates"))?;
+    let broken = [broken_links(&read_all(&site)?), cited_sections::violations(&sources, &crates)].concat();
     if broken.is_empty() { Ok(site) } else { Err(broken.join("\n")) }
 }
 
