@@ -56,7 +56,7 @@ pub(crate) async fn soak(options: &Options) -> Outcome<()> {
             Err(growth) => {
                 record(format!("after the scenario of seed {seed}: {growth}"));
                 let now = ResourceUsage::measure(&swarm.cluster).await?;
-                baseline = baseline.max_with(&now);
+                baseline.accept_growth(&now);
                 now
             }
         };

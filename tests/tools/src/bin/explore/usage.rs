@@ -78,6 +78,16 @@ impl ResourceUsage {
         self
     }
 
+    /// Raises the counts that `now` exceeds by more than their tolerance, so that this growth is reported once.
+    pub(crate) fn accept_growth(&mut self, now: &Self) {
+        for (resource, count) in &now.0 {
+            let before = self.0.entry(resource.clone()).or_default();
+            if *count > allowed(resource, *before) {
+                *before = *count;
+            }
+        }
+    }
+
     /// Raises the daemon's memory on each of these nodes to the highest among them.
     pub(crate) fn level_daemon_memory(&mut self, nodes: impl Iterator<Item = String>) {
         let keys: Vec<String> = nodes.map(|name| format!("{name} daemon KiB")).collect();
