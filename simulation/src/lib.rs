@@ -25,4 +25,5 @@ pub mod layer3;
 mod log_content;
 pub mod oracle;
 pub mod rng;
+pub mod sim_runtime;
 pub mod trace;

@@ -94,7 +94,6 @@ impl AdaptiveClock {
         // Starts at one day, so that subtracting a timeout from an instant cannot underflow.
         let now = Duration::from_secs(86_400);
         AdaptiveClock {
-            // Two intervals of openraft's tick timer, which fires about five times per heartbeat interval.
             max_step: config.heartbeat * 2 / 5,
             timers: 0,
             next_update: Duration::ZERO,
@@ -189,7 +188,7 @@ impl AdaptiveClock {
 
     /// Updates the clock from the member's status. Call this once per heartbeat interval.
     ///
-    /// Returns whether to enable openraft's tick timer, which checks the election timeout. The timer is not needed
+    /// Returns whether to enable openraft's election timer, which wakes the process often. It is not needed
     /// while heartbeats are on time. This method returns true after 1.5 heartbeat intervals without a heartbeat. Since
     /// it is called once per interval, it detects the silence within 2.5 intervals. The timer is therefore running
     /// again before the leader's lease ends.
@@ -208,7 +207,7 @@ impl AdaptiveClock {
         let beyond = silence.saturating_sub(self.lease * 2);
         self.raise(beyond.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
         let has_heartbeats = status.has_leader && (status.needs_others || status.confirmed.is_some());
-        // Also enable the tick timer while the clock is slowed down, which indicates a busy host. The timer reads the
+        // Also enable the timer while the clock is slowed down, which indicates a busy host. The timer reads the
         // clock often, so stalls are detected more precisely.
         !has_heartbeats || silence > self.heartbeat * 3 / 2 || self.factor > 1.2
     }

@@ -64,9 +64,6 @@ impl RaftConfig {
     /// the election timeouts by `election_tick / 10`. `with_ticks(1, 10)` changes nothing.
     ///
     /// `election_tick` is raised to at least ten times `heartbeat_tick`, which keeps `election_min` above `heartbeat`.
-    /// This matters because vote requests time out after `election_min`, and heartbeat requests after `heartbeat`. If
-    /// `election_min` were the shorter one, vote requests could keep timing out on a network that is fast enough for
-    /// heartbeats.
     #[must_use]
     pub fn with_ticks(self, heartbeat_tick: u32, election_tick: u32) -> RaftConfig {
         let beats = heartbeat_tick.max(1);
@@ -121,7 +118,9 @@ impl RaftConfig {
             // A removed leader hands over as soon as its removal has reached the followers.
             removed_leader_step_down: openraft::StepDownPolicy::After(50),
             // A peer that was down must rejoin replication soon after it recovers.
-            backoff: "50ms 100ms 200ms ..500ms".into(),
+            backoff: Some("50ms 100ms 200ms ..500ms".into()),
+            // The maintenance task triggers the heartbeats.
+            enable_tick: false,
             // A restarted leader must be elected again, because its state machine restarts from the snapshot and may
             // lack committed entries.
             enable_leader_restore: Some(false),

@@ -18,29 +18,23 @@ use crate::snapshot_file::SnapshotFiles;
 use crate::state_machine::{StateMachine, StateMachineAdapter};
 use crate::types::{Command, LogId, Member, Snapshot, TypeConfig, decode, encode};
 use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
+use crate::wire::{decode_vote_request, encode_append_result};
 use bytes::Bytes;
 use futures::FutureExt as _;
-use futures::future::{Either, select};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::network::RaftNetworkFactory;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftLogStorage as _;
 use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver as _};
 use openraft_rt_tokio::TokioRuntime;
 use serde::{Serialize, de::DeserializeOwned};
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The interval at which a pending read checks for a membership change.
-const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// While only log positions change, [`Raft::watch`] publishes at most one view per interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-
-/// openraft's error for a read that it cannot confirm.
-type ReadIndexError<RT> = RaftError<TypeConfig<RT>, LinearizableReadError<TypeConfig<RT>>>;
 
 /// A handle to a Raft member in this process. Clones refer to the same member.
 pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
@@ -293,8 +287,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         // A majority must acknowledge heartbeats sent from now on. Make one attempt that lasts for the whole `limit`.
         // With several shorter attempts, each would have to ignore late acknowledgments from the previous attempt.
         let majority = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(limit);
-        match self.adaptive_timeout(limit, self.confirm_read_index(majority)).await {
-            Some(Ok(index)) => Ok(index),
+        match self.adaptive_timeout(limit, self.inner.get_read_linearizer(majority)).await {
+            Some(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
                 Err(ReadError::NotLeader { leader: self.leader_hint(&to) })
             }
@@ -302,25 +296,6 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 Err(ReadError::NoQuorum { waited: limit })
             }
             Some(Err(RaftError::Fatal(e))) => Err(ReadError::Stopped(e.to_string())),
-        }
-    }
-
-    /// Returns the read index once a majority confirms it. openraft checks for a majority only when a response arrives,
-    /// and none arrives if the other members have left the group. The request is therefore repeated after each
-    /// membership change.
-    async fn confirm_read_index(&self, majority: LinearizerOption) -> Result<u64, ReadIndexError<RT>> {
-        let membership_id = || *self.inner.metrics().borrow_watched().membership_config.log_id();
-        loop {
-            let membership_at_start = membership_id();
-            let response = pin!(self.inner.get_read_linearizer(majority.clone()));
-            let changed = pin!(async {
-                while membership_id() == membership_at_start {
-                    RT::sleep(MEMBERSHIP_POLL_INTERVAL).await;
-                }
-            });
-            if let Either::Left((response, _)) = select(response, changed).await {
-                return response.map(|linearizer| linearizer.read_log_id().index());
-            }
         }
     }
 
@@ -450,30 +425,23 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     async fn dispatch(&self, call: PeerCall) -> Result<Bytes, PeerError> {
+        let vote_request = |body: &[u8]| decode_vote_request::<RT>(body, self.with_metrics(|m| m.vote));
         match call {
             PeerCall::Append(body) => {
                 let append = parse(&body)?;
                 self.on_leader_message(&append);
-                encode_response(self.inner.append_entries(append).await)
+                let result = self.inner.append_entries(append).await.map_err(stopped)?;
+                Ok(encode_append_result::<RT>(result)?.into())
             }
-            PeerCall::Vote(body) => encode_response(self.inner.vote(parse(&body)?).await),
+            PeerCall::Vote(body) => encode_response(self.inner.vote(vote_request(&body)?).await),
             PeerCall::PreVote(body) => {
-                let request: VoteRequest<TypeConfig<RT>> = parse(&body)?;
+                let request = vote_request(&body)?;
                 self.check_quorum.pre_vote_from(request.vote.leader_id.voted_for);
                 encode_response(self.inner.pre_vote(request).await)
             }
             PeerCall::TransferLeader(body) => encode_response(self.inner.handle_transfer_leader(parse(&body)?).await),
             PeerCall::Snapshot { header, state } => {
-                let (vote, meta) = decode_header::<RT>(&header).map_err(|e| PeerError::Failed(e.to_string()))?;
-                // A late snapshot may end before this member's log. openraft would install it, and then not apply the
-                // later entries until the next write. It ignores the snapshot if a heartbeat commits that far first.
-                let end = meta.last_log_id;
-                if self.with_metrics(|metrics| metrics.last_log_index > end.map(|id| id.index)) {
-                    let commit =
-                        AppendEntriesRequest { vote, prev_log_id: end, entries: Vec::new(), leader_commit: end };
-                    // The installation reports the same errors.
-                    let _response = self.inner.append_entries(commit).await;
-                }
+                let (vote, meta) = decode_header::<RT>(&header)?;
                 let snapshot = Snapshot::<RT> { meta, snapshot: state };
                 encode_response(self.inner.install_full_snapshot(vote, snapshot).await)
             }
@@ -484,10 +452,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
 /// Triggers heartbeats, updates the adaptive clock, checks that a leader still has its majority, and purges the log.
 /// Runs until the member stops or its last handle is dropped.
 ///
-/// This task triggers the heartbeats, instead of leaving them to openraft, for two reasons. First, openraft would need
-/// its tick timer, which wakes the process five times per heartbeat. Second, openraft would schedule the heartbeats on
-/// this member's adaptive clock, which may run slower than the followers' clocks. The heartbeats would then arrive
-/// late.
+/// This task triggers the heartbeats, because openraft would schedule them on this member's adaptive clock, which may
+/// run slower than the followers' clocks. The heartbeats would then arrive late.
 async fn run_maintenance<RT: AsyncRuntime>(
     raft: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     config: Arc<RaftConfig>,
@@ -520,7 +486,10 @@ async fn run_maintenance<RT: AsyncRuntime>(
             return;
         }
         let leads_alone = leads && !status.needs_others;
-        raft.runtime_config().tick(clock.update(status) && !leads_alone);
+        let may_campaign = clock.update(status) && !leads_alone;
+        if raft.runtime_config().is_elect_enabled() != may_campaign {
+            raft.runtime_config().elect(may_campaign);
+        }
         let leading_term = (leads && status.needs_others).then_some(status.term);
         let is_paused = check_quorum.update(clock.now(), leading_term, status.confirmed);
         if leads && !is_paused && raft.trigger().heartbeat().await.is_err() {
@@ -546,12 +515,15 @@ async fn check_storage<RT: AsyncRuntime>(files: &SnapshotFiles, mut log: LogAdap
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, PeerError> {
-    decode("a peer's request", body).map_err(|e| PeerError::Failed(e.to_string()))
+    Ok(decode("a peer's request", body)?)
 }
 
 fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> Result<Bytes, PeerError> {
-    let value = result.map_err(|e| PeerError::Failed(format!("the peer's Raft has stopped: {e}")))?;
-    encode(&value).map(Bytes::from).map_err(|e| PeerError::Failed(e.to_string()))
+    Ok(encode(&result.map_err(stopped)?)?.into())
+}
+
+fn stopped(cause: impl std::fmt::Display) -> PeerError {
+    PeerError::Failed(format!("the peer's Raft has stopped: {cause}"))
 }
 
 impl Raft<TokioRuntime> {

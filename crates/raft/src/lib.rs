@@ -50,6 +50,7 @@ mod state_machine;
 mod suite;
 mod types;
 mod view;
+mod wire;
 
 pub use config::RaftConfig;
 pub use disk_full::DiskFull;

@@ -3,14 +3,15 @@
 
 use crate::check_quorum::{CheckQuorum, Lane};
 use crate::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
+use crate::wire::{decode_append_result, encode_vote_request};
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::TypeConfigExt as _;
 use openraft::{OptionalSend, RaftNetworkFactory};
@@ -95,6 +96,12 @@ pub(crate) fn decode_header<RT: AsyncRuntime>(bytes: &[u8]) -> std::io::Result<(
     decode("a snapshot's header", bytes)
 }
 
+impl From<std::io::Error> for PeerError {
+    fn from(error: std::io::Error) -> PeerError {
+        PeerError::Failed(error.to_string())
+    }
+}
+
 // === impl PeerAddresses ===
 
 impl PeerAddresses {
@@ -155,12 +162,16 @@ type Rpc<RT> = RPCError<TypeConfig<RT>>;
 
 impl<RT: AsyncRuntime> Peer<RT> {
     async fn exchange<R: DeserializeOwned>(&self, limit: Duration, call: PeerCall) -> Result<R, Rpc<RT>> {
+        Ok(decode("a peer's response", &self.send(limit, call).await?).map_err(|e| NetworkError::new(&e))?)
+    }
+
+    async fn send(&self, limit: Duration, call: PeerCall) -> Result<Bytes, Rpc<RT>> {
         let Some(member) = self.addresses.get(self.target) else {
             return Err(RPCError::Unreachable(Unreachable::from_string("the peer is no longer in the Raft group")));
         };
         let response = self.transport.call(self.target, &member, call);
         match TypeConfig::<RT>::timeout(limit, response).await {
-            Ok(Ok(bytes)) => decode("a peer's response", &bytes).map_err(|e| RPCError::Network(NetworkError::new(&e))),
+            Ok(Ok(bytes)) => Ok(bytes),
             Ok(Err(e @ PeerError::Unreachable(_))) => Err(RPCError::Unreachable(Unreachable::new(&e))),
             Ok(Err(e @ PeerError::Failed(_))) => Err(RPCError::Network(NetworkError::new(&e))),
             Err(_) => Err(RPCError::Network(NetworkError::from_string(format!("no answer within {limit:?}")))),
@@ -179,10 +190,10 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig<RT>>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig<RT>>, Rpc<RT>> {
+    ) -> Result<AppendResult<TypeConfig<RT>>, Rpc<RT>> {
         self.check_quorum.allows(rpc.vote.leader_id.term, self.target, self.lane).map_err(|e| Unreachable::new(&e))?;
-        let call = PeerCall::Append(self.body(&rpc)?);
-        self.exchange(option.hard_ttl(), call).await
+        let response = self.send(option.hard_ttl(), PeerCall::Append(self.body(&rpc)?)).await?;
+        Ok(decode_append_result::<RT>(&response).map_err(|e| NetworkError::new(&e))?)
     }
 
     async fn vote(
@@ -190,7 +201,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         rpc: VoteRequest<TypeConfig<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig<RT>>, Rpc<RT>> {
-        let call = PeerCall::Vote(self.body(&rpc)?);
+        let call = PeerCall::Vote(encode_vote_request(rpc).map_err(|e| NetworkError::new(&e))?.into());
         self.exchange(option.hard_ttl(), call).await
     }
 
@@ -199,7 +210,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         rpc: VoteRequest<TypeConfig<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig<RT>>, Rpc<RT>> {
-        let call = PeerCall::PreVote(self.body(&rpc)?);
+        let call = PeerCall::PreVote(encode_vote_request(rpc).map_err(|e| NetworkError::new(&e))?.into());
         self.exchange(option.hard_ttl(), call).await
     }
 

@@ -138,6 +138,14 @@ impl Instant for AdaptiveInstant {
     fn now() -> AdaptiveInstant {
         CLOCK.try_with(|clock| clock.now()).unwrap_or_default()
     }
+
+    fn checked_add(&self, d: Duration) -> Option<AdaptiveInstant> {
+        Some(AdaptiveInstant { adaptive: self.adaptive.checked_add(d)?, running: self.running.checked_add(d)? })
+    }
+
+    fn checked_sub(&self, d: Duration) -> Option<AdaptiveInstant> {
+        Some(AdaptiveInstant { adaptive: self.adaptive.checked_sub(d)?, running: self.running.checked_sub(d)? })
+    }
 }
 
 impl Add<Duration> for AdaptiveInstant {
@@ -228,18 +236,17 @@ impl<RT: AsyncRuntime> AsyncRuntime for AdaptiveRuntime<RT> {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        Self::timeout_at(AdaptiveInstant::now() + duration, future)
+        let now = AdaptiveInstant::now();
+        let wait = CLOCK.try_get().ok().map(|clock| (clock, now, duration));
+        Timeout { wait, ..Self::timeout_at(now + duration, future) }
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: AdaptiveInstant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        let wait = CLOCK.try_get().ok().map(|clock| {
-            let now = clock.now();
-            (clock, now, deadline - now)
-        });
-        Timeout { future: Box::pin(future), end: Self::sleep_until(deadline), wait }
+        // openraft uses deadlines for its own timers, whose duration says nothing about a peer.
+        Timeout { future: Box::pin(future), end: Self::sleep_until(deadline), wait: None }
     }
 
     fn select2<A, B>(a: A, b: B) -> impl Future<Output = Select2<A::Output, B::Output>> + OptionalSend

@@ -31,7 +31,8 @@ pub(crate) struct Response(pub(crate) Bytes);
 pub(crate) type NodeId = u64;
 /// Allows one leader per term, as in the Raft paper.
 pub(crate) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>;
-type Payload = openraft::EntryPayload<Command, NodeId, Member>;
+type Membership = openraft::Membership<NodeId, Member>;
+type Payload = openraft::EntryPayload<Command, Membership>;
 pub(crate) type LogId<RT> = LogIdOf<TypeConfig<RT>>;
 pub(crate) type Vote<RT> = VoteOf<TypeConfig<RT>>;
 pub(crate) type Entry<RT> = EntryOf<TypeConfig<RT>>;
@@ -49,6 +50,8 @@ impl<RT: AsyncRuntime> RaftTypeConfig for TypeConfig<RT> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<LeaderId>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
     type Payload = Payload;
     type Entry = openraft::Entry<<LeaderId as openraft::vote::RaftLeaderId>::Committed, Payload>;
     type AsyncRuntime = crate::runtime::AdaptiveRuntime<RT>;

@@ -155,7 +155,7 @@ impl RaftView {
             snapshot: m.snapshot.map(|id| id.index),
             purged: m.purged.map(|id| id.index),
             voters: membership.voter_ids().collect_set(),
-            learners: membership.learner_ids().collect_set(),
+            learners: membership.non_write_voter_ids().collect_set(),
             nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect_map(),
             followers: followers(m, stalls, now),
             quorum_silent_for: m.last_quorum_acked.as_ref().map(|at| now.running_since(at)),

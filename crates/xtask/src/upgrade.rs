@@ -11,7 +11,7 @@ const FIRST_RELEASE: &str = "a7a6904";
 pub(crate) const RELEASE_0_2: &str = "2686d0be";
 /// The commits of all releases. Every later commit must stay compatible with the data of these releases and with users'
 /// scripts for them.
-const RELEASES: [&str; 4] = [FIRST_RELEASE, "377fb0c", RELEASE_0_2, "4920bd8e"];
+const RELEASES: [&str; 5] = [FIRST_RELEASE, "377fb0c", RELEASE_0_2, "4920bd8e", "542cc370"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {

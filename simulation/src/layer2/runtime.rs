@@ -1,9 +1,9 @@
-//! Extends openraft's simulated runtime with a task group for each process. A group can be killed at any await point,
+//! Extends the simulated runtime with a task group for each process. A group can be killed at any await point,
 //! like a crash, or paused, like SIGSTOP.
 
+use crate::sim_runtime::{SimInstant, SimRuntime};
 use futures::FutureExt as _;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::future::Future;

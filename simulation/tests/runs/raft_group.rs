@@ -1,10 +1,9 @@
-//! Tests of Raft alone, on openraft's simulated runtime with an in-memory network. They are in this crate because it
+//! Tests of Raft alone, on the simulated runtime with an in-memory network. They are in this crate because it
 //! already compiles openraft for that runtime.
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft_rt::Instant as _;
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use parking_lot::Mutex;
 use raft::{
     ApplyError, AsyncRuntime as _, Member, MemoryLog, PeerCall, PeerError, PeerTransport, ProposeError, Raft,
@@ -16,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use swarmlite_simulation::sim_runtime::{SimInstant, SimRuntime};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

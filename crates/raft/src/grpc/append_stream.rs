@@ -13,13 +13,14 @@ use super::RECEIPTS_HEADER;
 use super::batcher::Batcher;
 use super::error::{C, RpcError, network_error, status_error, timeout_error};
 use super::send_window::SendWindow;
-use crate::types::{decode, encode};
+use crate::types::encode;
+use crate::wire::decode_append_result;
 use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::stream::{self, Peekable};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::alias::InstantOf;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft::type_config::TypeConfigExt as _;
 use rpc::proto::raft as proto;
 use rpc::proto::raft::raft_client::RaftClient;
@@ -33,7 +34,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 type Requests = mpsc::Receiver<proto::AppendRequest>;
-type AppendResult = Result<StreamAppendResult<C>, RpcError>;
+type AppendOutcome = Result<AppendResult<C>, RpcError>;
 
 /// The first append of a stream is sent immediately if it has at most this size. A larger append waits until the
 /// response headers show whether the peer supports receipts.
@@ -50,21 +51,14 @@ pub(super) struct AppendStream<S: Stream> {
     /// The unsent remainder of the current append.
     rest: Option<Bytes>,
     responses: Streaming<proto::AppendResponse>,
-    /// The appends that were taken from openraft and have no response yet.
-    in_flight: VecDeque<InFlight>,
+    /// The sizes of the appends that were taken from openraft and have no response yet.
+    in_flight: VecDeque<usize>,
     /// Set if the peer supports receipts.
     window: Option<SendWindow>,
     /// When the current wait for the peer started, as measured by Raft's clock (see `adaptive_clock`).
     waiting_since: InstantOf<C>,
     /// How long the peer may stay unresponsive.
     timeout: Duration,
-}
-
-/// An append that has no response yet.
-struct InFlight {
-    bytes: usize,
-    /// Whether the append has no entries, and only reports the commit index.
-    is_notice: bool,
 }
 
 // === impl AppendStream ===
@@ -106,7 +100,7 @@ where
             out,
             rest,
             responses: response.into_inner(),
-            in_flight: [InFlight { bytes, is_notice: first.entries.is_empty() }].into(),
+            in_flight: [bytes].into(),
             window,
             waiting_since: C::now(),
             timeout,
@@ -114,7 +108,7 @@ where
     }
 
     /// Returns the stream of responses. Polling it also takes and sends requests.
-    pub(super) fn responses(self) -> impl Stream<Item = AppendResult> + Send {
+    pub(super) fn responses(self) -> impl Stream<Item = AppendOutcome> + Send {
         stream::unfold(Some(self), async |appends| {
             let mut appends = appends?;
             let response = appends.next().await?;
@@ -123,7 +117,7 @@ where
         })
     }
 
-    async fn next(&mut self) -> Option<AppendResult> {
+    async fn next(&mut self) -> Option<AppendOutcome> {
         loop {
             let is_idle = self.in_flight.is_empty();
             let expects_response = !is_idle || self.out.is_none();
@@ -148,8 +142,7 @@ where
     }
 
     fn current_timeout(&self) -> Duration {
-        let unconfirmed_bytes =
-            if self.window.is_some() { 0 } else { self.in_flight.iter().map(|append| append.bytes).sum::<usize>() };
+        let unconfirmed_bytes = if self.window.is_some() { 0 } else { self.in_flight.iter().sum::<usize>() };
         self.timeout + Duration::from_secs(unconfirmed_bytes as u64) / MIN_BYTES_PER_SECOND
     }
 
@@ -167,14 +160,7 @@ where
             }
         }
         self.in_flight.pop_front();
-        let result: AppendResult = decode("a peer's response", &response.body).map_err(|e| network_error(&e));
-        // openraft matches responses to appends by log index, so it would apply this response to the next notice too.
-        // It would conclude that the peer was still in this term when that notice was issued, and could confirm a stale
-        // read. The notice's own response reports the same index.
-        if matches!(result, Ok(Ok(_))) && self.in_flight.front().is_some_and(|next| next.is_notice) {
-            return PeerEvent::Progress;
-        }
-        PeerEvent::Response(result)
+        PeerEvent::Response(decode_append_result(&response.body).map_err(|e| network_error(&e)))
     }
 
     /// Accepts openraft's next request, or records the end of its input.
@@ -185,7 +171,7 @@ where
         match append {
             Some(append) => {
                 let body = encode_request(&append)?;
-                self.in_flight.push_back(InFlight { bytes: body.len(), is_notice: append.entries.is_empty() });
+                self.in_flight.push_back(body.len());
                 self.rest = Some(body);
             }
             None => (self.input, self.out) = (None, None),
@@ -217,9 +203,9 @@ where
 }
 
 enum PeerEvent {
-    /// A receipt, or a response that openraft must not see.
+    /// A receipt.
     Progress,
-    Response(AppendResult),
+    Response(AppendOutcome),
     End,
 }
 

@@ -8,6 +8,7 @@ use crate::check_quorum::{CheckQuorum, Lane};
 use crate::config::RaftConfig;
 use crate::peer::PeerAddresses;
 use crate::types::{Member, Snapshot, Vote, decode, encode};
+use crate::wire::encode_vote_request;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use openraft::base::{BoxFuture, BoxStream};
@@ -15,8 +16,8 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::TypeConfigExt as _;
 use openraft::{OptionalSend, RaftNetworkFactory};
@@ -230,8 +231,8 @@ impl GrpcPeer {
         request
     }
 
-    /// Sends a heartbeat, reusing the previous heartbeat's stream if it still works. openraft applies the timeout.
-    async fn heartbeat(&mut self, append: AppendEntriesRequest<C>) -> Result<StreamAppendResult<C>, RpcError> {
+    /// Sends a heartbeat, reusing the previous heartbeat's stream if it still works. The caller applies the timeout.
+    async fn heartbeat(&mut self, append: AppendEntriesRequest<C>) -> Result<AppendResult<C>, RpcError> {
         let message = proto::AppendRequest { body: encode(&append).map_err(|e| network_error(&e))?, more: false };
         let route = (self.addresses.get(self.target), self.channels.generation());
         let reused = match self.heartbeats.take() {
@@ -265,25 +266,16 @@ impl RaftNetworkV2<C> for GrpcPeer {
         &mut self,
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RpcError> {
-        let last = rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id);
-        let mut responses = self.stream_append(stream::iter([rpc]), option).await?;
-        match responses.next().await {
-            Some(Ok(Ok(at))) if at == last => Ok(AppendEntriesResponse::Success),
-            Some(Ok(Ok(at))) => Ok(AppendEntriesResponse::PartialSuccess(at)),
-            Some(Ok(rejected)) => Ok(rejected.into()),
-            Some(Err(e)) => Err(e),
-            None => {
-                Err(RPCError::Unreachable(Unreachable::from_string("the peer closed the stream without a response")))
-            }
-        }
+    ) -> Result<AppendResult<C>, RpcError> {
+        let response = self.stream_append(stream::iter([rpc]), option).await?.next().await;
+        response.ok_or_else(|| Unreachable::from_string("the peer closed the stream without a response"))?
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<C>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
@@ -299,7 +291,9 @@ impl RaftNetworkV2<C> for GrpcPeer {
                 .allows(first.vote.leader_id.term, self.target, self.lane)
                 .map_err(|e| Unreachable::new(&e))?;
             if self.lane == Lane::Heartbeat {
-                let response = self.heartbeat(first).await?;
+                let limit = self.append_timeout;
+                let response =
+                    tokio::time::timeout(limit, self.heartbeat(first)).await.map_err(|_| timeout_error(limit))??;
                 return Ok(Box::pin(stream::iter([Ok::<_, RpcError>(response)])) as BoxStream<'s, _>);
             }
             // End the stream when its channel must be replaced. openraft sends the remaining requests on the next
@@ -314,13 +308,15 @@ impl RaftNetworkV2<C> for GrpcPeer {
 
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
-        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network_error(&e))? });
+        let request =
+            self.request(proto::VoteRequest { body: encode_vote_request(rpc).map_err(|e| network_error(&e))? });
         self.unary(option.hard_ttl(), client.vote(request), |r: proto::VoteResponse| r.body).await
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
-        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network_error(&e))? });
+        let request =
+            self.request(proto::VoteRequest { body: encode_vote_request(rpc).map_err(|e| network_error(&e))? });
         self.unary(option.hard_ttl(), client.pre_vote(request), |r: proto::VoteResponse| r.body).await
     }
 

@@ -8,9 +8,9 @@
 //! arrives, and canceling that future closes the stream.
 
 use super::error::{C, RpcError, network_error, status_error};
-use crate::types::decode;
+use crate::wire::decode_append_result;
 use futures::channel::mpsc;
-use openraft::raft::StreamAppendResult;
+use openraft::raft::AppendResult;
 use rpc::proto::raft as proto;
 use rpc::proto::raft::raft_client::RaftClient;
 use std::io;
@@ -19,7 +19,7 @@ use tonic::{Request, Streaming};
 
 type Requests = mpsc::Receiver<proto::AppendRequest>;
 /// The response to a heartbeat, and the stream for the next one.
-type Exchange = Result<(StreamAppendResult<C>, HeartbeatStream), RpcError>;
+type Exchange = Result<(AppendResult<C>, HeartbeatStream), RpcError>;
 
 /// An open stream with no heartbeat in flight.
 pub(super) struct HeartbeatStream {
@@ -48,7 +48,7 @@ impl HeartbeatStream {
 
     async fn receive(mut self) -> Exchange {
         let response = self.responses.message().await.map_err(status_error)?.ok_or_else(closed)?;
-        Ok((decode("a peer's response", &response.body).map_err(|e| network_error(&e))?, self))
+        Ok((decode_append_result(&response.body).map_err(|e| network_error(&e))?, self))
     }
 }
 

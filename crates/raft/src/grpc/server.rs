@@ -5,7 +5,8 @@ use super::fast_failover::StreamEndSignal;
 use super::receipts::{ReceiveProgress, respond, wants_receipts};
 use crate::handle::Raft;
 use crate::peer::{PeerCall, PeerError};
-use crate::types::{TypeConfig, decode, encode};
+use crate::types::{TypeConfig, decode};
+use crate::wire::encode_append_result;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
@@ -145,7 +146,7 @@ impl RaftRpc for RaftService {
         });
         let responses = self.raft.inner.stream_append(appends).map(|response| {
             let result = response.map_err(|e| Status::unavailable(format!("Raft has stopped: {e}")))?;
-            encode(&result).map_err(|e| Status::internal(e.to_string()))
+            encode_append_result(result).map_err(|e| Status::internal(e.to_string()))
         });
         let message = |body, received| proto::AppendResponse { body, received };
         Ok(respond(with_receipts, interval, responses.boxed(), progress_rx, message))
