@@ -135,14 +135,6 @@ impl AlertKind {
         }
     }
 
-    /// Returns true if release 0.2.0 knows this kind. That release sends no alerts at all if the settings mute a kind
-    /// that it does not know.
-    pub(crate) fn is_before_format_4(self) -> bool {
-        use AlertKind::*;
-        matches!(self, QuorumLost | NodeDown | QuorumAtRisk | DiskFull | CapacityMissing)
-            || matches!(self, UpdateFailed | ServiceDegraded | CertificateFailing | BackupFailing)
-    }
-
     /// Returns the key of the alert of this kind about `subject`, such as a node or service name.
     pub fn key(self, subject: &str) -> AlertKey {
         AlertKey { kind: self.as_str().to_owned(), subject: one_line(subject) }

@@ -86,14 +86,6 @@ fn read_url(snapshot: &Snapshot, name: &str) -> (Result<String, String>, u64) {
     (url, secret.map_or(0, |secret| secret.meta.version))
 }
 
-/// Describes an alert setting that release 0.2.0 does not understand, if there is one, even among invalid settings.
-pub fn format_4_setting(spec: &ClusterSpec) -> Option<String> {
-    let entries = value(&spec.labels, ALERT_MUTE).into_iter().flat_map(|list| list.split(','));
-    let mut kinds = entries.filter_map(|entry| AlertKind::parse(entry.trim().split(':').next()?));
-    let mute = kinds.find(|kind| !kind.is_before_format_4()).map(|kind| format!("mute {}", kind.as_str()));
-    mute.or_else(|| value(&spec.labels, ALERT_HEARTBEAT_SECRET).map(|_| "set a heartbeat URL".to_owned()))
-}
-
 /// Returns the flag of `swarm update` that names the secret, if there is one, even among invalid settings.
 pub(crate) fn flag_naming(spec: &ClusterSpec, secret: &str) -> Option<&'static str> {
     let flags = [(ALERT_SECRET, "--alert-secret"), (ALERT_HEARTBEAT_SECRET, "--alert-heartbeat-secret")];

@@ -109,8 +109,7 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
     if state.service(&service.id).is_some_and(|old| is_requested(&old.spec)) {
         return Ok(());
     }
-    let old = state.manager_known_to_lack(Feature::Autoscaling);
-    old.map_or(Ok(()), |old| Err(Feature::Autoscaling.missing_on(old).to_string()))
+    state.require(Feature::Autoscaling).map_err(|error| error.to_string())
 }
 
 /// Rejects a target if the resource limit keeps a task's usage from exceeding the scale-up threshold (the target plus

@@ -34,9 +34,7 @@ pub fn check_policy(state: &Snapshot, cluster: &Cluster) -> Result<(), UpgradeRe
     if !cluster.spec.policy.encrypts_all || state.cluster().is_some_and(|before| before.spec.policy.encrypts_all) {
         return Ok(());
     }
-    let feature = Feature::FullEncryption;
-    let outdated = state.manager_without(feature).or_else(|| state.nodes().find(|node| node.is_known_to_lack(feature)));
-    outdated.map_or(Ok(()), |node| Err(feature.missing_on(node)))
+    state.require(Feature::FullEncryption)
 }
 
 /// Returns the stage that nodes must apply.

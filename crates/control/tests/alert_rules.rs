@@ -3,7 +3,7 @@
 
 use crate::alerts::{NO_MESSAGES, messages, messages_of, set, stored, world};
 use crate::common::*;
-use diagnostics::alerts::{AlertInputs, AlertTracker, format_4_setting, problems};
+use diagnostics::alerts::{AlertInputs, AlertTracker, problems};
 use model::*;
 use std::sync::Arc;
 use swarmlite_control::certificate_use::CertificateScope;
@@ -414,7 +414,7 @@ fn settings_that_release_0_2_rejects_are_detected() {
     ] {
         let labels = [(format!("swarmlite.alert.{setting}"), value.into())].into();
         let spec = ClusterSpec { labels, ..ClusterSpec::default() };
-        assert_eq!(format_4_setting(&spec).is_some(), is_new, "{value}");
+        assert_eq!(store::newer_alert_setting(&spec).is_some(), is_new, "{value}");
     }
 }
 

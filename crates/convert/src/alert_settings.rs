@@ -20,13 +20,10 @@ pub fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), F
     let before = state.cluster().map(|cluster| &cluster.spec.labels);
     let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
     check_managers(state, Feature::Alerts, changed.map(str::to_owned))?;
-    if let Some((setting, old)) =
-        diagnostics::alerts::format_4_setting(&cluster.spec).zip(state.manager_without(Feature::NewerAlerts))
+    if let Some((setting, error)) =
+        store::format_4_setting(&cluster.spec).zip(state.require(Feature::NewerAlerts).err())
     {
-        return Err(Failure::rpc(
-            Code::FailedPrecondition,
-            format_args!("cannot {setting}: {}", Feature::NewerAlerts.missing_on(old)),
-        ));
+        return Err(Failure::rpc(Code::FailedPrecondition, format_args!("cannot {setting}: {error}")));
     }
     let mut urls = settings.webhook(state).map(|webhook| webhook.url).into_iter().chain(settings.heartbeat_url(state));
     urls.try_for_each(|url| url.map(drop).map_err(Failure::invalid))

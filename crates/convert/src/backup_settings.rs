@@ -100,9 +100,7 @@ fn new_setting(
 /// would ignore the setting if it became the leader.
 pub(super) fn check_managers(state: &Snapshot, feature: Feature, setting: Option<String>) -> Result<(), Failure> {
     let Some(setting) = setting else { return Ok(()) };
-    let Some(old) = state.manager_known_to_lack(feature) else { return Ok(()) };
-    Err(Failure::rpc(
-        Code::FailedPrecondition,
-        format_args!("cannot set the label {setting}: {}", feature.missing_on(old)),
-    ))
+    let rejection =
+        |error| Failure::rpc(Code::FailedPrecondition, format_args!("cannot set the label {setting}: {error}"));
+    state.require(feature).map_err(rejection)
 }

@@ -44,7 +44,7 @@ impl<'a> LastLinesQuota<'a> {
 
     fn admit(&mut self, task: &Task) -> bool {
         let (snapshot, now) = (self.snapshot, self.now);
-        if !*self.can_store.get_or_insert_with(|| snapshot.manager_without(Feature::SavedLogs).is_none()) {
+        if !*self.can_store.get_or_insert_with(|| snapshot.supports(Feature::SavedLogs)) {
             return false;
         }
         let stored = self.stored.entry(task.service_id.clone()).or_insert_with(|| {

@@ -51,7 +51,7 @@ pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAs
     let assigned = snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
     let mut tasks: Vec<Arc<Task>> = assigned.cloned().collect();
     // A manager of an earlier release may be the leader. It would never make a provisional stop final.
-    if tasks.iter().any(|t| t.is_stop_provisional()) && snapshot.manager_known_to_lack(Feature::KeptTasks).is_none() {
+    if tasks.iter().any(|t| t.is_stop_provisional()) && snapshot.supports(Feature::KeptTasks) {
         tasks = tasks.iter().map(Task::for_agent).collect();
     }
     // A task that is stopping no longer needs its payloads.

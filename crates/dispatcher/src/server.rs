@@ -581,7 +581,7 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
         error.retain(|c| !c.is_control());
     }
     // A manager of an earlier release would drop these fields, and its state would then differ.
-    let can_store = |feature: Feature| snapshot.manager_without(feature).is_none();
+    let can_store = |feature: Feature| snapshot.supports(feature);
     description.start_failures.take_if(|_| !can_store(Feature::StartFailures));
     description.last_fault.take_if(|_| !can_store(Feature::InternalErrors));
     description.is_proxy_port_published = description.is_proxy_port_published && can_store(Feature::ProxyPortConflicts);

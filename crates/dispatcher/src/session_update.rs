@@ -48,7 +48,7 @@ fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
             .map(ToString::to_string)
             .collect(),
         // The proxy of an earlier release would lose a sticky session whose cookie is keyed.
-        keyed_cookies: !snapshot.nodes().any(|node| node.is_known_to_lack(Feature::KeyedCookies)),
+        keyed_cookies: snapshot.supports(Feature::KeyedCookies),
     }
 }
 
@@ -83,8 +83,10 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     match (&delta.before, &delta.after) {
         (Some(Object::Node(before)), Some(Object::Node(after))) => {
-            let lacks_keyed_cookies = |node: &model::Node| node.is_known_to_lack(Feature::KeyedCookies);
-            before.manager != after.manager || lacks_keyed_cookies(before) != lacks_keyed_cookies(after)
+            let keyed_cookies = |node: &model::Node| {
+                (node.supports(Feature::KeyedCookies), node.is_known_to_lack(Feature::KeyedCookies))
+            };
+            before.manager != after.manager || keyed_cookies(before) != keyed_cookies(after)
         }
         // Adding or removing a node affects the other nodes, because the swarm's size determines which nodes take part
         // in gossip.

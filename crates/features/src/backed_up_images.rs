@@ -20,7 +20,7 @@ pub fn select(snapshot: &Snapshot) -> Vec<&Arc<Image>> {
 /// Returns a number that changes with the result of [`select`]. It is 0 if no image is selected, or if a manager could
 /// not store it in [`model::BackupStatus::images`].
 pub fn checksum(snapshot: &Snapshot) -> u64 {
-    if snapshot.manager_without(Feature::BackupChecks).is_some() {
+    if !snapshot.supports(Feature::BackupChecks) {
         return 0;
     }
     let start = |image: &Arc<Image>| u64::from_str_radix(image.manifest.hex().get(..16)?, 16).ok();

@@ -63,9 +63,9 @@ pub fn create(
     command: &Command,
     now: Timestamp,
 ) -> Result<(Transaction, Vec<String>), CommandError> {
-    if let Some(manager) = state.manager_without(Feature::OneOffCommands) {
-        return Err(CommandError::Rejected(Rejection::UpgradeRequired(Feature::OneOffCommands.missing_on(manager))));
-    }
+    state
+        .require(Feature::OneOffCommands)
+        .map_err(|error| CommandError::Rejected(Rejection::UpgradeRequired(error)))?;
     let spec = source.active_canary().map_or(source.effective_spec(), |canary| &canary.stable);
     let unsuitable =
         |reason: String| CommandError::Unsuitable(format!("cannot run a command of service {}: {reason}", spec.name));

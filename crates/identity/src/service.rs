@@ -110,7 +110,10 @@ impl CaService {
         Signer::for_cluster(cluster).map_err(internal)?;
         let tx = match existing {
             Some(node) => tokens::readmission_transaction(cluster, node, availability, now),
-            None => tokens::admission_transaction(&state, cluster, &grant, id.clone(), availability, remote, now)?,
+            None => {
+                let node = tokens::NewNode { id: id.clone(), availability, reads_format: request.reads_format };
+                tokens::admission_transaction(&state, cluster, &grant, node, remote, now)?
+            }
         };
         let index = match self.store.propose(tx).await {
             Err(ProposeError::Conflict(Conflict::Changed { .. } | Conflict::Exists(_) | Conflict::Missing(_))) => {

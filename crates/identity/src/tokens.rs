@@ -117,6 +117,13 @@ pub(crate) fn source<T>(request: &tonic::Request<T>) -> IpAddr {
     rpc::remote_addr(request).map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |addr| addr.ip())
 }
 
+/// The properties that a joining node states.
+pub(crate) struct NewNode {
+    pub(crate) id: NodeId,
+    pub(crate) availability: Availability,
+    pub(crate) reads_format: u32,
+}
+
 /// Builds the transaction that creates a node from a grant. The same transaction consumes one use of the token, so that
 /// two nodes cannot share one use. The transaction commits only if the cluster object is unchanged. The join therefore
 /// fails if the token was revoked or rotated after validation.
@@ -124,8 +131,7 @@ pub(crate) fn admission_transaction(
     state: &Snapshot,
     cluster: &Cluster,
     grant: &JoinGrant,
-    id: NodeId,
-    availability: Availability,
+    NewNode { id, availability, reads_format }: NewNode,
     remote: IpAddr,
     now: Timestamp,
 ) -> Result<Transaction, Status> {
@@ -160,7 +166,7 @@ pub(crate) fn admission_transaction(
         meta: Meta::default(),
         spec: NodeSpec { role: grant.role, availability, labels: grant.labels.clone(), ..Default::default() },
         description: None,
-        status: NodeStatus::default(),
+        status: NodeStatus::admitted(reads_format),
         manager: None,
     });
     Ok(tx)
@@ -353,6 +359,15 @@ mod tests {
         {
             let id = fixture.join(1, token).await.expect("the node joins");
             assert_eq!(fixture.node(&id).spec.role, role);
+        }
+    }
+
+    #[tokio::test]
+    async fn manager_without_a_session_blocks_only_the_features_that_it_lacks() {
+        for (reads_format, is_supported) in [(model::persisted::FORMAT, true), (4, false), (0, false)] {
+            let fixture = Fixture { reads_format, ..Fixture::new().await };
+            fixture.join(1, &fixture.cluster().join_tokens.manager).await.expect("the node joins");
+            assert_eq!(fixture.store.local().supports(model::Feature::ServiceStops), is_supported);
         }
     }
 

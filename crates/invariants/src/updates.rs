@@ -46,7 +46,7 @@ fn check_stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<
         && is_outdated(service, old)
         && is_well_placed(before, service, old)
         && !was_evicted(after, old);
-    if !is_updated || before.nodes().any(|n| n.manager.is_some() && !n.supports(Feature::StandbyTasks)) {
+    if !is_updated || !before.supports(Feature::StandbyTasks) {
         return;
     }
     let key = old.slot_key();

@@ -143,7 +143,7 @@ impl VolumeChecker {
         let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
         // The swarm writes no volume records while any manager runs a release that cannot read them. The swarm cannot
         // be expected to remember the location in that case, so the checker does not remember it either.
-        let is_recorded = after.manager_without(Feature::Volumes).is_none();
+        let is_recorded = after.supports(Feature::Volumes);
         for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {
             let locations = &mut self.volumes.entry(mount.name.clone()).or_default().locations;
             locations.retain(|_, location| location.node == node.id);

@@ -5,9 +5,24 @@
 
 use crate::Node;
 
-/// Defines [`Feature`] from rows of a variant, its first format, and its name in messages.
+/// The nodes that must have a feature before the swarm uses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FeatureScope {
+    /// All managers.
+    Managers,
+    /// All nodes.
+    Nodes,
+    /// All managers, and the workers that are not down.
+    LiveNodes,
+    /// All managers, and the node that has the task or its data.
+    ManagersAndTaskNode,
+    /// The node that has the task or its data.
+    TaskNode,
+}
+
+/// Defines [`Feature`] from rows of a variant, its first format, its scope, and its name in messages.
 macro_rules! features {
-    ($($variant:ident: $format:literal, $name:literal;)*) => {
+    ($($variant:ident: $format:literal, $scope:ident, $name:literal;)*) => {
         /// A capability that a node has only from a certain release on.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Feature {
@@ -20,6 +35,11 @@ macro_rules! features {
                 match self { $(Feature::$variant => $format,)* }
             }
 
+            /// Returns the nodes that need the feature.
+            pub const fn scope(self) -> FeatureScope {
+                match self { $(Feature::$variant => FeatureScope::$scope,)* }
+            }
+
             fn name(self) -> &'static str {
                 match self { $(Feature::$variant => $name,)* }
             }
@@ -29,57 +49,57 @@ macro_rules! features {
 
 features! {
     // Release 377fb0c.
-    Networks: 2, "overlay networks";
+    Networks: 2, Managers, "overlay networks";
     // Release 0.2.0.
-    Acme: 3, "ACME";
-    Alerts: 3, "alerts";
-    Autoscaling: 3, "autoscaling";
-    Backups: 3, "backups";
-    Canaries: 3, "canaries";
-    HostIps: 3, "binding a published port to a host IP";
-    IngressGrowth: 3, "additional subnets of the ingress network";
-    PushedImages: 3, "pushed images";
-    QuickRestarts: 3, "restarting the daemon without a delay";
-    RouteSettings: 3, "route settings";
-    StandbyTasks: 3, "standby tasks";
-    UsersFiles: 3, "users files for basic authentication";
-    VolumeOperations: 3, "volume operations";
-    Volumes: 3, "volume records";
+    Acme: 3, Managers, "ACME";
+    Alerts: 3, Managers, "alerts";
+    Autoscaling: 3, Managers, "autoscaling";
+    Backups: 3, Managers, "backups";
+    Canaries: 3, Managers, "canaries";
+    HostIps: 3, LiveNodes, "binding a published port to a host IP";
+    IngressGrowth: 3, LiveNodes, "additional subnets of the ingress network";
+    PushedImages: 3, LiveNodes, "pushed images";
+    QuickRestarts: 3, TaskNode, "restarting the daemon without a delay";
+    RouteSettings: 3, ManagersAndTaskNode, "route settings";
+    StandbyTasks: 3, Managers, "standby tasks";
+    UsersFiles: 3, TaskNode, "users files for basic authentication";
+    VolumeOperations: 3, ManagersAndTaskNode, "volume operations";
+    Volumes: 3, ManagersAndTaskNode, "volume records";
     // Release 0.3.0.
-    AccessControl: 4, "grants and the audit log";
-    AllowFrom: 4, "restricting a published port to source addresses";
-    AnonymousVolumes: 4, "passing anonymous volumes on to another task";
-    BackupChecks: 4, "restore drills and checks of the backup repository";
-    BackupDamage: 4, "tracking damage to the backup repository";
-    BackupSecretRecords: 4, "recording the secret of a backup";
-    BusySlots: 4, "keeping the busiest tasks when scaling down";
-    DnsFailover: 4, "DNS failover";
-    FullEncryption: 4, "the policy encryption=all";
-    KeptTasks: 4, "keeping the tasks of a node that returns";
-    KeyedCookies: 4, "keyed cookies for sticky sessions";
-    LogFilters: 4, "filtering logs by time and pattern";
-    MoveReturns: 4, "returning a moved volume to its source";
-    MultiPlatformImages: 4, "pushed images with several platforms";
-    NewerAlerts: 4, "heartbeats and the newer kinds of alerts";
-    ProtectedFields: 4, "the stored fields that protect data and ports";
-    ProxyPortConflicts: 4, "tracking services that publish a port of the proxy";
-    RestoreSources: 4, "restoring a backup by its ID or under another name";
-    SavedLogs: 4, "the logs of removed tasks";
-    SecretVariables: 4, "secrets as environment variables";
-    SettingCopiesAside: 4, "setting a stale copy of a volume aside";
-    StackCopies: 4, "stack copies";
-    StartFailures: 4, "tracking nodes that cannot start tasks";
-    TaskChecks: 4, "checking whether tasks can start before a move";
-    VolumeReverts: 4, "reverting a volume to a stale copy";
+    AccessControl: 4, Managers, "grants and the audit log";
+    AllowFrom: 4, Nodes, "restricting a published port to source addresses";
+    AnonymousVolumes: 4, ManagersAndTaskNode, "passing anonymous volumes on to another task";
+    BackupChecks: 4, Managers, "restore drills and checks of the backup repository";
+    BackupDamage: 4, ManagersAndTaskNode, "tracking damage to the backup repository";
+    BackupSecretRecords: 4, Managers, "recording the secret of a backup";
+    BusySlots: 4, Managers, "keeping the busiest tasks when scaling down";
+    DnsFailover: 4, Managers, "DNS failover";
+    FullEncryption: 4, Nodes, "the policy encryption=all";
+    KeptTasks: 4, Managers, "keeping the tasks of a node that returns";
+    KeyedCookies: 4, Nodes, "keyed cookies for sticky sessions";
+    LogFilters: 4, ManagersAndTaskNode, "filtering logs by time and pattern";
+    MoveReturns: 4, Managers, "returning a moved volume to its source";
+    MultiPlatformImages: 4, LiveNodes, "pushed images with several platforms";
+    NewerAlerts: 4, Managers, "heartbeats and the newer kinds of alerts";
+    ProtectedFields: 4, Managers, "the stored fields that protect data and ports";
+    ProxyPortConflicts: 4, Managers, "tracking services that publish a port of the proxy";
+    RestoreSources: 4, Managers, "restoring a backup by its ID or under another name";
+    SavedLogs: 4, ManagersAndTaskNode, "the logs of removed tasks";
+    SecretVariables: 4, ManagersAndTaskNode, "secrets as environment variables";
+    SettingCopiesAside: 4, Managers, "setting a stale copy of a volume aside";
+    StackCopies: 4, Managers, "stack copies";
+    StartFailures: 4, Managers, "tracking nodes that cannot start tasks";
+    TaskChecks: 4, TaskNode, "checking whether tasks can start before a move";
+    VolumeReverts: 4, Managers, "reverting a volume to a stale copy";
     // Release 0.4.0.
-    InternalErrors: 5, "alerts about panics and hangs";
-    NewerProtectedFields: 5, "the newer stored fields that protect data";
-    CopyNames: 5, "keeping the names of a stack copy inside the copy";
-    OneOffCommands: 5, "one-off commands";
-    ProxyProbes: 5, "probes of the proxy nodes";
-    RelativeMounts: 5, "sending the files of relative mounts";
-    ServiceStops: 5, "stopping services";
-    StackVolumes: 5, "finding the volumes of a stack by their label";
+    InternalErrors: 5, Managers, "alerts about panics and hangs";
+    NewerProtectedFields: 5, Managers, "the newer stored fields that protect data";
+    CopyNames: 5, Nodes, "keeping the names of a stack copy inside the copy";
+    OneOffCommands: 5, Managers, "one-off commands";
+    ProxyProbes: 5, Managers, "probes of the proxy nodes";
+    RelativeMounts: 5, Nodes, "sending the files of relative mounts";
+    ServiceStops: 5, Managers, "stopping services";
+    StackVolumes: 5, TaskNode, "finding the volumes of a stack by their label";
 }
 
 /// The error for a request that needs a feature that a node lacks.
@@ -87,7 +107,8 @@ features! {
 #[error("{role} {node} runs an earlier release that does not support {}; {} first", .feature.name(), .feature.advice())]
 pub struct UpgradeRequired {
     role: &'static str,
-    node: String,
+    /// The node's host name, or else its ID.
+    pub node: String,
     feature: Feature,
 }
 

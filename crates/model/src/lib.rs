@@ -109,7 +109,7 @@ pub use docker_socket::DockerSocket;
 pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDrill};
 pub use encryption::{EncryptionStage, is_internet_address, is_private_address};
 pub use expand::ExpandError;
-pub use feature::{Feature, UpgradeRequired};
+pub use feature::{Feature, FeatureScope, UpgradeRequired};
 pub use generic::InvalidGenericResource;
 pub use host::{Host, HostError};
 pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};

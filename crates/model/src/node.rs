@@ -171,6 +171,10 @@ pub struct NodeStatus {
     /// The ID of the lost manager that this node replaces. Set when autopilot promotes this node, and cleared once the
     /// lost node is no longer a manager.
     pub stands_in_for: Option<NodeId>,
+    /// The newest store format that the node could read when it joined. It applies until the node has a description.
+    /// 0 if not recorded.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub admitted_format: u32,
 }
 
 /// A node's state.
@@ -241,6 +245,15 @@ impl NodeState {
     }
 }
 
+// === impl NodeStatus ===
+
+impl NodeStatus {
+    /// Returns the status of a new node that reads store formats up to `format`.
+    pub fn admitted(format: u32) -> NodeStatus {
+        NodeStatus { admitted_format: format, ..NodeStatus::default() }
+    }
+}
+
 // === impl Node ===
 
 impl Node {
@@ -251,12 +264,17 @@ impl Node {
 
     /// Returns true if the node has reported a release that has the feature.
     pub fn supports(&self, feature: Feature) -> bool {
-        self.description.as_ref().is_some_and(|d| d.reads_format >= feature.format())
+        self.format().is_some_and(|format| format >= feature.format())
     }
 
-    /// Returns true if the node has reported a release without the feature. A node that is still joining has not.
+    /// Returns true if the node has reported a release without the feature.
     pub fn is_known_to_lack(&self, feature: Feature) -> bool {
-        self.description.is_some() && !self.supports(feature)
+        self.format().is_some_and(|format| format < feature.format())
+    }
+
+    fn format(&self) -> Option<u32> {
+        let admitted = Some(self.status.admitted_format).filter(|format| *format > 0);
+        self.description.as_ref().map(|description| description.reads_format).or(admitted)
     }
 
     /// Returns true if the node is in the Raft group, or is being promoted.

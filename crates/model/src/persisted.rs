@@ -4,7 +4,7 @@
 pub use msgpack::{DEPTH_MAX, Error, decode, encode, encode_into, encoded_len};
 
 /// The newest store format that this release can read. The first release used format 1.
-pub const FORMAT: u32 = 5;
+pub const FORMAT: u32 = 6;
 
 #[cfg(test)]
 mod tests {

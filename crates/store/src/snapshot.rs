@@ -4,8 +4,8 @@ use crate::audit::AuditLog;
 use crate::object::{Objects, snapshot_getters};
 use crate::{Delta, Kind, Object, ObjectId, size};
 use model::{
-    Cluster, Dependency, DependencyId, Feature, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId,
-    Service, ServiceId, ServiceName, SlotKey, SlotUsage, Task, TaskId, Timestamp, VolumeName, VolumeOperation,
+    Cluster, Dependency, DependencyId, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId, Service,
+    ServiceId, ServiceName, SlotKey, SlotUsage, Task, TaskId, Timestamp, VolumeName, VolumeOperation,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use std::net::IpAddr;
@@ -91,66 +91,9 @@ impl Snapshot {
         self.objects.clusters.values().next()
     }
 
-    /// Returns a current or future manager that is not known to support the feature.
-    pub fn manager_without(&self, feature: Feature) -> Option<&Arc<Node>> {
-        self.managers.keys().filter_map(|id| self.node(id)).find(|node| !node.supports(feature))
-    }
-
-    /// Like [`Self::manager_without`], but ignores managers that have not reported their release yet.
-    pub fn manager_known_to_lack(&self, feature: Feature) -> Option<&Arc<Node>> {
-        self.managers.keys().filter_map(|id| self.node(id)).find(|node| node.is_known_to_lack(feature))
-    }
-
-    /// Returns true if the state has fields of format 4 that must not be dropped: without them, a manager would delete
-    /// data, restore other data than the user chose, call damaged backups healthy, or close a restricted port. The cost
-    /// is linear in the number of tasks.
-    pub fn needs_format_4(&self) -> bool {
-        let depends_on_details = |operation: &Arc<model::VolumeOperation>| {
-            let details = &operation.details;
-            !operation.has_result()
-                && (details.restore_from != model::RestoreFrom::Backup
-                    || !details.awaited.is_empty()
-                    || details.undoes.is_some()
-                    || details.backup_id.is_some()
-                    || !details.backup_names.is_empty())
-        };
-        // An earlier release cannot decode these, even in a finished operation.
-        let has_new_variant = |operation: &Arc<model::VolumeOperation>| {
-            operation.trigger == model::OperationTrigger::Copy || operation.kind.is_repository_check()
-        };
-        self.cluster().is_some_and(|cluster| cluster.backup_damage.is_some() || !cluster.security.access.is_empty())
-            || self.services().any(|service| service.spec.restricted_ports().next().is_some())
-            || self.cluster().is_some_and(|cluster| !cluster.stack_copies.is_empty())
-            || self.volume_operations().any(|operation| depends_on_details(operation) || has_new_variant(operation))
-            // An earlier release takes no backups of a service with a backup label that it does not know.
-            || self.services().any(|s| s.spec.labels.keys().any(|label| label.starts_with(labels::BACKUP_VERIFY)))
-            // Without its claims, the swarm would never remove the DNS record of a failed node.
-            || self.cluster().is_some_and(|cluster| cluster.spec.policy.route_dns.is_some())
-            || self.cluster().is_some_and(|cluster| cluster.uses_full_encryption())
-            || self.images().any(|image| image.is_multi_platform())
-            || self.services().any(|service| service.specs().any(|spec| spec.task.has_secret_variables()))
-            // An earlier release would also show viewers the variables of an ended task's container.
-            || self.tasks().any(|task| task.spec.has_secret_variables())
-            || self.tasks().any(|task| task.parked.is_some())
-    }
-
-    /// Returns true if the state has fields of format 5 that must not be dropped: without them, a stack copy could write
-    /// to the volumes or the database of its original, a stopped service would start, a one-off command would stay, or a
-    /// directory would be mounted as its archive.
-    pub fn needs_format_5(&self) -> bool {
-        let has_directory =
-            |spec: &model::ServiceSpec| spec.task.dependency_files().any(|file| file.target.is_directory);
-        self.services()
-            .any(|s| s.progress.stop.is_some() || s.progress.one_off.is_some() || s.specs().any(has_directory))
-            || self.cluster().is_some_and(|cluster| {
-                !cluster.expired_copies.is_empty() || cluster.stack_copies.values().any(|copy| !copy.shared.is_empty())
-            })
-    }
-
-    /// Returns the features that a manager needs in order to hold this state without endangering data, newest first.
-    pub fn protecting_features(&self) -> impl Iterator<Item = Feature> {
-        let newer = self.needs_format_5().then_some(Feature::NewerProtectedFields);
-        newer.into_iter().chain(self.needs_format_4().then_some(Feature::ProtectedFields))
+    /// Returns the managers, including the nodes that are being promoted.
+    pub(crate) fn current_and_future_managers(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.managers.keys().filter_map(|id| self.node(id))
     }
 
     /// Returns the object of this kind with this name. If there are several, returns the one with the lowest ID.

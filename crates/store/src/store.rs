@@ -108,7 +108,7 @@ impl Store {
     /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         // The oldest format that can hold the state, so that managers of earlier releases can install the snapshot.
-        let protecting = snapshot.protecting_features().find(|feature| snapshot.manager_without(*feature).is_none());
+        let protecting = snapshot.protecting_features().find(|feature| snapshot.supports(*feature));
         let format = if let Some(feature) = protecting {
             feature.format()
         } else if snapshot.volumes().len() + snapshot.volume_operations().len() + snapshot.images().len() > 0 {

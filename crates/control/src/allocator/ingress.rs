@@ -4,7 +4,7 @@ use crate::allocator::address;
 use crate::allocator::endpoint::ingress;
 use compact::Collect;
 use ipnet::IpNet;
-use model::{Cluster, Feature, Network, Node, NodeState, Service, ServiceId, Subnet, Timestamp, UpdateState};
+use model::{Cluster, Feature, Network, Service, ServiceId, Subnet, Timestamp, UpdateState};
 use store::{ObjectId, Snapshot, Transaction};
 
 /// The prefix length of the largest subnet that is added.
@@ -22,7 +22,7 @@ pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) 
     // The network, gateway and broadcast addresses are not assignable.
     let capacity: u64 = prefixes().map(|prefix| (1_u64 << (32 - prefix)).saturating_sub(3)).sum();
     let used = snapshot.user_count(&ObjectId::from(&network.id)) as u64;
-    if used * 2 <= capacity || snapshot.nodes().any(|node| blocks_growth(node)) {
+    if used * 2 <= capacity || !snapshot.supports(Feature::IngressGrowth) {
         return None;
     }
     let cluster = snapshot.cluster()?;
@@ -36,12 +36,6 @@ pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) 
     // concurrent `network create`, so they cannot both take the same addresses.
     transaction.update(Cluster::clone(cluster)).update(grown);
     Some(transaction)
-}
-
-/// Returns true if the node runs an earlier release, whose agent cannot start tasks in an added subnet. A node that is
-/// down is ignored, because it may never return.
-fn blocks_growth(node: &Node) -> bool {
-    node.is_known_to_lack(Feature::IngressGrowth) && node.status.state != NodeState::Down
 }
 
 /// Finds the largest free subnet with one of the prefix lengths, preferably one that no node has a route to.

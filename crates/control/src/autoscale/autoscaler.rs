@@ -169,8 +169,7 @@ impl Autoscaler {
                 let updated = Service { spec_version: service.spec_version + 1, ..Service::clone(service) };
                 transactions.push(scale(&updated, to, reason, BTreeMap::new(), now));
             } else if to != current {
-                let chooses_tasks =
-                    (1..current).contains(&to) && snapshot.manager_without(Feature::BusySlots).is_none();
+                let chooses_tasks = (1..current).contains(&to) && snapshot.supports(Feature::BusySlots);
                 let busy = if chooses_tasks { busy_slots(snapshot, service, load, now) } else { BTreeMap::new() };
                 transactions.push(scale(service, to, reason, busy, now));
             }

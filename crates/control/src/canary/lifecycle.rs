@@ -39,10 +39,7 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
         return unsupported(format!("canaries and old tasks would both need the host port {}", port.published_port));
     }
     // A leader of an earlier release would treat the deployment as an ordinary update.
-    match state.manager_known_to_lack(Feature::Canaries) {
-        Some(old) => unsupported(Feature::Canaries.missing_on(old).to_string()),
-        None => Ok(()),
-    }
+    state.require(Feature::Canaries).or_else(|error| unsupported(error.to_string()))
 }
 
 /// Checks that clients can reach both versions in the same way, because they share the service's VIPs and routes.

@@ -19,9 +19,7 @@ pub(super) fn check_supported(
     if restricted(spec).is_subset(&old.map(restricted).unwrap_or_default()) {
         return Ok(());
     }
-    let feature = Feature::AllowFrom;
-    let outdated = state.manager_without(feature).or_else(|| state.nodes().find(|n| n.is_known_to_lack(feature)));
-    outdated.map_or(Ok(()), |node| Err(Rejection::UpgradeRequired(feature.missing_on(node))))
+    state.require(Feature::AllowFrom).map_err(Rejection::UpgradeRequired)
 }
 
 /// Returns a warning if `new` opens to all sources what `old` restricts.

@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use compact::Collect;
-use model::{Feature, NodeState, PortConfig, ServiceSpec};
+use model::{Feature, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -17,12 +17,7 @@ pub(super) fn check_supported(
     if bound_ports(spec).is_subset(&old.map(bound_ports).unwrap_or_default()) {
         return Ok(());
     }
-    let feature = Feature::HostIps;
-    let outdated = state.nodes().find(|node| match node.manager {
-        Some(_) => !node.supports(feature),
-        None => node.is_known_to_lack(feature) && node.status.state != NodeState::Down,
-    });
-    outdated.map_or(Ok(()), |node| Err(Rejection::UpgradeRequired(feature.missing_on(node))))
+    state.require(Feature::HostIps).map_err(Rejection::UpgradeRequired)
 }
 
 fn bound_ports(spec: &ServiceSpec) -> BTreeSet<&PortConfig> {

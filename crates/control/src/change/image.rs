@@ -3,8 +3,8 @@
 
 use crate::images::needed_with_tasks;
 use model::{
-    ContainerSpec, Feature, Image, Node, NodeState, Platform, TaskSpec, Timestamp, UnsupportedPlatform,
-    UpgradeRequired, check_platforms, image_key,
+    ContainerSpec, Feature, Image, Node, Platform, TaskSpec, Timestamp, UnsupportedPlatform, UpgradeRequired,
+    check_platforms, image_key,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -81,18 +81,13 @@ pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: 
 
 /// Checks that all managers, and all workers that are not down, support pushed images.
 pub fn check_supported(state: &Snapshot) -> Result<(), ImageRejection> {
-    let mut relevant = state.nodes().filter(|n| n.is_or_becomes_manager() || n.status.state != NodeState::Down);
-    let old = relevant.find(|node| node.is_known_to_lack(Feature::PushedImages));
-    old.map_or(Ok(()), |old| Err(ImageRejection::UpgradeRequired(Feature::PushedImages.missing_on(old))))
+    state.require(Feature::PushedImages).map_err(ImageRejection::UpgradeRequired)
 }
 
 /// Checks that all managers, and all workers that are not down, support images with several platforms. An older manager
 /// would delete the data of such an image.
 pub fn check_multi_platform_supported(state: &Snapshot) -> Result<(), ImageRejection> {
-    let feature = Feature::MultiPlatformImages;
-    let worker = || state.nodes().find(|node| node.status.state != NodeState::Down && node.is_known_to_lack(feature));
-    let old = state.manager_without(feature).or_else(worker);
-    old.map_or(Ok(()), |old| Err(ImageRejection::UpgradeRequired(feature.missing_on(old))))
+    state.require(Feature::MultiPlatformImages).map_err(ImageRejection::UpgradeRequired)
 }
 
 /// Rejects a task spec with a pushed image that none of its eligible nodes can run. An update that changes neither the

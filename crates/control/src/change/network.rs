@@ -72,8 +72,7 @@ fn ingress_spec() -> NetworkSpec {
 
 /// Rejects the change if a manager runs an older release that cannot decode networks.
 pub(super) fn check_managers(state: &Snapshot) -> Result<(), Rejection> {
-    let old = state.nodes().find(|n| n.manager.is_some() && !n.supports(Feature::Networks));
-    old.map_or(Ok(()), |old| Err(Rejection::UpgradeRequired(Feature::Networks.missing_on(old))))
+    state.require(Feature::Networks).map_err(Rejection::UpgradeRequired)
 }
 
 fn build_network(

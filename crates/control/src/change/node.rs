@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use crate::RaftGroup;
-use crate::managers::candidates::{can_read_state, invalidate_old_manager_certs};
+use crate::managers::candidates::invalidate_old_manager_certs;
 use model::{Availability, Cluster, Node, NodeSpec, NodeState, Role, Timestamp, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub fn update(
     let mut tx = Transaction::new(now);
     match (node.spec.role, spec.role) {
         (Role::Manager, Role::Worker) => check_demotion(state, node, group, &mut tx)?,
-        (Role::Worker, Role::Manager) if !can_read_state(state, node) => {
+        (Role::Worker, Role::Manager) if !state.is_readable_by(node) => {
             return Err(Rejection::TooOldToManage(node.id.clone()));
         }
         (Role::Worker, Role::Manager) => invalidate_old_manager_certs(state, node, &mut tx),

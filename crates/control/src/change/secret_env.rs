@@ -49,11 +49,9 @@ fn check_supported(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection
     if old.is_some_and(|old| old.spec.task.has_secret_variables()) {
         return Ok(());
     }
-    let feature = Feature::SecretVariables;
     let tasks = old.into_iter().flat_map(|old| state.tasks_of_service(&old.id)).filter(|task| task.is_active());
-    let mut nodes = tasks.filter_map(|task| state.node(task.node_id.as_ref()?));
-    let outdated = state.manager_without(feature).or_else(|| nodes.find(|node| node.is_known_to_lack(feature)));
-    outdated.map_or(Ok(()), |node| Err(Rejection::UpgradeRequired(feature.missing_on(node))))
+    let nodes = tasks.filter_map(|task| task.node_id.as_ref());
+    state.require_on(Feature::SecretVariables, nodes).map_err(Rejection::UpgradeRequired)
 }
 
 /// Checks the current data of the spec's secrets. `new` is data that is about to replace that of one secret.

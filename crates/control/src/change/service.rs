@@ -413,10 +413,8 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
     if let Some(container) = spec.task.container() {
         check_dependencies_exist(state, container)?;
     }
-    if spec.task.dependency_files().any(|file| file.target.is_directory)
-        && let Some(node) = state.nodes().find(|node| node.is_known_to_lack(Feature::RelativeMounts))
-    {
-        return Err(Rejection::UpgradeRequired(Feature::RelativeMounts.missing_on(node)));
+    if spec.task.dependency_files().any(|file| file.target.is_directory) {
+        state.require(Feature::RelativeMounts).map_err(Rejection::UpgradeRequired)?;
     }
     secret_env::check_spec(state, spec)?;
     data_versions::check_references(tx, spec);

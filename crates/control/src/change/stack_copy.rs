@@ -204,7 +204,7 @@ impl Member<'_> {
             ));
         }
         let own = dns_names(&self.service.spec, request);
-        let old_node = self.state.nodes().find(|node| node.is_known_to_lack(Feature::CopyNames));
+        let upgrade = self.state.require(Feature::CopyNames).err();
         let others = self.state.services().filter(|other| !is_in_stack(&other.spec.labels, stack));
         for spec in others.flat_map(|other| other.specs()) {
             let joined = spec.task.networks.iter().filter(|other| other.network == request.network);
@@ -215,8 +215,7 @@ impl Member<'_> {
                          outside the copy; remove that alias or hostname"
                     ));
                 }
-                if let Some(node) = old_node.filter(|_| own.contains(&format!("{stack}_{taken}"))) {
-                    let reason = Feature::CopyNames.missing_on(node);
+                if let Some(reason) = upgrade.as_ref().filter(|_| own.contains(&format!("{stack}_{taken}"))) {
                     return Err(format!("the name {taken} on network {name} would lead outside the copy: {reason}"));
                 }
             }

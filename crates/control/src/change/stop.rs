@@ -21,9 +21,7 @@ pub fn stop(
     page: Option<&str>,
     now: Timestamp,
 ) -> Result<Transaction, Rejection> {
-    if let Some(manager) = state.manager_without(Feature::ServiceStops) {
-        return Err(Rejection::UpgradeRequired(Feature::ServiceStops.missing_on(manager)));
-    }
+    state.require(Feature::ServiceStops).map_err(Rejection::UpgradeRequired)?;
     let mut tx = Transaction::new(now);
     for &service in services {
         if service.progress.one_off.is_some() {

@@ -6,7 +6,7 @@
 
 use crate::http_routes::routing::{apply_settings, service_inputs};
 use compact::Collect;
-use model::{Cluster, Data, Dependency, Feature, Node, RoutePolicy};
+use model::{Cluster, Data, Dependency, Feature, RoutePolicy};
 use routes::{Labels, NativeRoute, ParsedLabels, Resolution, Route, RouteSettings, ServiceInput};
 use std::collections::BTreeSet;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
@@ -103,11 +103,8 @@ fn validate(state: &Snapshot, cluster: &Cluster) -> Result<(), String> {
     if is_unchanged || *settings == RouteSettings::default() {
         return Ok(());
     }
-    let is_involved =
-        |node: &Node| node.is_or_becomes_manager() || settings.needs_current_proxy() && policy.is_route_node(node);
-    if let Some(node) = state.nodes().find(|node| node.is_known_to_lack(Feature::RouteSettings) && is_involved(node)) {
-        return Err(Feature::RouteSettings.missing_on(node).to_string());
-    }
+    let proxies = state.nodes().filter(|node| settings.needs_current_proxy() && policy.is_route_node(node));
+    state.require_on(Feature::RouteSettings, proxies.map(|node| &node.id)).map_err(|error| error.to_string())?;
     if settings.file == before.routes.traefik.file && settings.middlewares == before.routes.traefik.middlewares {
         return Ok(());
     }

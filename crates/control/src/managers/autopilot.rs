@@ -10,7 +10,7 @@
 
 use crate::RaftGroup;
 use crate::eligibility::down_since;
-use crate::managers::candidates::{can_read_state, invalidate_old_manager_certs};
+use crate::managers::candidates::invalidate_old_manager_certs;
 use compact::Sort;
 use model::{Autopilot, Node, NodeId, NodeState, Role, SPARE_MANAGER_LABEL, Timestamp};
 use std::sync::Arc;
@@ -160,7 +160,7 @@ fn lost_managers(
 /// Returns the nodes that can be promoted, ordered by ID. A former manager must have left the Raft group first.
 fn spares(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Node>> {
     snapshot.nodes().filter(|n| {
-        let labeled = n.is_spare_manager() && can_read_state(snapshot, n);
+        let labeled = n.is_spare_manager() && snapshot.is_readable_by(n);
         labeled && n.spec.role == Role::Worker && n.status.state == NodeState::Ready && n.manager.is_none()
     })
 }

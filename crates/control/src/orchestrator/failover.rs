@@ -35,7 +35,7 @@ pub(crate) fn stop_mode(context: &ServiceContext<'_>, task: &Task) -> StopMode {
         && matches!(task.status.state, TaskState::Starting | TaskState::Running)
         && !context.bugs.drop_lost_tasks.is_on()
         // A manager of an earlier release would pass the stop on.
-        && *context.can_keep_tasks.get_or_init(|| snapshot.manager_without(Feature::KeptTasks).is_none());
+        && *context.can_keep_tasks.get_or_init(|| snapshot.supports(Feature::KeptTasks));
     if is_provisional { StopMode::Provisional(context.now) } else { StopMode::Shutdown }
 }
 
@@ -103,7 +103,7 @@ fn decide(context: &mut ServiceContext<'_>, slots: &Slots, key: &SlotKey, task: 
         && suits(context, node, task)
         && has_its_volumes(context, node, task)
         && fits_its_run(context, slots, key)
-        && context.snapshot.manager_known_to_lack(Feature::KeptTasks).is_none()
+        && context.snapshot.supports(Feature::KeptTasks)
     {
         Verdict::Keep
     } else {

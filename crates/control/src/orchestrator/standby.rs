@@ -55,8 +55,7 @@ pub fn doubled_node(slot: &Slot) -> Option<&NodeId> {
 /// the installed plugin. All managers must also support standby tasks, because a leader of an earlier release would
 /// start one immediately.
 pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
-    let mut managers = context.snapshot.nodes().filter(|n| n.manager.is_some());
-    context.service.spec.task.container().is_some() && managers.all(|n| n.supports(Feature::StandbyTasks))
+    context.service.spec.task.container().is_some() && context.snapshot.supports(Feature::StandbyTasks)
 }
 
 /// Stops each old task whose standby is ready. If the update is paused, stops the standbys instead. `service` includes

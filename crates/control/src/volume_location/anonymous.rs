@@ -16,7 +16,7 @@ pub fn anonymous_paths(task: &Task) -> Vec<&str> {
 /// Returns true if the node and all managers can pass anonymous volumes on to another task.
 pub fn is_supported_on(snapshot: &Snapshot, node: Option<&NodeId>) -> bool {
     node.and_then(|id| snapshot.node(id)).is_some_and(|node| node.supports(Feature::AnonymousVolumes))
-        && snapshot.manager_without(Feature::AnonymousVolumes).is_none()
+        && snapshot.supports(Feature::AnonymousVolumes)
 }
 
 /// Returns the tasks that have data on the operation's source node and mount one of its volumes.

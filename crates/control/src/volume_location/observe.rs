@@ -193,7 +193,7 @@ fn recall_forgotten(snapshot: &Snapshot, volume: &mut Volume) {
 /// Returns true if the swarm can rename a stale copy on the node, to make room for an empty volume.
 pub fn can_set_aside(snapshot: &Snapshot, node: &NodeId) -> bool {
     snapshot.node(node).is_none_or(|node| node.supports(Feature::VolumeOperations))
-        && snapshot.manager_without(Feature::SettingCopiesAside).is_none()
+        && snapshot.supports(Feature::SettingCopiesAside)
 }
 
 /// Returns the new node of the copy's host, if the host left and joined again.

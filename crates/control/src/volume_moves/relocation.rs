@@ -43,9 +43,7 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
     if is_down(snapshot.node(node)) {
         return Err(format!("node {hostname} is down"));
     }
-    if let Some(old) = snapshot.node(node).filter(|node| !node.supports(Feature::VolumeOperations)) {
-        return Err(Feature::VolumeOperations.missing_on(old).to_string());
-    }
+    snapshot.require_on(Feature::VolumeOperations, [node]).map_err(|error| error.to_string())?;
     require_upgraded_managers(snapshot).map_err(|error| error.to_string())?;
     if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {
         return Err(format!(
@@ -70,8 +68,7 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
 
 /// Fails if a manager, or a node being promoted, runs a release that cannot decode volume operations.
 pub fn require_upgraded_managers(snapshot: &Snapshot) -> Result<(), OperationError> {
-    let Some(old) = snapshot.manager_without(Feature::VolumeOperations) else { return Ok(()) };
-    Err(OperationError::Conflict(Feature::VolumeOperations.missing_on(old).to_string()))
+    snapshot.require(Feature::VolumeOperations).map_err(|error| OperationError::Conflict(error.to_string()))
 }
 
 /// Chooses a target on which no recent attempt failed. If attempts have failed on every suitable node, avoids only the

@@ -6,20 +6,20 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
 use crate::volume_location::{Evidence, observe};
 use compact::Sort;
-use model::{Feature, Node, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
+use model::{Feature, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Check, Snapshot};
 
-/// Returns a manager, or a node being promoted, whose release is too old to decode volume records. Storing the first
+/// Names a manager, or a node being promoted, whose release is too old to decode volume records. Storing the first
 /// record would make the state unreadable for that node. Returns `None` if a record already exists, because further
 /// records do no more harm.
-pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
+pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<String> {
     if snapshot.volumes().len() > 0 {
         return None;
     }
-    snapshot.manager_without(Feature::Volumes)
+    snapshot.require(Feature::Volumes).err().map(|error| error.node)
 }
 
 /// Records where a service's volumes are. If a task has started, its volumes are on that task's node. Returns false if

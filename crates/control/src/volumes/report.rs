@@ -32,10 +32,9 @@ pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
              node without the data in their local volumes. {POLICY_REMEDY}, or set the policy to start-empty to keep this behavior."
         ));
     }
-    if let Some(description) = blocking_manager(snapshot).and_then(|node| node.description.as_ref()) {
+    if let Some(name) = blocking_manager(snapshot) {
         warnings.push(format!(
-            "WARNING: The locations of volumes are not recorded while manager {} runs an earlier release. Upgrade or demote it.",
-            description.hostname
+            "WARNING: The locations of volumes are not recorded while manager {name} runs an earlier release. Upgrade or demote it."
         ));
     }
     warnings

@@ -20,7 +20,7 @@ mod volumes;
 
 pub use capacity::{MissingCapacity, missing_capacity};
 pub use condition::{AlertKind, Condition, severity};
-pub use control::alert_settings::{AlertSettings, LABELS, Webhook, WebhookFormat, format_4_setting, parse_url};
+pub use control::alert_settings::{AlertSettings, LABELS, Webhook, WebhookFormat, parse_url};
 pub use problems::{AlertInputs, problems};
 pub use rules::conditions;
 pub use status::{AlertPhase, AlertStatus, list};

@@ -108,9 +108,7 @@ pub fn store(
     if !(1..=USER_CHARS_MAX).contains(&user.chars().count()) || user.contains(char::is_control) || user.trim() != user {
         return invalid(format!("use 1 to {USER_CHARS_MAX} characters, without control characters or outer spaces"));
     }
-    if let Some(old) = state.manager_without(Feature::AccessControl) {
-        return Err(GrantError::UpgradeRequired(Feature::AccessControl.missing_on(old)));
-    }
+    state.require(Feature::AccessControl).map_err(GrantError::UpgradeRequired)?;
     let (mut tx, mut new) = (Transaction::new(now), cluster.clone());
     let old = new.security.access.remove(user);
     if old == grant {

@@ -39,7 +39,7 @@ pub fn next_step(
     let is_used = snapshot.volumes().any(|volume| !volume.drill.is_empty())
         || snapshot.services().any(|service| service.spec.labels.contains_key(VERIFY_LABEL))
         || snapshot.cluster()?.stack_copies.values().any(|copy| copy.is_drill);
-    if !is_used || snapshot.manager_without(Feature::BackupChecks).is_some() {
+    if !is_used || !snapshot.supports(Feature::BackupChecks) {
         return None;
     }
     if let Some(step) = start::follow_schedules(snapshot, now) {

@@ -32,9 +32,7 @@ const NAME_CHARS: usize = 8;
 /// Fails if a manager runs an earlier release, if the backup settings are missing, if no service uses the volume, or if
 /// the drill would prove nothing.
 pub fn request(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> Result<Transaction, OperationError> {
-    if let Some(old) = snapshot.manager_without(Feature::BackupChecks) {
-        return Err(OperationError::Conflict(Feature::BackupChecks.missing_on(old).to_string()));
-    }
+    snapshot.require(Feature::BackupChecks).map_err(|error| OperationError::Conflict(error.to_string()))?;
     credentials(snapshot).map_err(OperationError::Invalid)?;
     let mut copies = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.stack_copies);
     if let Some((stack, _)) = copies.find(|(_, copy)| copy.volumes.contains_key(&volume.id))

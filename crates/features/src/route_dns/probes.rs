@@ -42,7 +42,7 @@ pub struct ProbeRound {
 /// empty while a manager runs an earlier release, which would drop the conclusions.
 pub fn probed_proxies(snapshot: &Snapshot) -> ProbedProxies {
     let cluster = snapshot.cluster().filter(|cluster| cluster.spec.policy.route_nodes.is_some());
-    let Some(cluster) = cluster.filter(|_| snapshot.manager_without(Feature::ProxyProbes).is_none()) else {
+    let Some(cluster) = cluster.filter(|_| snapshot.supports(Feature::ProxyProbes)) else {
         return ProbedProxies::new();
     };
     let (state, policy) = (&cluster.route_dns, &cluster.spec.policy);

@@ -92,9 +92,7 @@ pub fn prepare(
     if let Some(grant) = grant {
         check_grant(&Scope::new(state, grant), stack, source, request.is_fresh)?;
     }
-    if let Some(node) = state.manager_without(Feature::StackCopies) {
-        return Err(conflict(Feature::StackCopies.missing_on(node).to_string()));
-    }
+    state.require(Feature::StackCopies).map_err(|error| conflict(error.to_string()))?;
     let mut copy = match old {
         Some(old) => check_redeployment(stack, old, source).map(|()| old.clone()),
         None => check_creation(state, cluster, stack, source).map(|()| StackCopy {

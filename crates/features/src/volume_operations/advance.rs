@@ -453,8 +453,7 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
         status.repository.clone_from(&result.repository);
         status.last_failure = None;
         status.images = result.images;
-        status.secret =
-            result.secret.clone().filter(|_| snapshot.manager_without(Feature::BackupSecretRecords).is_none());
+        status.secret = result.secret.clone().filter(|_| snapshot.supports(Feature::BackupSecretRecords));
     });
     transaction.update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation, phase, now) });
     transaction

@@ -284,7 +284,7 @@ impl Scan<'_> {
         let schedule = swarm.as_ref().and_then(|swarm| swarm.check.as_ref());
         let history = || snapshot.volume_operations().filter(|operation| operation.kind.is_repository_check());
         let due = self.due(schedule, &cluster.repository_check, history())?;
-        if snapshot.manager_without(Feature::BackupChecks).is_some() {
+        if !snapshot.supports(Feature::BackupChecks) {
             return None;
         }
         if let Due::Reset(status) = due {

@@ -32,7 +32,7 @@ pub fn record(
     }
     let mut transaction = Transaction::new(now);
     let error = failure.message.chars().take(ERROR_CHARS_MAX).collect::<String>();
-    if snapshot.manager_without(Feature::BackupDamage).is_some() {
+    if !snapshot.supports(Feature::BackupDamage) {
         // An earlier manager cannot store the damage. Report it as a failure of the affected backups instead.
         for volume in operation.volumes.keys().filter_map(|name| snapshot.volume(name)) {
             if volume.backup.last_success.is_some() && volume.backup.last_failure.is_none() {

@@ -22,9 +22,7 @@ const FULL_CHECK: OperationKind = OperationKind::RepositoryCheck { part: 1, part
 /// # Errors
 /// Fails if the backup settings are missing or invalid, if a manager needs an upgrade, or if a check is in progress.
 pub fn start(snapshot: &Snapshot, id: VolumeOperationId, now: Timestamp) -> Result<Started, OperationError> {
-    if let Some(old) = snapshot.manager_without(Feature::BackupChecks) {
-        return Err(Conflict(Feature::BackupChecks.missing_on(old).to_string()));
-    }
+    snapshot.require(Feature::BackupChecks).map_err(|error| Conflict(error.to_string()))?;
     if let Some(other) = snapshot.volume_operations().find(|o| o.kind.is_repository_check() && o.is_in_progress()) {
         return Err(Conflict(format!(
             "a check of the backup repository is already in progress; wait until it has finished, or run `swarmlite \

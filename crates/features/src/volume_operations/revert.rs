@@ -25,9 +25,9 @@ pub fn start_revert(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
-    if let Some(old) = snapshot.manager_without(Feature::VolumeReverts) {
-        return Err(Conflict(format!("cannot revert volume {name}: {}", Feature::VolumeReverts.missing_on(old))));
-    }
+    snapshot
+        .require(Feature::VolumeReverts)
+        .map_err(|error| Conflict(format!("cannot revert volume {name}: {error}")))?;
     let volume = locate(snapshot, name);
     let (target, copy) = select_copy(snapshot, &volume, node, copy)?;
     let copies = relevant_copies(snapshot, &volume);

@@ -315,9 +315,9 @@ fn check_restore_options(
     }
     // An earlier leader would ignore these options, and restore the volume's own newest backup.
     if (options.backup_id.is_some() || !options.backup_names.is_empty())
-        && let Some(old) = snapshot.manager_without(Feature::RestoreSources)
+        && let Err(error) = snapshot.require(Feature::RestoreSources)
     {
-        return Err(Conflict(format!("cannot restore volume {name}: {}", Feature::RestoreSources.missing_on(old))));
+        return Err(Conflict(format!("cannot restore volume {name}: {error}")));
     }
     Ok(())
 }

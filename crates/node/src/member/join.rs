@@ -308,7 +308,7 @@ pub(crate) async fn plan_init(
         meta: Meta::default(),
         spec: NodeSpec { role: Role::Manager, availability: options.availability, ..Default::default() },
         description: None,
-        status: NodeStatus::default(),
+        status: NodeStatus::admitted(model::persisted::FORMAT),
         manager: Some(ManagerStatus { raft_id: membership.raft_id, addr: advertise_addr.to_string() }),
     };
     Ok(NewCluster { membership, identity, cluster, node })

@@ -139,7 +139,7 @@ pub(crate) fn new_cluster_transaction(
                 meta: Meta::default(),
                 spec: NodeSpec { role: Role::Manager, ..Default::default() },
                 description: None,
-                status: NodeStatus::default(),
+                status: NodeStatus::admitted(model::persisted::FORMAT),
                 manager,
             });
         }

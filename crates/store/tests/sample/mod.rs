@@ -149,6 +149,7 @@ pub(crate) fn node() -> Node {
             since: Timestamp(16),
             takes_tasks_since: Timestamp(17),
             stands_in_for: Some(id('m')),
+            ..Default::default()
         },
         manager: Some(ManagerStatus { raft_id: 42, addr: "10.0.0.1:2377".into() }),
     }

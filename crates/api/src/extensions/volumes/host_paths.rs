@@ -21,9 +21,7 @@ pub(crate) async fn find(api: &Api, mut request: Request) -> Result<Reply, Failu
         return Err(Failure::bad_request(format_args!("cannot look for more than {PATHS_MAX} paths on the nodes")));
     }
     let (state, paths) = (&api.read(&request).await?, &paths);
-    if let Some(node) = state.nodes().find(|node| node.is_known_to_lack(Feature::RelativeMounts)) {
-        return Err(Failure::new(501, Feature::RelativeMounts.missing_on(node)));
-    }
+    state.require(Feature::RelativeMounts).map_err(|error| Failure::new(501, error))?;
     let nodes: Vec<NodeId> = state.nodes().map(|node| node.id.clone()).collect();
     let calls = nodes.into_iter().map(|node| async move {
         let request = VolumeRequest::FindPaths { paths: paths.clone() };

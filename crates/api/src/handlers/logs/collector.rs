@@ -369,8 +369,7 @@ impl Shared {
     fn applies_filter(&self, node: &NodeId) -> bool {
         let Ok(store) = self.api.store() else { return false };
         let state = store.local();
-        state.node(node).is_some_and(|node| node.supports(Feature::LogFilters))
-            && state.manager_without(Feature::LogFilters).is_none()
+        state.node(node).is_some_and(|node| node.supports(Feature::LogFilters)) && state.supports(Feature::LogFilters)
     }
 
     /// Forwards the saved logs of removed tasks, in the given order.
