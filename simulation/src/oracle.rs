@@ -240,6 +240,8 @@ mod tests {
             learners: BTreeSet::new(),
             nodes: BTreeMap::new(),
             followers: BTreeMap::new(),
+            applied_term: 0,
+            hung: BTreeSet::new(),
             quorum_silent_for: None,
             stopped: None,
             broken: false,

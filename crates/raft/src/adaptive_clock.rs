@@ -8,6 +8,7 @@
 //!   peers queue up in its socket buffers. The pause lets the process read them before any timeout fires.
 //! * The clock runs up to [`MAX_SLOWDOWN`] times slower after signs that peers are alive but late. Without such signs,
 //!   it returns to normal speed.
+//! * The clock almost stops while an election waits for disks.
 //!
 //! This affects liveness only, never safety. A leader is elected by a majority and confirms each linearizable read with
 //! a majority. The clock only determines when a member starts an election and when a wait times out.
@@ -20,6 +21,8 @@ const MAX_SLOWDOWN: f64 = 8.0;
 /// The maximum slowdown caused by missing responses or a local stall. It is lower than `MAX_SLOWDOWN`, because a silent
 /// peer is more likely to be down than slow.
 const MAX_SILENCE_SLOWDOWN: f64 = 4.0;
+/// The slowdown during a hold. The clock does not stop entirely, because openraft orders events by it.
+const HOLD_SLOWDOWN: u32 = 100;
 /// How long the slowdown factor takes to decrease by one. Time in which the process is stalled does not count.
 const DECAY_TIME: Duration = Duration::from_secs(4);
 /// A leader that was unresponsive for more than this many lease periods is treated as down rather than late.
@@ -68,6 +71,8 @@ pub(crate) struct AdaptiveClock {
     factor: f64,
     /// No timeout fires before this running time, so that messages that arrived during a stall are read first.
     grace_until: Duration,
+    /// The running time at which the hold ends.
+    hold_until: Duration,
     /// The real time of the last reading.
     last_reading: Duration,
     now: AdaptiveInstant,
@@ -102,6 +107,7 @@ impl AdaptiveClock {
             punctual: (config.election_max + config.election_min) / 2,
             factor: 1.0,
             grace_until: now,
+            hold_until: now,
             last_reading: Duration::ZERO,
             now: AdaptiveInstant { adaptive: now, running: now },
             term: 0,
@@ -123,8 +129,10 @@ impl AdaptiveClock {
         let running = passed.min(idle + self.max_step());
         let grace_over = self.grace_until <= self.now.running;
         self.last_reading = self.last_reading.max(clock);
+        let held = running.min(self.hold_until.saturating_sub(self.now.running));
+        let counted = running - held + held / HOLD_SLOWDOWN;
         self.now.running += running;
-        self.now.adaptive += if self.factor > 1.0 { running.div_f64(self.factor) } else { running };
+        self.now.adaptive += if self.factor > 1.0 { counted.div_f64(self.factor) } else { counted };
         self.factor = (self.factor - running.as_secs_f64() / DECAY_TIME.as_secs_f64()).max(1.0);
         let stalled = passed - running;
         if stalled >= self.lease {
@@ -169,6 +177,11 @@ impl AdaptiveClock {
             self.raise(silence.as_secs_f64() / self.punctual.as_secs_f64(), MAX_SLOWDOWN);
         }
         (self.has_leader, self.last_leader_contact) = (true, self.now.running);
+    }
+
+    /// Almost stops the clock for `duration`. This replaces any earlier hold.
+    pub(crate) fn hold(&mut self, clock: Duration, duration: Duration) {
+        self.hold_until = self.advance(clock).running + duration;
     }
 
     /// Skips ahead by one lease, so that a follower may campaign and vote immediately.

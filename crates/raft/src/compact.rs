@@ -11,6 +11,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 // === impl Raft (compaction) ===
 
 impl<RT: AsyncRuntime> Raft<RT> {
+    /// Returns the highest index from which the log's entries through `last` have more than `bytes`, if there is one.
+    /// Small entries do not count.
+    pub fn index_exceeding(&self, last: u64, bytes: u64) -> Option<u64> {
+        self.checks.disk.index_exceeding(last, bytes)
+    }
+
+    /// Reads the newest snapshot, and writes a new one from memory if it is damaged.
+    pub(crate) async fn repair_snapshot(&self) {
+        let _fails_only_if_stopped = self.inner.get_snapshot().await;
+    }
+
     /// Takes a snapshot that covers `index` and purges the log through that entry, waiting up to `limit`. A follower
     /// that lacks any purged entry must then catch up from the snapshot.
     ///

@@ -124,6 +124,9 @@ impl RaftConfig {
             // A restarted leader must be elected again, because its state machine restarts from the snapshot and may
             // lack committed entries.
             enable_leader_restore: Some(false),
+            // A follower that has lost entries is replaced (see `acknowledgments`). Until then, or if it runs an earlier
+            // release, it is safer with the entries than without.
+            allow_log_reversion: Some(true),
             ..openraft::Config::default()
         };
         config.validate().map(Arc::new).map_err(|e| e.to_string())

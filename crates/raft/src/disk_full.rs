@@ -10,7 +10,7 @@ pub struct DiskFull(Arc<AtomicBool>);
 
 impl DiskFull {
     /// Sets the flag if `error` reports a lack of space.
-    pub(crate) fn record(&self, error: &io::Error) {
+    pub fn record(&self, error: &io::Error) {
         if is_out_of_space(error) {
             self.0.store(true, Ordering::Release);
         }

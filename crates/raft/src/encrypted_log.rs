@@ -21,10 +21,9 @@ pub struct EncryptedLog {
     /// For each encryption key, the index of the last entry that might use it.
     last_index_by_key: Mutex<BTreeMap<KeyId, u64>>,
     /// One write lock per record, so that re-encrypting an old value never overwrites a newer one.
-    record_locks: [tokio::sync::Mutex<()>; 3],
+    record_locks: [tokio::sync::Mutex<()>; MetaKey::ALL.len()],
 }
 
-const RECORDS: [MetaKey; 3] = [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged];
 /// The number of bytes per read when the log is verified.
 const VERIFY_BYTES: usize = 1 << 20;
 
@@ -54,7 +53,7 @@ impl EncryptedLog {
     }
 
     async fn verify(&self) -> io::Result<()> {
-        for key in RECORDS {
+        for key in MetaKey::ALL {
             self.read_record(key).await?;
         }
         let Some((first, last)) = self.inner.bounds().await? else { return Ok(()) };
@@ -109,7 +108,7 @@ impl EncryptedLog {
     /// # Errors
     /// Fails on a disk error.
     pub async fn reencrypt_records(&self) -> io::Result<()> {
-        for key in RECORDS {
+        for key in MetaKey::ALL {
             let _guard = self.record_locks[key as usize].lock().await;
             let Some((id, mut plain)) = self.read_record(key).await? else { continue };
             // Always rewrite the `Committed` record. It is written lazily, so the copy in memory may use the new key
@@ -122,7 +121,7 @@ impl EncryptedLog {
                     let up_to = plain.try_get_u64().map_err(io::Error::other)?;
                     self.inner.purge(up_to, self.encrypt_purged(up_to, &plain)).await?;
                 }
-                MetaKey::Vote | MetaKey::Committed => {
+                MetaKey::Vote | MetaKey::Committed | MetaKey::Floors => {
                     self.inner.write_meta(key, self.encrypt_record(key, &plain)).await?
                 }
             }
@@ -142,6 +141,7 @@ fn record_context(key: MetaKey) -> &'static [u8] {
         MetaKey::Vote => b"raft vote",
         MetaKey::Committed => b"raft committed",
         MetaKey::Purged => b"raft purged",
+        MetaKey::Floors => b"raft floors",
     }
 }
 

@@ -34,12 +34,7 @@ pub(crate) fn damaged(reason: impl std::fmt::Display) -> io::Error {
 pub enum OpenLogError {
     /// Acknowledged entries or votes are missing or damaged. If this member started, it could vote in conflict with its
     /// earlier votes and acknowledgments.
-    #[error(
-        "the Raft log in {dir} is damaged or unusable: {reason}. This manager cannot safely vote with it. On another \
-         manager, remove this node from the swarm (node demote, node rm), then reset this host and join again as a new \
-         node (see \"Starting over\" in the manual). If it is the only manager, reset it and restore a backup with \
-         `swarmlite restore`"
-    )]
+    #[error("the Raft log in {dir} is damaged or unusable: {reason}")]
     Damaged {
         /// The directory.
         dir: PathBuf,
@@ -77,13 +72,13 @@ pub enum StartError {
     /// The log, the snapshot or the state machine failed to load.
     #[error("cannot start Raft from the data on disk: {0}")]
     Storage(String),
+    /// The log or the snapshot is damaged.
+    #[error("cannot start Raft from the data on disk: {0}")]
+    Damaged(String),
     /// Old log entries were purged, but the snapshot that replaced them is missing.
     #[error(
         "cannot start Raft from the data on disk: a snapshot is missing: the log was purged up to entry {purged}, and \
-         no snapshot reaches that entry. Restore the snapshot file, or remove this node from the swarm on another \
-         manager (node demote, node rm), then reset this host and join again as a new node (see \"Starting over\" in \
-         the manual). If it is the only manager, restore the swarm from a backup (without one, see \"Full or damaged \
-         disks\" in the manual)"
+         no snapshot reaches that entry"
     )]
     MissingSnapshot {
         /// The last purged entry.

@@ -30,7 +30,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     pub async fn witness(&self) -> Option<Witness> {
         // The metrics will not do, because openraft may publish a new term after it has voted in that term.
         let term = self.with_state(|state| state.vote_ref().leader_id.term).await?;
-        Some(Witness { raft_id: self.raft_id(), term })
+        self.state_loss().is_none().then(|| Witness { raft_id: self.raft_id(), term })
     }
 
     /// Like [`Raft::read_index`], for a read on another member. Sends no heartbeats if that member and this one are a

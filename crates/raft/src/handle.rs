@@ -4,19 +4,22 @@
 #[cfg(test)]
 mod tests;
 
-use crate::adaptive_clock::MemberStatus;
 use crate::check_quorum::CheckQuorum;
 use crate::config::RaftConfig;
 use crate::disk_full::DiskFull;
+use crate::disk_monitor::{DiskMonitor, MonitoredLog};
 use crate::error::{InitializeError, ProposeError, ReadError, StartError, WaitError};
-use crate::log::{LogAdapter, LogStore};
+use crate::log::{LogAdapter, LogStore, MetaKey};
+use crate::maintenance::Maintenance;
 use crate::panics::{describe_fatal, final_metrics};
-use crate::peer::{PeerAddresses, PeerCall, PeerError, PeerNetwork, PeerTransport, decode_header};
+use crate::peer::{PeerCall, PeerError, PeerNetwork, PeerTransport, TransportState, decode_header};
+use crate::peer_checks::{MemberHealth, PeerChecks, ReportSender};
 use crate::proposals::ProposalQueue;
 use crate::runtime::ClockHandle;
 use crate::snapshot_file::SnapshotFiles;
+use crate::state_loss::{StateLoss, check_storage, contradict};
 use crate::state_machine::{StateMachine, StateMachineAdapter};
-use crate::types::{Command, LogId, Member, Snapshot, TypeConfig, decode, encode};
+use crate::types::{Command, LogId, Member, Snapshot, TypeConfig, Vote, decode, encode};
 use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
 use crate::wire::{decode_vote_request, encode_append_result};
 use bytes::Bytes;
@@ -24,13 +27,15 @@ use futures::FutureExt as _;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::network::RaftNetworkFactory;
 use openraft::raft::AppendEntriesRequest;
-use openraft::storage::RaftLogStorage as _;
 use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver as _};
 use openraft_rt_tokio::TokioRuntime;
+use parking_lot::Mutex;
+use rand::Rng as _;
 use serde::{Serialize, de::DeserializeOwned};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// While only log positions change, [`Raft::watch`] publishes at most one view per interval.
@@ -42,7 +47,8 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     pub(crate) config: Arc<RaftConfig>,
     pub(crate) stalls: Arc<StallTracker<RT>>,
     pub(crate) clock: Arc<ClockHandle>,
-    check_quorum: Arc<CheckQuorum>,
+    pub(crate) check_quorum: Arc<CheckQuorum>,
+    pub(crate) checks: Arc<PeerChecks>,
     proposals: Arc<ProposalQueue<RT>>,
     /// Lets background tasks detect that the last handle was dropped.
     handles: Arc<()>,
@@ -82,13 +88,19 @@ pub struct Applied {
 
 impl<RT: AsyncRuntime> Clone for Raft<RT> {
     fn clone(&self) -> Self {
-        let (config, stalls) = (self.config.clone(), self.stalls.clone());
-        let (clock, check_quorum) = (self.clock.clone(), self.check_quorum.clone());
-        let (handles, stream_ends) = (self.handles.clone(), self.stream_ends.clone());
-        let (inner, disk_full, awaited_commit) =
-            (self.inner.clone(), self.disk_full.clone(), self.awaited_commit.clone());
-        let proposals = self.proposals.clone();
-        Raft { inner, config, stalls, clock, check_quorum, proposals, handles, disk_full, stream_ends, awaited_commit }
+        Raft {
+            inner: self.inner.clone(),
+            config: self.config.clone(),
+            stalls: self.stalls.clone(),
+            clock: self.clock.clone(),
+            check_quorum: self.check_quorum.clone(),
+            checks: self.checks.clone(),
+            proposals: self.proposals.clone(),
+            handles: self.handles.clone(),
+            disk_full: self.disk_full.clone(),
+            stream_ends: self.stream_ends.clone(),
+            awaited_commit: self.awaited_commit.clone(),
+        }
     }
 }
 
@@ -108,21 +120,22 @@ impl<RT: AsyncRuntime> Raft<RT> {
         parts: RaftParts,
         transport: Arc<dyn PeerTransport>,
     ) -> Result<Raft<RT>, StartError> {
-        let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
-        Raft::start_with_network(
-            parts,
-            PeerNetwork::new(transport, addresses.clone(), check_quorum.clone()),
-            addresses,
-            check_quorum,
-        )
-        .await
+        let (shared, limit) = (TransportState::new(&parts.config), parts.config.append_timeout);
+        let network = PeerNetwork::new(transport.clone(), shared.clone());
+        let send_report: ReportSender = Box::new(move |target, member, report| {
+            let transport = transport.clone();
+            Box::pin(async move {
+                RT::timeout(limit, transport.call(target, &member, PeerCall::Check(report))).await.ok()?.ok()
+            })
+        });
+        Raft::start_with_network(parts, network, shared, send_report).await
     }
 
     pub(crate) async fn start_with_network<N>(
         parts: RaftParts,
         network: N,
-        addresses: PeerAddresses,
-        check_quorum: Arc<CheckQuorum>,
+        TransportState { addresses, check_quorum, acknowledgments }: TransportState,
+        send_report: ReportSender,
     ) -> Result<Raft<RT>, StartError>
     where
         N: RaftNetworkFactory<TypeConfig<RT>>,
@@ -131,33 +144,45 @@ impl<RT: AsyncRuntime> Raft<RT> {
         let config = parts.config.to_openraft().map_err(StartError::Config)?;
         let disk_full = parts.log.disk_full();
         let files = SnapshotFiles::new(parts.disk, parts.snapshot_dir).reporting_to(disk_full.clone());
-        let log = LogAdapter::new(parts.log);
-        check_storage(&files, log.clone()).await?;
-        let machine = StateMachineAdapter::new(parts.machine, files, addresses);
+        let stored = LogAdapter::<RT>::new(parts.log.clone());
+        let floors = stored.meta(MetaKey::Floors, "the positions of the other managers").await;
+        acknowledgments.restore(floors.map_err(|e| StartError::Storage(e.to_string()))?.unwrap_or_default());
+        let started_at = check_storage(&files, stored).await?.last_index;
         let clock = ClockHandle::start::<RT>(&parts.config);
-        let inner = clock.scope(openraft::Raft::new(parts.raft_id, config, network, log, machine));
-        let inner = inner.await.map_err(|e| StartError::Storage(describe_fatal::<RT>(&e)))?;
-        let (config, handles) = (Arc::new(parts.config), Arc::new(()));
-        let maintenance = run_maintenance::<RT>(
-            inner.clone(),
-            config.clone(),
-            clock.clone(),
-            check_quorum.clone(),
-            Arc::downgrade(&handles),
-        );
-        drop(RT::spawn(seams::essential("raft maintenance", maintenance)));
-        Ok(Raft {
+        let checks = Arc::new(PeerChecks {
+            run: RT::thread_rng().next_u64(),
+            started_at,
+            machine: parts.machine.clone(),
+            disk: DiskMonitor::new(clock.clone(), started_at),
+            acknowledgments,
+            peers: Mutex::default(),
+            loss: Mutex::default(),
+        });
+        let log: Arc<dyn LogStore> = Arc::new(MonitoredLog { inner: parts.log, monitor: checks.disk.clone() });
+        let machine = StateMachineAdapter::new(parts.machine, files, addresses);
+        let inner =
+            clock.scope(openraft::Raft::new(parts.raft_id, config, network, LogAdapter::new(log.clone()), machine));
+        let inner = inner
+            .await
+            .map_err(|e| StartError::Storage(e.fatal().map_or_else(|| e.to_string(), describe_fatal::<RT>)))?;
+        let raft = Raft {
             proposals: Arc::new(ProposalQueue::start(inner.clone())),
             inner,
-            config,
+            config: Arc::new(parts.config),
             stalls: Arc::default(),
             clock,
             check_quorum,
-            handles,
+            checks,
+            handles: Arc::default(),
             disk_full,
             stream_ends: Default::default(),
             awaited_commit: Default::default(),
-        })
+        };
+        let (handles, log) = (Arc::downgrade(&raft.handles), Arc::downgrade(&log));
+        let maintenance =
+            Maintenance { raft: Raft { handles: Arc::default(), ..raft.clone() }, handles, log, send_report };
+        drop(RT::spawn(seams::essential("raft maintenance", maintenance.run())));
+        Ok(raft)
     }
 
     /// Returns this member's Raft ID.
@@ -169,6 +194,31 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// there is space.
     pub fn ran_out_of_space(&self) -> bool {
         self.disk_full.is_set()
+    }
+
+    /// Returns how this member has lost state, if it has. It then answers nothing, and stops.
+    pub fn state_loss(&self) -> Option<StateLoss> {
+        self.checks.loss()
+    }
+
+    /// Stops this member because of a loss that the caller has found.
+    pub fn record_state_loss(&self, loss: StateLoss) {
+        self.checks.record_loss(loss);
+    }
+
+    /// Returns the health of this member, and of those that answered its last check.
+    pub fn member_health(&self) -> BTreeMap<u64, MemberHealth> {
+        let mut members = self.checks.peers.lock().clone();
+        members.insert(self.raft_id(), MemberHealth { disk: self.checks.disk.health(), differs: false });
+        members
+    }
+
+    /// Returns whether this member's state differed from the leader's at the last check.
+    pub fn differs_from_leader(&self) -> bool {
+        let leader = || self.with_metrics(|m| m.current_leader);
+        let differing: Vec<u64> =
+            self.checks.peers.lock().iter().filter(|(_, peer)| peer.differs).map(|(id, _)| *id).collect();
+        differing.into_iter().any(|id| Some(id) == leader())
     }
 
     /// Returns this member's settings.
@@ -319,7 +369,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     /// Returns this member's current view of the group.
     pub fn view(&self) -> RaftView {
-        self.with_metrics(|metrics| RaftView::new::<RT>(metrics, &self.stalls, self.clock.now()))
+        let view = self.with_metrics(|metrics| RaftView::new::<RT>(metrics, &self.stalls, self.clock.now()));
+        RaftView { hung: self.checks.hung(view.raft_id), ..view }
     }
 
     /// Waits until the view meets a condition, and returns that view.
@@ -361,7 +412,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     /// Returns why the member has stopped, or `None` if it is running.
     pub(crate) fn stop_reason(&self) -> Option<String> {
-        self.with_metrics(|m| m.running_state.as_ref().err().map(describe_fatal::<RT>))
+        let stopped = self.with_metrics(|m| m.running_state.as_ref().err().map(describe_fatal::<RT>));
+        stopped.or_else(|| self.state_loss().map(|loss| loss.to_string()))
     }
 
     /// Triggers a purge of the log through `index`, without waiting for it. Only entries that a snapshot covers are
@@ -399,6 +451,10 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 Err(e) => tracing::info!(error = %e, "stopping without transferring leadership"),
             }
         }
+        // The next start needs the snapshot, and no other member could replace it.
+        if self.view().voters.len() == 1 && RT::timeout(limit, self.repair_snapshot()).await.is_err() {
+            tracing::warn!(?limit, "the check of the Raft snapshot did not finish in time; continuing the shutdown");
+        }
         if RT::timeout(limit, self.inner.shutdown()).await.is_err() {
             tracing::warn!(?limit, "Raft did not stop in time; continuing the shutdown");
         }
@@ -411,9 +467,34 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Records a message from the leader.
-    pub(crate) fn on_leader_message(&self, append: &AppendEntriesRequest<TypeConfig<RT>>) {
+    /// Records an append from a leader, and checks that this member may process it.
+    pub(crate) fn admit_append(&self, append: &AppendEntriesRequest<TypeConfig<RT>>) -> Result<(), PeerError> {
         self.clock.on_leader_message(append.vote.leader_id.term);
+        let entries = append.entries.iter().map(|entry| entry.log_id);
+        self.check_leader_log(append.vote, &mut entries.chain(append.prev_log_id).chain(append.leader_commit))
+    }
+
+    /// Fails if the leader's entries show that it lacks an entry that this member has applied. Raft rules that out, unless
+    /// a member that had lost state took part in the election. openraft would continue with both histories.
+    fn check_leader_log(
+        &self,
+        leader: Vote<RT>,
+        entries: &mut dyn Iterator<Item = LogId<RT>>,
+    ) -> Result<(), PeerError> {
+        let (applied, is_known) = {
+            let metrics = self.inner.metrics();
+            let m = metrics.borrow_watched();
+            let is_known = m.membership_config.membership().get_node(&leader.leader_id.voted_for).is_some();
+            (m.last_applied.filter(|_| leader.leader_id.term >= m.current_term), is_known)
+        };
+        if applied.is_some_and(|applied| entries.filter(|id| contradict::<RT>(*id, applied)).count() > 0) {
+            // An unknown leader's next check brings its address, without which this member could not rejoin.
+            if is_known {
+                self.checks.record_loss(StateLoss::Diverged);
+            }
+            return Err(stopped(StateLoss::Diverged));
+        }
+        self.state_loss().map(stopped).map_or(Ok(()), Err)
     }
 
     /// Handles a peer's request.
@@ -425,11 +506,19 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     async fn dispatch(&self, call: PeerCall) -> Result<Bytes, PeerError> {
-        let vote_request = |body: &[u8]| decode_vote_request::<RT>(body, self.with_metrics(|m| m.vote));
+        if let Some(loss) = self.state_loss() {
+            return Err(stopped(loss));
+        }
+        let vote_request = |body: &[u8]| {
+            let request = decode_vote_request::<RT>(body, self.with_metrics(|m| m.vote))?;
+            let may_vote =
+                self.checks.acknowledgments.may_vote::<RT>(request.vote.leader_id.voted_for, request.last_log_id);
+            may_vote.then_some(request).ok_or_else(|| PeerError::Failed("the candidate has lost log entries".into()))
+        };
         match call {
             PeerCall::Append(body) => {
                 let append = parse(&body)?;
-                self.on_leader_message(&append);
+                self.admit_append(&append)?;
                 let result = self.inner.append_entries(append).await.map_err(stopped)?;
                 Ok(encode_append_result::<RT>(result)?.into())
             }
@@ -440,77 +529,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 encode_response(self.inner.pre_vote(request).await)
             }
             PeerCall::TransferLeader(body) => encode_response(self.inner.handle_transfer_leader(parse(&body)?).await),
+            PeerCall::Check(body) => Ok(self.checks.answer(&self.view(), &body)?),
             PeerCall::Snapshot { header, state } => {
                 let (vote, meta) = decode_header::<RT>(&header)?;
+                self.check_leader_log(vote, &mut meta.last_log_id.into_iter())?;
                 let snapshot = Snapshot::<RT> { meta, snapshot: state };
                 encode_response(self.inner.install_full_snapshot(vote, snapshot).await)
             }
         }
-    }
-}
-
-/// Triggers heartbeats, updates the adaptive clock, checks that a leader still has its majority, and purges the log.
-/// Runs until the member stops or its last handle is dropped.
-///
-/// This task triggers the heartbeats, because openraft would schedule them on this member's adaptive clock, which may
-/// run slower than the followers' clocks. The heartbeats would then arrive late.
-async fn run_maintenance<RT: AsyncRuntime>(
-    raft: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
-    config: Arc<RaftConfig>,
-    clock: Arc<ClockHandle>,
-    check_quorum: Arc<CheckQuorum>,
-    handles: Weak<()>,
-) {
-    let metrics = raft.metrics();
-    loop {
-        RT::sleep(config.heartbeat).await;
-        let (status, leads, purge) = {
-            let m: &RaftMetrics<TypeConfig<RT>> = &metrics.borrow_watched();
-            if m.running_state.is_err() || handles.strong_count() == 0 {
-                return;
-            }
-            let voters = || m.membership_config.membership().voter_ids();
-            let leads = m.state == openraft::ServerState::Leader;
-            let status = MemberStatus {
-                term: m.current_term,
-                has_leader: m.current_leader.is_some(),
-                needs_others: voters().any(|id| id == m.id) && voters().count() > 1,
-                confirmed: m.last_quorum_acked.filter(|_| leads).map(|at| at.into_inner()),
-            };
-            let index = |id: &Option<LogId<RT>>| id.as_ref().map(|id| id.index).unwrap_or_default();
-            (status, leads, config.purge_due(index(&m.snapshot), index(&m.purged)))
-        };
-        if let Some(through) = purge
-            && raft.trigger().purge_log(through).await.is_err()
-        {
-            return;
-        }
-        let leads_alone = leads && !status.needs_others;
-        let may_campaign = clock.update(status) && !leads_alone;
-        if raft.runtime_config().is_elect_enabled() != may_campaign {
-            raft.runtime_config().elect(may_campaign);
-        }
-        let leading_term = (leads && status.needs_others).then_some(status.term);
-        let is_paused = check_quorum.update(clock.now(), leading_term, status.confirmed);
-        if leads && !is_paused && raft.trigger().heartbeat().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Validates the newest snapshot and checks that it covers every purged entry, before openraft starts. openraft's own
-/// error does not say why a snapshot is damaged. openraft may also not notice that the newest snapshot is missing, and
-/// would then start from an older snapshot, with a gap in the state.
-async fn check_storage<RT: AsyncRuntime>(files: &SnapshotFiles, mut log: LogAdapter<RT>) -> Result<(), StartError> {
-    let storage = |e: std::io::Error| StartError::Storage(e.to_string());
-    let newest = files.newest::<RT>().await.map_err(storage)?;
-    let covered = newest.and_then(|s| s.meta.last_log_id).map(|id| id.index);
-    let purged = log.get_log_state().await.map_err(storage)?.last_purged_log_id.map(|id| id.index);
-    match purged {
-        Some(purged) if covered < Some(purged) => {
-            Err(StartError::MissingSnapshot { purged, covered: covered.unwrap_or_default() })
-        }
-        _ => Ok(()),
     }
 }
 

@@ -11,6 +11,7 @@
 //!   runtime, so the same code runs on tokio and on a simulated executor.
 //! * `adaptive_clock` is the virtual clock that measures openraft's timeouts, and `runtime` exposes it to openraft.
 //! * `check_quorum` pauses a leader's AppendEntries requests when the leader has lost its majority.
+//! * `peer_checks` and `disk_monitor` find members that have lost state ([`StateLoss`]) or cannot store any.
 //! * [`StateMachine`] applies the commands.
 //! * [`LogStore`] stores the log: [`SledLog`] in production and [`MemoryLog`] in tests. The simulation provides a model
 //!   with latency and loss of unsynced data. [`EncryptedLog`] adds encryption to any of them.
@@ -24,11 +25,13 @@
 //! might still be applied, the error is always `Unknown`.
 #![forbid(unsafe_code)]
 
+mod acknowledgments;
 mod adaptive_clock;
 mod check_quorum;
 mod compact;
 mod config;
 mod disk_full;
+mod disk_monitor;
 mod encrypted_log;
 mod entry_cache;
 mod error;
@@ -36,15 +39,18 @@ mod follower_reads;
 mod grpc;
 mod handle;
 mod log;
+mod maintenance;
 mod membership;
 mod memory_log;
 mod offline;
 mod panics;
 mod peer;
+mod peer_checks;
 mod proposals;
 mod runtime;
 mod sled_log;
 mod snapshot_file;
+mod state_loss;
 mod state_machine;
 #[cfg(test)]
 mod suite;
@@ -54,6 +60,7 @@ mod wire;
 
 pub use config::RaftConfig;
 pub use disk_full::DiskFull;
+pub use disk_monitor::DiskHealth;
 pub use encrypted_log::EncryptedLog;
 pub use error::{
     ApplyError, InitializeError, MembershipError, OpenLogError, ProposeError, ReadError, StartError, WaitError,
@@ -67,8 +74,10 @@ pub use offline::{LogPosition, OfflineError, OfflineStorage};
 pub use openraft_rt::AsyncRuntime;
 pub use openraft_rt_tokio::TokioRuntime;
 pub use peer::{PeerCall, PeerError, PeerTransport};
+pub use peer_checks::MemberHealth;
 pub use sled_log::SledLog;
 pub use snapshot_file::old_snapshots;
+pub use state_loss::{StateLoss, StoredState, verify_storage};
 pub use state_machine::{SnapshotFn, StateMachine};
 pub use types::Member;
 pub use view::{Follower, RaftView, Role};

@@ -29,9 +29,15 @@ pub enum MetaKey {
     Committed,
     /// The last purged entry.
     Purged,
+    /// The positions that the other members' logs have reached.
+    Floors,
 }
 
-/// An ordered log of byte strings with consecutive indexes, plus three metadata records. It is deliberately minimal:
+impl MetaKey {
+    pub(crate) const ALL: [MetaKey; 4] = [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged, MetaKey::Floors];
+}
+
+/// An ordered log of byte strings with consecutive indexes, plus a few metadata records. It is deliberately minimal:
 /// callers define what an entry means, and implementations define how to make it durable.
 ///
 /// An implementation must preserve order: writes become durable in the order of the calls, and callbacks run in the
@@ -105,7 +111,7 @@ impl<RT: AsyncRuntime> LogAdapter<RT> {
         rows.iter().zip(first..).map(|(row, index)| decode_entry::<RT>(index, row)).collect()
     }
 
-    async fn meta<T: serde::de::DeserializeOwned>(&self, key: MetaKey, what: &str) -> io::Result<Option<T>> {
+    pub(crate) async fn meta<T: serde::de::DeserializeOwned>(&self, key: MetaKey, what: &str) -> io::Result<Option<T>> {
         self.store.read_meta(key).await?.map(|bytes| decode(what, &bytes)).transpose()
     }
 }

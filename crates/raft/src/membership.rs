@@ -121,9 +121,18 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     /// Returns how many more voters can fail before the group loses quorum, as this leader sees it.
     pub fn failures_tolerated(&self) -> usize {
+        self.spare_voters().unwrap_or_default()
+    }
+
+    /// Returns whether the healthy voters are a majority, as this leader sees it.
+    pub(crate) fn has_healthy_quorum(&self) -> bool {
+        self.spare_voters().is_some()
+    }
+
+    fn spare_voters(&self) -> Option<usize> {
         let view = self.view();
         let reachable = view.voters.iter().filter(|v| view.keeps_up(**v, self.config.unreachable_after)).count();
-        reachable.saturating_sub(view.quorum())
+        reachable.checked_sub(view.quorum())
     }
 
     /// Returns the members that are unresponsive or stalled. Empty unless this member is the leader.
@@ -297,6 +306,8 @@ mod tests {
             learners: BTreeSet::new(),
             nodes: BTreeMap::new(),
             followers: followers.iter().map(follower).collect(),
+            applied_term: 0,
+            hung: BTreeSet::new(),
             quorum_silent_for: None,
             stopped: None,
             broken: false,

@@ -210,7 +210,7 @@ impl OfflineStorage {
         log.save_vote(&Vote::<RT>::new(at.term, raft_id)).await.map_err(OfflineError::Write)?;
         // Only a running member knows how many old snapshots it is configured to keep, so keep the current number.
         let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
-        self.files.write::<RT>(&meta, state, keep_old).await.map_err(OfflineError::Write)?;
+        self.files.write::<RT>(&meta, state.clone(), keep_old).await.map_err(OfflineError::Write)?;
         if let Err(error) = log.purge(log_id).await {
             tracing::warn!(%error, "failed to delete the previous cluster's Raft log; the next start will remove it");
         }

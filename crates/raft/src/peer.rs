@@ -1,7 +1,10 @@
 //! Runs Raft over a custom [`PeerTransport`], which the simulation uses instead of gRPC. The transport carries requests
 //! between members ([`PeerCall`]) as opaque bytes.
 
+use crate::acknowledgments::Acknowledgments;
 use crate::check_quorum::{CheckQuorum, Lane};
+use crate::config::RaftConfig;
+use crate::disk_monitor::HUNG_AFTER;
 use crate::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
 use crate::wire::{decode_append_result, encode_vote_request};
 use async_trait::async_trait;
@@ -35,6 +38,8 @@ pub enum PeerCall {
     PreVote(Bytes),
     /// The leader asks a follower to take over.
     TransferLeader(Bytes),
+    /// A member compares its log, state and disk with the recipient's.
+    Check(Bytes),
     /// A whole snapshot.
     Snapshot {
         /// The leader's Raft vote (its term and ID) and the snapshot's log position.
@@ -70,11 +75,32 @@ pub(crate) struct PeerAddresses(Arc<Mutex<BTreeMap<u64, Member>>>);
 /// The maximum number of stored addresses, far more than a group has members.
 const MAX_PEER_ADDRESSES: usize = 256;
 
+/// How long a candidate waits for a vote. The voter must sync it first, so the election timeout may be far too short.
+pub(crate) const VOTE_TIMEOUT: Duration = HUNG_AFTER;
+
+/// The state that a member shares with its transport.
+#[derive(Clone)]
+pub(crate) struct TransportState {
+    pub(crate) addresses: PeerAddresses,
+    pub(crate) check_quorum: Arc<CheckQuorum>,
+    pub(crate) acknowledgments: Acknowledgments,
+}
+
+impl TransportState {
+    pub(crate) fn new(config: &RaftConfig) -> TransportState {
+        let check_quorum = Arc::new(CheckQuorum::new(config));
+        TransportState {
+            addresses: PeerAddresses::default(),
+            check_quorum,
+            acknowledgments: Acknowledgments::default(),
+        }
+    }
+}
+
 /// openraft's network implementation over a [`PeerTransport`].
 pub(crate) struct PeerNetwork<RT> {
     transport: Arc<dyn PeerTransport>,
-    addresses: PeerAddresses,
-    check_quorum: Arc<CheckQuorum>,
+    shared: TransportState,
     runtime: PhantomData<fn() -> RT>,
 }
 
@@ -83,8 +109,7 @@ pub(crate) struct Peer<RT> {
     transport: Arc<dyn PeerTransport>,
     target: u64,
     lane: Lane,
-    addresses: PeerAddresses,
-    check_quorum: Arc<CheckQuorum>,
+    shared: TransportState,
     runtime: PhantomData<fn() -> RT>,
 }
 
@@ -129,18 +154,14 @@ impl PeerAddresses {
 // === impl PeerNetwork ===
 
 impl<RT: AsyncRuntime> PeerNetwork<RT> {
-    pub(crate) fn new(
-        transport: Arc<dyn PeerTransport>,
-        addresses: PeerAddresses,
-        check_quorum: Arc<CheckQuorum>,
-    ) -> PeerNetwork<RT> {
-        PeerNetwork { transport, addresses, check_quorum, runtime: PhantomData }
+    pub(crate) fn new(transport: Arc<dyn PeerTransport>, shared: TransportState) -> PeerNetwork<RT> {
+        PeerNetwork { transport, shared, runtime: PhantomData }
     }
 
     fn peer(&self, target: u64, member: &Member, lane: Lane) -> Peer<RT> {
-        self.addresses.insert(target, member);
-        let (addresses, check_quorum) = (self.addresses.clone(), self.check_quorum.clone());
-        Peer { transport: self.transport.clone(), target, lane, addresses, check_quorum, runtime: PhantomData }
+        self.shared.addresses.insert(target, member);
+        let shared = self.shared.clone();
+        Peer { transport: self.transport.clone(), target, lane, shared, runtime: PhantomData }
     }
 }
 
@@ -166,7 +187,7 @@ impl<RT: AsyncRuntime> Peer<RT> {
     }
 
     async fn send(&self, limit: Duration, call: PeerCall) -> Result<Bytes, Rpc<RT>> {
-        let Some(member) = self.addresses.get(self.target) else {
+        let Some(member) = self.shared.addresses.get(self.target) else {
             return Err(RPCError::Unreachable(Unreachable::from_string("the peer is no longer in the Raft group")));
         };
         let response = self.transport.call(self.target, &member, call);
@@ -191,18 +212,20 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         rpc: AppendEntriesRequest<TypeConfig<RT>>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig<RT>>, Rpc<RT>> {
-        self.check_quorum.allows(rpc.vote.leader_id.term, self.target, self.lane).map_err(|e| Unreachable::new(&e))?;
+        let term = rpc.vote.leader_id.term;
+        self.shared.check_quorum.allows(term, self.target, self.lane).map_err(|e| Unreachable::new(&e))?;
+        let observe = self.shared.acknowledgments.observer::<RT>(self.target, term);
         let response = self.send(option.hard_ttl(), PeerCall::Append(self.body(&rpc)?)).await?;
-        Ok(decode_append_result::<RT>(&response).map_err(|e| NetworkError::new(&e))?)
+        Ok(decode_append_result::<RT>(&response).inspect(observe).map_err(|e| NetworkError::new(&e))?)
     }
 
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig<RT>>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig<RT>>, Rpc<RT>> {
         let call = PeerCall::Vote(encode_vote_request(rpc).map_err(|e| NetworkError::new(&e))?.into());
-        self.exchange(option.hard_ttl(), call).await
+        Ok(self.shared.acknowledgments.screen_vote(self.target, self.exchange(VOTE_TIMEOUT, call).await?))
     }
 
     async fn pre_vote(
@@ -211,7 +234,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig<RT>>, Rpc<RT>> {
         let call = PeerCall::PreVote(encode_vote_request(rpc).map_err(|e| NetworkError::new(&e))?.into());
-        self.exchange(option.hard_ttl(), call).await
+        Ok(self.shared.acknowledgments.screen_vote(self.target, self.exchange(option.hard_ttl(), call).await?))
     }
 
     async fn transfer_leader(

@@ -72,6 +72,11 @@ impl ClockHandle {
         self.clock.lock().on_leader_message((self.elapsed)(), term);
     }
 
+    /// See [`AdaptiveClock::hold`].
+    pub(crate) fn hold(&self, duration: Duration) {
+        self.clock.lock().hold((self.elapsed)(), duration);
+    }
+
     /// See [`AdaptiveClock::expire_lease`].
     pub(crate) fn expire_lease(&self) {
         self.clock.lock().expire_lease();

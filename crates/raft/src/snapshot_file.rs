@@ -23,6 +23,8 @@ pub(crate) struct SnapshotFiles {
     /// Serializes writes, so that a locally built snapshot and one from the leader do not remove each other's file.
     writing: Arc<tokio::sync::Mutex<()>>,
     disk_full: DiskFull,
+    /// The newest snapshot that was read or written.
+    expected: Arc<parking_lot::Mutex<Option<PathBuf>>>,
 }
 
 /// Returns the snapshots in a directory that are kept as safety copies: all except the newest.
@@ -37,7 +39,7 @@ pub async fn old_snapshots(disk: Arc<dyn Disk>, dir: PathBuf) -> io::Result<Vec<
 
 impl SnapshotFiles {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> SnapshotFiles {
-        SnapshotFiles { disk, dir, writing: Arc::default(), disk_full: DiskFull::default() }
+        SnapshotFiles { disk, dir, writing: Arc::default(), disk_full: DiskFull::default(), expected: Arc::default() }
     }
 
     /// Sets the flag that records a write that fails for lack of space.
@@ -46,11 +48,11 @@ impl SnapshotFiles {
     }
 
     /// Writes a snapshot, then removes older ones until `keep_old` remain. Does nothing if the directory already has an
-    /// equal or newer snapshot.
+    /// equal or newer snapshot. If `state` is not shared, its buffer is reused.
     pub(crate) async fn write<RT: AsyncRuntime>(
         &self,
         meta: &SnapshotMeta<RT>,
-        state: &Bytes,
+        state: Bytes,
         keep_old: usize,
     ) -> io::Result<()> {
         let _guard = self.writing.lock().await;
@@ -62,11 +64,18 @@ impl SnapshotFiles {
         }
         let written = self.disk.write_atomic(&path, pack(&encode(meta)?, state), 0o600).await;
         written.inspect_err(|error| self.disk_full.record(error))?;
+        *self.expected.lock() = Some(path);
         let surplus = files.len().saturating_sub(keep_old);
         for old in files.into_iter().take(surplus) {
             self.disk.remove(&old).await?;
         }
         Ok(())
+    }
+
+    /// Writes a snapshot, even if a file with its name exists.
+    pub(crate) async fn overwrite<RT: AsyncRuntime>(&self, meta: &SnapshotMeta<RT>, state: Bytes) -> io::Result<()> {
+        let _guard = self.writing.lock().await;
+        self.disk.write_atomic(&self.dir.join(file_name::<RT>(meta)), pack(&encode(meta)?, state), 0o600).await
     }
 
     /// Returns all snapshots except the newest, oldest first.
@@ -79,18 +88,23 @@ impl SnapshotFiles {
     /// Returns the newest snapshot, or an error if its file is damaged. It never falls back to an older snapshot,
     /// because the log entries that follow that snapshot may have been purged.
     pub(crate) async fn newest<RT: AsyncRuntime>(&self) -> io::Result<Option<Snapshot<RT>>> {
+        let _guard = self.writing.lock().await;
         let mut files = self.files().await?;
+        if let Some(lost) = self.expected.lock().as_ref().filter(|expected| files.last() < Some(expected)) {
+            return Err(unusable(lost, &files, "is missing"));
+        }
         let Some(path) = files.pop() else { return Ok(None) };
-        let damaged = |reason: String| unusable(&path, &files, &format!("is damaged: {reason}. To recover"));
+        *self.expected.lock() = Some(path.clone());
+        let damaged = |reason: String| unusable(&path, &files, &format!("is damaged: {reason}"));
         let incompatible = |reason: String| {
             let upgrade = "If a newer release wrote it, upgrade Swarmlite";
-            unusable(&path, &files, &format!("is damaged or incompatible: {reason}. {upgrade}. Otherwise"))
+            unusable(&path, &files, &format!("is damaged or incompatible: {reason}. {upgrade}"))
         };
         let read = self.disk.read(&path).await.map_err(|e| match e.kind() {
             // The encrypted disk failed to authenticate the file.
             io::ErrorKind::InvalidData => match e.get_ref().and_then(|e| e.downcast_ref::<seal::DecryptError>()) {
                 Some(seal::DecryptError::Version(_)) => incompatible(e.to_string()),
-                _ => unusable(&path, &files, &format!("is damaged or unusable: {e}. To recover")),
+                _ => unusable(&path, &files, &format!("is damaged or unusable: {e}")),
             },
             _ => e,
         });
@@ -121,21 +135,11 @@ impl SnapshotFiles {
     }
 }
 
-/// Returns the error for an unusable snapshot. `problem` ends with the words that introduce the recovery steps.
+/// Returns the error for an unusable snapshot.
 fn unusable(path: &Path, old: &[PathBuf], problem: &str) -> io::Error {
-    let mut text = format!(
-        "the Raft snapshot {} {problem}, use another manager to remove this node from the swarm \
-         (node demote, node rm), then reset this host and join again as a new node \
-         (see \"Starting over\" in the manual). If this is the only manager, restore a copy of the affected file, or \
-         reset the host and restore a backup with `swarmlite restore`",
-        path.display()
-    );
+    let mut text = format!("the Raft snapshot {} {problem}", path.display());
     if let Some(last) = old.last() {
-        let (number, last) = (old.len(), last.display());
-        text.push_str(&format!(
-            ". If you have no backup, you can go back to an older snapshot, but you lose all later changes \
-             (older snapshots: {number}, the latest is {last}; see \"Full or damaged disks\" in the manual)"
-        ));
+        text.push_str(&format!(" (older snapshots: {}, the latest is {})", old.len(), last.display()));
     }
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
@@ -146,16 +150,18 @@ fn file_name<RT: AsyncRuntime>(meta: &SnapshotMeta<RT>) -> String {
     format!("{index:020}-{term:020}.snapshot")
 }
 
-fn pack(header: &[u8], state: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(PREFIX_BYTES + header.len() + state.len());
+fn pack(header: &[u8], state: Bytes) -> Bytes {
+    let mut out = Vec::with_capacity(PREFIX_BYTES + header.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&u32::try_from(header.len()).unwrap_or(u32::MAX).to_le_bytes());
     out.extend_from_slice(&crc32c::crc32c(header).to_le_bytes());
     out.extend_from_slice(&(state.len() as u64).to_le_bytes());
-    out.extend_from_slice(&crc32c::crc32c(state).to_le_bytes());
+    out.extend_from_slice(&crc32c::crc32c(&state).to_le_bytes());
     out.extend_from_slice(header);
-    out.extend_from_slice(state);
-    out.into()
+    let mut file = Vec::from(state);
+    file.reserve_exact(out.len());
+    file.splice(..0, out);
+    file.into()
 }
 
 fn unpack(bytes: Bytes) -> Result<(Bytes, Bytes), String> {
@@ -193,7 +199,7 @@ mod tests {
         let meta = SnapshotMeta::<TokioRuntime>::default();
         let left = dir.path().join("00000000000000000007-00000000000000000001.snapshot.tmp");
         FileDisk.write_atomic(&left, Bytes::from("half of one"), 0o600).await.unwrap();
-        files.write::<TokioRuntime>(&meta, &Bytes::from("state"), 0).await.unwrap();
+        files.write::<TokioRuntime>(&meta, Bytes::from("state"), 0).await.unwrap();
         let there = FileDisk.list(dir.path()).await.unwrap();
         assert_eq!(there, [dir.path().join(file_name::<TokioRuntime>(&meta))]);
     }
@@ -220,7 +226,7 @@ mod tests {
             (5, 1, vec![4, 5]),
             (6, 0, vec![6]),
         ] {
-            files.write::<TokioRuntime>(&meta(index), &Bytes::from("state"), keep_old).await.unwrap();
+            files.write::<TokioRuntime>(&meta(index), Bytes::from("state"), keep_old).await.unwrap();
             let expected: Vec<PathBuf> =
                 left.iter().map(|i| dir.path().join(file_name::<TokioRuntime>(&meta(*i)))).collect();
             assert_eq!(files.files().await.unwrap(), expected, "after {index}");
@@ -234,7 +240,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(Arc::new(FileDisk), dir.path().to_owned());
         for index in 1..=3 {
-            files.write::<TokioRuntime>(&meta(index), &Bytes::from("state"), 9).await.unwrap();
+            files.write::<TokioRuntime>(&meta(index), Bytes::from("state"), 9).await.unwrap();
         }
         let path = |index| dir.path().join(file_name::<TokioRuntime>(&meta(index)));
         FileDisk.write_atomic(&path(3), Bytes::from("noise"), 0o600).await.unwrap();
@@ -245,7 +251,7 @@ mod tests {
 
     #[test]
     fn pack_round_trips_and_detects_corruption() {
-        let packed = pack(b"header", b"the state");
+        let packed = pack(b"header", Bytes::from("the state"));
         assert_eq!(unpack(packed.clone()).unwrap(), (Bytes::from("header"), Bytes::from("the state")));
         for at in 0..packed.len() {
             let mut bad = packed.to_vec();

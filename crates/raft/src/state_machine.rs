@@ -30,6 +30,11 @@ pub trait StateMachine: Send + Sync + 'static {
     fn snapshot(&self) -> SnapshotFn;
     /// Replaces the state with an encoded one. On error, the state is unchanged and the text gives the reason.
     fn restore(&self, bytes: &[u8]) -> Result<(), String>;
+    /// Returns a hash of the state after the entry `index`, if that entry is recent. It must be equal in all releases.
+    fn digest_at(&self, _index: u64) -> Option<u64> {
+        None
+    }
+
     /// Returns how many older snapshots to keep in addition to the newest, as configured in the state.
     fn old_snapshots_kept(&self) -> usize {
         0
@@ -136,7 +141,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<
         let (machine, files, file_meta) = (Arc::clone(&self.machine), self.files.clone(), meta.clone());
         let install = async move {
             // Writes to disk first, because a restart must be able to recover every state that has been applied.
-            files.write::<RT>(&file_meta, &snapshot, machine.old_snapshots_kept()).await?;
+            files.write::<RT>(&file_meta, snapshot.clone(), machine.old_snapshots_kept()).await?;
             io::Result::Ok(
                 catch_panic(|| machine.restore(&snapshot)).unwrap_or_else(|message| Err(panic_message(&message))),
             )
@@ -154,7 +159,13 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RT>>, io::Error> {
         let files = self.files.clone();
-        self.machine.snapshot_threads().run(async move { files.newest::<RT>().await }).await
+        match self.machine.snapshot_threads().run(async move { files.newest::<RT>().await }).await {
+            Err(error) if self.applied.is_some() => {
+                tracing::error!("{error}; writing a new snapshot from memory. Check this manager's disk");
+                self.get_snapshot_builder().await.replace_damaged().await.map(Some)
+            }
+            read => read,
+        }
     }
 }
 
@@ -164,20 +175,40 @@ fn panic_message(message: &str) -> String {
 
 // === impl SnapshotBuilder ===
 
+impl<RT: AsyncRuntime> SnapshotBuilder<RT> {
+    async fn encode(&mut self) -> io::Result<Bytes> {
+        let text = "internal error: tried to build a Raft snapshot twice; report this bug";
+        let encode = self.encode.get_mut().take().ok_or_else(|| io::Error::other(text))?;
+        // Nothing awaits the enclosing task, so an uncaught panic would silently prevent all future snapshots.
+        let encoded = self.threads.run(async move { catch_panic(encode) }).await;
+        encoded.map(Bytes::from).map_err(|message| io::Error::other(panic_message(&message)))
+    }
+
+    /// Returns the snapshot even if it cannot be written, because an error would stop the member, whose memory may hold
+    /// the last copy of the state.
+    async fn replace_damaged(mut self) -> io::Result<Snapshot<RT>> {
+        let (snapshot, meta, files) = (self.encode().await?, self.meta, self.files);
+        let write = async move {
+            if let Err(error) = files.overwrite::<RT>(&meta, snapshot.clone()).await {
+                tracing::error!(%error, "failed to replace the Raft snapshot; run `swarmlite backup create` before a restart");
+            }
+            Ok(Snapshot::<RT> { meta, snapshot })
+        };
+        self.threads.run(write).await
+    }
+}
+
 impl<RT: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<RT>> for SnapshotBuilder<RT> {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<RT>, io::Error> {
-        let encode = self.encode.get_mut().take();
-        let text = "internal error: tried to build a Raft snapshot twice; report this bug";
-        let encode = encode.ok_or_else(|| io::Error::other(text))?;
+        let state = self.encode().await?;
         let (meta, files, keep_old) = (self.meta.clone(), self.files.clone(), self.keep_old);
         let build = async move {
-            // Nothing awaits the enclosing task, so an uncaught panic would silently prevent all future snapshots.
-            let bytes = Bytes::from(catch_panic(encode).map_err(|message| io::Error::other(panic_message(&message)))?);
-            files.write::<RT>(&meta, &bytes, keep_old).await?;
-            tracing::debug!(bytes = bytes.len(), last = ?meta.last_log_id, "snapshot written");
-            Ok(Snapshot::<RT> { meta, snapshot: bytes })
+            files.write::<RT>(&meta, state, keep_old).await?;
+            tracing::debug!(last = ?meta.last_log_id, "snapshot written");
+            // openraft reads only the metadata. Returning the data would need a second copy of the state in memory.
+            Ok(Snapshot::<RT> { meta, snapshot: Bytes::new() })
         };
         self.threads.run(build).await
     }

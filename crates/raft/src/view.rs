@@ -62,6 +62,8 @@ pub struct RaftView {
     pub leader: Option<u64>,
     /// The last locally applied entry.
     pub last_applied: Option<u64>,
+    /// The term of that entry.
+    pub applied_term: u64,
     /// The last entry in the local log.
     pub last_log: Option<u64>,
     /// The last entry that the newest snapshot covers.
@@ -76,6 +78,8 @@ pub struct RaftView {
     pub nodes: BTreeMap<u64, Member>,
     /// The progress of the other members. Empty except on the leader.
     pub followers: BTreeMap<u64, Follower>,
+    /// The members whose disks have stopped completing writes. Only [`crate::Raft::view`] reports them.
+    pub hung: BTreeSet<u64>,
     /// The time since a majority last responded. `None` except on the leader.
     pub quorum_silent_for: Option<Duration>,
     /// Why the member has stopped, or `None` if it is running.
@@ -151,6 +155,7 @@ impl RaftView {
             role,
             leader: m.current_leader.filter(|_| stopped.is_none()),
             last_applied: m.last_applied.map(|id| id.index),
+            applied_term: m.last_applied.map_or(0, |id| id.leader_id.term),
             last_log: m.last_log_index,
             snapshot: m.snapshot.map(|id| id.index),
             purged: m.purged.map(|id| id.index),
@@ -158,6 +163,7 @@ impl RaftView {
             learners: membership.non_write_voter_ids().collect_set(),
             nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect_map(),
             followers: followers(m, stalls, now),
+            hung: BTreeSet::new(),
             quorum_silent_for: m.last_quorum_acked.as_ref().map(|at| now.running_since(at)),
             stopped,
             broken: m.running_state.as_ref().is_err_and(|e| !matches!(e, Fatal::Stopped)),
@@ -189,13 +195,13 @@ impl RaftView {
 
     /// Returns whether member `id` is healthy enough to count toward a quorum. The member must have responded within
     /// `limit`, and must either have the whole log or be catching up. A member that responds but makes no progress
-    /// cannot help to commit anything. Always true for the leader itself.
+    /// cannot help to commit anything, and neither can one whose disk is hung, which may be the leader itself.
     pub fn keeps_up(&self, id: u64, limit: Duration) -> bool {
         let keeps_up = |f: &Follower| {
             f.silent_for.is_some_and(|silent| silent <= limit)
                 && f.stuck_for.is_none_or(|stalls| stalls <= limit.saturating_mul(STALL_TIMEOUT_FACTOR))
         };
-        id == self.raft_id || self.followers.get(&id).is_some_and(keeps_up)
+        !self.hung.contains(&id) && (id == self.raft_id || self.followers.get(&id).is_some_and(keeps_up))
     }
 }
 

@@ -80,6 +80,7 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.raft.v1.Raft/StreamAppend", RequiredRole::RaftPeer, RpcKind::Streaming),
     rule("/swarmlite.raft.v1.Raft/Vote", RequiredRole::RaftPeer, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/PreVote", RequiredRole::RaftPeer, RpcKind::Unary),
+    rule("/swarmlite.raft.v1.Raft/Check", RequiredRole::RaftPeer, RpcKind::Unary),
     rule("/swarmlite.raft.v1.Raft/InstallSnapshot", RequiredRole::RaftPeer, RpcKind::Streaming),
     rule("/swarmlite.raft.v1.Raft/TransferLeader", RequiredRole::RaftPeer, RpcKind::Unary),
 ];

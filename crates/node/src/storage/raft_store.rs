@@ -417,6 +417,8 @@ mod tests {
             learners: BTreeSet::new(),
             nodes: Default::default(),
             followers: Default::default(),
+            applied_term: 0,
+            hung: BTreeSet::new(),
             quorum_silent_for: None,
             stopped: None,
             broken: false,

@@ -4,13 +4,14 @@ use super::append_stream::AppendStream;
 use super::error::{C, RpcError, network_error, status_error, timeout_error};
 use super::heartbeat_stream::HeartbeatStream;
 use super::{Dial, RECEIPTS_HEADER, TARGET_HEADER, snapshots};
-use crate::check_quorum::{CheckQuorum, Lane};
+use crate::check_quorum::Lane;
 use crate::config::RaftConfig;
-use crate::peer::PeerAddresses;
+use crate::peer::{TransportState, VOTE_TIMEOUT};
+use crate::peer_checks::ReportSender;
 use crate::types::{Member, Snapshot, Vote, decode, encode};
 use crate::wire::encode_vote_request;
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -43,9 +44,8 @@ const MAX_CACHED_CHANNELS: usize = 256;
 pub(crate) struct GrpcNetwork {
     append_timeout: Duration,
     snapshot_timeout: Duration,
-    addresses: PeerAddresses,
+    shared: TransportState,
     channels: ChannelCache,
-    check_quorum: Arc<CheckQuorum>,
     /// See `Raft::announce_commit`.
     pub(super) awaited_commit: watch::Sender<u64>,
 }
@@ -63,9 +63,8 @@ type ChannelMap = BTreeMap<(u64, Lane), (Member, u64, Channel)>;
 pub(crate) struct GrpcPeer {
     target: u64,
     lane: Lane,
-    addresses: PeerAddresses,
+    shared: TransportState,
     channels: ChannelCache,
-    check_quorum: Arc<CheckQuorum>,
     append_timeout: Duration,
     snapshot_timeout: Duration,
     awaited_commit: watch::Receiver<u64>,
@@ -95,40 +94,45 @@ fn is_connection_refused(status: &Status) -> bool {
 // === impl GrpcNetwork ===
 
 impl GrpcNetwork {
-    pub(crate) fn new(
-        config: &RaftConfig,
-        dial: Arc<dyn Dial>,
-        addresses: PeerAddresses,
-        check_quorum: Arc<CheckQuorum>,
-    ) -> GrpcNetwork {
+    pub(crate) fn new(config: &RaftConfig, dial: Arc<dyn Dial>, shared: TransportState) -> GrpcNetwork {
         let RaftConfig { append_timeout, snapshot_timeout, .. } = *config;
         GrpcNetwork {
             append_timeout,
             snapshot_timeout,
-            addresses,
+            shared,
             channels: ChannelCache { dial, open: Arc::default() },
-            check_quorum,
             awaited_commit: watch::Sender::new(0),
         }
     }
 
     fn peer(&self, target: u64, member: &Member, lane: Lane) -> GrpcPeer {
-        self.addresses.insert(target, member);
-        let (addresses, channels, check_quorum) =
-            (self.addresses.clone(), self.channels.clone(), self.check_quorum.clone());
+        self.shared.addresses.insert(target, member);
+        let (shared, channels) = (self.shared.clone(), self.channels.clone());
         let GrpcNetwork { append_timeout, snapshot_timeout, .. } = *self;
         GrpcPeer {
             target,
             lane,
-            addresses,
+            shared,
             channels,
-            check_quorum,
             append_timeout,
             snapshot_timeout,
             awaited_commit: self.awaited_commit.subscribe(),
             heartbeats: None,
             snapshot_failed: false,
         }
+    }
+
+    pub(super) fn report_sender(self) -> ReportSender {
+        Box::new(move |target, member, report| {
+            // The caller's address may be outdated, and must not replace a known one.
+            let peer = self.peer(target, &self.shared.addresses.get(target).unwrap_or(member), Lane::Heartbeat);
+            Box::pin(async move {
+                let (mut client, request) =
+                    (peer.client().ok()?, peer.request(proto::CheckMessage { body: report.into() }));
+                let response = tokio::time::timeout(peer.append_timeout, client.check(request)).await.ok()?.ok()?;
+                Some(response.into_inner().body.into())
+            })
+        })
     }
 
     /// Connects to a member, unless the connections already exist.
@@ -209,10 +213,10 @@ fn generation_changed(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'sta
 impl GrpcPeer {
     fn client(&self) -> Result<RaftClient<Channel>, RpcError> {
         let unreachable = |text: String| RPCError::Unreachable(Unreachable::from_string(text));
-        let member = self
-            .addresses
-            .get(self.target)
-            .ok_or_else(|| unreachable(format!("the manager with Raft id {} has left the Raft group", self.target)))?;
+        let member =
+            self.shared.addresses.get(self.target).ok_or_else(|| {
+                unreachable(format!("the manager with Raft id {} has left the Raft group", self.target))
+            })?;
         let channel = self.channels.get(self.target, member, self.lane).map_err(unreachable)?;
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(crate::MESSAGE_BYTES_MAX)
@@ -234,7 +238,7 @@ impl GrpcPeer {
     /// Sends a heartbeat, reusing the previous heartbeat's stream if it still works. The caller applies the timeout.
     async fn heartbeat(&mut self, append: AppendEntriesRequest<C>) -> Result<AppendResult<C>, RpcError> {
         let message = proto::AppendRequest { body: encode(&append).map_err(|e| network_error(&e))?, more: false };
-        let route = (self.addresses.get(self.target), self.channels.generation());
+        let route = (self.shared.addresses.get(self.target), self.channels.generation());
         let reused = match self.heartbeats.take() {
             Some((opened_for, stream)) if opened_for == route => stream.send(message.clone()).await.ok(),
             _ => None,
@@ -287,13 +291,14 @@ impl RaftNetworkV2<C> for GrpcPeer {
             // Pause appends if this leader has lost its majority. Checking once per stream is enough, because openraft
             // calls `stream_append` again for every heartbeat and retry. A replication stream that is already open has
             // nothing to send, because the log does not grow without a majority.
-            self.check_quorum
-                .allows(first.vote.leader_id.term, self.target, self.lane)
-                .map_err(|e| Unreachable::new(&e))?;
+            let term = first.vote.leader_id.term;
+            self.shared.check_quorum.allows(term, self.target, self.lane).map_err(|e| Unreachable::new(&e))?;
+            let observe = self.shared.acknowledgments.observer::<TokioRuntime>(self.target, term);
             if self.lane == Lane::Heartbeat {
                 let limit = self.append_timeout;
                 let response =
                     tokio::time::timeout(limit, self.heartbeat(first)).await.map_err(|_| timeout_error(limit))??;
+                observe(&response);
                 return Ok(Box::pin(stream::iter([Ok::<_, RpcError>(response)])) as BoxStream<'s, _>);
             }
             // End the stream when its channel must be replaced. openraft sends the remaining requests on the next
@@ -302,22 +307,24 @@ impl RaftNetworkV2<C> for GrpcPeer {
             let request = |requests| self.request_with_receipts(requests);
             let (client, awaited) = (self.client()?, self.awaited_commit.clone());
             let appends = AppendStream::open(client, request, first, input, awaited, self.append_timeout).await?;
-            Ok(Box::pin(appends.responses()) as BoxStream<'s, _>)
+            Ok(Box::pin(appends.responses().inspect_ok(observe)) as BoxStream<'s, _>)
         })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
+    async fn vote(&mut self, rpc: VoteRequest<C>, _option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
         let request =
             self.request(proto::VoteRequest { body: encode_vote_request(rpc).map_err(|e| network_error(&e))? });
-        self.unary(option.hard_ttl(), client.vote(request), |r: proto::VoteResponse| r.body).await
+        let response = self.unary(VOTE_TIMEOUT, client.vote(request), |r: proto::VoteResponse| r.body).await?;
+        Ok(self.shared.acknowledgments.screen_vote(self.target, response))
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
         let request =
             self.request(proto::VoteRequest { body: encode_vote_request(rpc).map_err(|e| network_error(&e))? });
-        self.unary(option.hard_ttl(), client.pre_vote(request), |r: proto::VoteResponse| r.body).await
+        let response = self.unary(option.hard_ttl(), client.pre_vote(request), |r: proto::VoteResponse| r.body).await?;
+        Ok(self.shared.acknowledgments.screen_vote(self.target, response))
     }
 
     async fn transfer_leader(
@@ -356,7 +363,7 @@ impl RaftNetworkV2<C> for GrpcPeer {
         // openraft retries frequently and logs nothing, so log the first failure of each series.
         let failed_before = std::mem::replace(&mut self.snapshot_failed, response.is_err());
         if !failed_before && let Err(error) = &response {
-            let addr = self.addresses.get(self.target).map(|member| member.addr).unwrap_or_default();
+            let addr = self.shared.addresses.get(self.target).map(|member| member.addr).unwrap_or_default();
             // A peer's rejection is also `Unreachable` (see `status_error`), so log only the cause.
             let cause = match error {
                 RPCError::Unreachable(unreachable) => std::error::Error::source(unreachable),

@@ -16,10 +16,9 @@ pub(crate) use client::GrpcNetwork;
 pub(crate) use preconnect::maintain_connections;
 pub use server::RaftService;
 
-use crate::check_quorum::CheckQuorum;
 use crate::error::StartError;
 use crate::handle::{Raft, RaftParts};
-use crate::peer::PeerAddresses;
+use crate::peer::TransportState;
 use crate::types::Member;
 use fast_failover::FastFailover;
 use futures::future::BoxFuture;
@@ -66,9 +65,10 @@ impl Raft<TokioRuntime> {
     /// As for [`Raft::start_with_transport`].
     pub fn start(parts: RaftParts, dial: Arc<dyn Dial>) -> BoxFuture<'static, Result<Raft, StartError>> {
         Box::pin(async move {
-            let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
-            let network = GrpcNetwork::new(&parts.config, dial, addresses.clone(), check_quorum.clone());
-            let mut raft = Raft::start_with_network(parts, network.clone(), addresses, check_quorum).await?;
+            let shared = TransportState::new(&parts.config);
+            let network = GrpcNetwork::new(&parts.config, dial, shared.clone());
+            let mut raft =
+                Raft::start_with_network(parts, network.clone(), shared, network.clone().report_sender()).await?;
             raft.awaited_commit = network.awaited_commit.clone();
             let (clock, config) = (raft.clock.clone(), raft.config.clone());
             let failover = FastFailover { network: network.clone(), raft: raft.inner.clone(), clock, config };

@@ -140,9 +140,9 @@ impl RaftRpc for RaftService {
         // The end of a stream may mean that the leader has died. Heartbeat streams count too, because a follower of an
         // idle cluster may have no replication stream. An empty stream only tests the connection.
         let mut end_signal = None;
-        let appends = appends.inspect(move |append| {
-            raft.on_leader_message(append);
+        let appends = appends.take_while(move |append| {
             end_signal.get_or_insert_with(|| StreamEndSignal(raft.stream_ends.clone()));
+            std::future::ready(raft.admit_append(append).is_ok())
         });
         let responses = self.raft.inner.stream_append(appends).map(|response| {
             let result = response.map_err(|e| Status::unavailable(format!("Raft has stopped: {e}")))?;
@@ -162,6 +162,12 @@ impl RaftRpc for RaftService {
         self.check_target(&request)?;
         let body = self.call(PeerCall::PreVote(request.into_inner().body.into())).await?;
         Ok(Response::new(proto::VoteResponse { body }))
+    }
+
+    async fn check(&self, request: Request<proto::CheckMessage>) -> Result<Response<proto::CheckMessage>, Status> {
+        self.check_target(&request)?;
+        let body = self.call(PeerCall::Check(request.into_inner().body.into())).await?;
+        Ok(Response::new(proto::CheckMessage { body }))
     }
 
     async fn install_snapshot(

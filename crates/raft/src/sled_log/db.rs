@@ -158,6 +158,7 @@ fn record_key(key: MetaKey) -> &'static [u8] {
         MetaKey::Vote => b"vote",
         MetaKey::Committed => b"committed",
         MetaKey::Purged => b"purged",
+        MetaKey::Floors => b"floors",
     }
 }
 

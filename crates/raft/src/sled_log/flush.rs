@@ -11,14 +11,14 @@ use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The fence is normally updated while the thread is idle. Under load, it is updated once the log is this many entries
 /// ahead of it.
 const FLOOR_STEP: u64 = 1024;
 /// How long the thread must be idle before it updates the fence to match the durable state. An election writes several
 /// votes in quick succession. Without this delay, each vote would start a fence write, and the next vote would have to
-/// wait for that write.
+/// wait for that write. On a slow disk, the votes are further apart, and the delay grows with the time of a sync.
 const FENCE_IDLE_DELAY: Duration = Duration::from_millis(250);
 /// How often the idle thread tries to refill an incomplete disk reserve.
 const REFILL_INTERVAL: Duration = Duration::from_secs(5);
@@ -49,6 +49,8 @@ pub(super) struct Flusher {
     remove_up_to: Option<u64>,
     /// Set after a failed sync. It is then unknown what is durable, and a later successful sync would prove nothing.
     failed: Option<String>,
+    /// The duration of the last sync.
+    sync_time: Duration,
 }
 
 // === impl Flusher ===
@@ -63,7 +65,17 @@ impl Flusher {
     ) -> Flusher {
         let fence_exists = fence.is_some();
         let fence = fence.unwrap_or_default();
-        Flusher { shared, writer, fence_file, fence, durable: fence, fence_exists, remove_up_to, failed: None }
+        Flusher {
+            shared,
+            writer,
+            fence_file,
+            fence,
+            durable: fence,
+            fence_exists,
+            remove_up_to,
+            failed: None,
+            sync_time: Duration::ZERO,
+        }
     }
 
     pub(super) fn run(mut self, queue: &Receiver<WriteOp>) {
@@ -90,11 +102,13 @@ impl Flusher {
                 (Err(TryRecvError::Disconnected), _) => return None,
                 (Err(TryRecvError::Empty), Some(up_to)) => self.remove_some(up_to),
                 (Err(TryRecvError::Empty), None) if self.fence == self.durable => break self.wait_idle(queue)?,
-                (Err(TryRecvError::Empty), None) => match queue.recv_timeout(FENCE_IDLE_DELAY) {
-                    Ok(op) => break op,
-                    Err(RecvTimeoutError::Timeout) => self.raise_fence(),
-                    Err(RecvTimeoutError::Disconnected) => return None,
-                },
+                (Err(TryRecvError::Empty), None) => {
+                    match queue.recv_timeout(FENCE_IDLE_DELAY.max(self.sync_time * 4)) {
+                        Ok(op) => break op,
+                        Err(RecvTimeoutError::Timeout) => self.raise_fence(),
+                        Err(RecvTimeoutError::Disconnected) => return None,
+                    }
+                }
             }
         };
         let mut batch = vec![first];
@@ -145,12 +159,18 @@ impl Flusher {
     }
 
     fn make_durable(&mut self, batch: &[WriteOp]) -> io::Result<()> {
-        let mut durable = self.durable;
+        let (mut durable, mut purged) = (self.durable, None);
         for op in batch {
             match op {
                 WriteOp::Append { first, entries, .. } => {
                     for (entry, index) in entries.iter().zip(*first..) {
                         self.writer.append(index, entry)?;
+                        // A thread that is never idle must still free as much as it writes.
+                        if let Some(up_to) = self.remove_up_to
+                            && self.writer.remove_oldest(up_to, entry.len())?
+                        {
+                            self.remove_up_to = None;
+                        }
                         durable.floor = index;
                     }
                     self.shared.state.lock().mark_written(durable.floor);
@@ -163,8 +183,8 @@ impl Flusher {
                     self.writer.record(*key, *number, value)?;
                     match key {
                         MetaKey::Vote => durable.votes = *number,
-                        MetaKey::Purged if synced.is_some() => self.remove_up_to = self.remove_up_to.max(Some(*number)),
-                        MetaKey::Purged | MetaKey::Committed => {}
+                        MetaKey::Purged if synced.is_some() => purged = Some(*number),
+                        MetaKey::Purged | MetaKey::Committed | MetaKey::Floors => {}
                     }
                 }
             }
@@ -172,8 +192,10 @@ impl Flusher {
         if batch.iter().all(WriteOp::is_lazy) {
             return Ok(());
         }
+        let started = Instant::now();
         self.writer.sync()?;
-        self.durable = durable;
+        (self.durable, self.sync_time) = (durable, started.elapsed());
+        self.remove_up_to = self.remove_up_to.max(purged);
         match self.fence_exists {
             true => Ok(()),
             false => self.write_required_fence(durable),

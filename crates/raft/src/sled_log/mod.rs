@@ -49,6 +49,7 @@
 //! * Recovery: `check_contiguity_in_unstable_tail` in `iterator.rs`.
 #![allow(clippy::disallowed_methods)] // real disk I/O is intended here; the simulation has its own `LogStore`
 
+mod copy;
 mod db;
 mod fence;
 mod flush;
@@ -85,6 +86,8 @@ pub struct SledLog {
     /// The latest `write_meta_lazily` write of each metadata record. These writes are held back until another operation
     /// is submitted, and are then queued ahead of it. A lazy write alone therefore never wakes the flush thread.
     deferred: Mutex<BTreeMap<MetaKey, WriteOp>>,
+    /// The directory of a copy, which is removed last.
+    scratch: Option<tempfile::TempDir>,
 }
 
 /// The state shared by callers and the flush thread. Only that thread writes to the database.

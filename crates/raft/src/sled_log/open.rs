@@ -126,7 +126,7 @@ impl LogPaths {
             .name("raft-flush".into())
             .spawn(move || flusher.run(&operations))
             .map_err(open_error)?;
-        Ok(SledLog { shared, flusher: Mutex::new(Some((thread, queue))), deferred: Default::default() })
+        Ok(SledLog { shared, flusher: Mutex::new(Some((thread, queue))), deferred: Default::default(), scratch: None })
     }
 
     /// Syncs all files that sled has created, and the directories that lead to them.
@@ -148,7 +148,7 @@ impl LogPaths {
 
     fn records(&self, db: &Db) -> Result<BTreeMap<MetaKey, (u64, Bytes)>, OpenLogError> {
         let mut records = BTreeMap::new();
-        for key in [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged] {
+        for key in MetaKey::ALL {
             let Some(row) = db.record(key).map_err(|e| self.open_error(e))? else { continue };
             let record = rows::parse_record(&row);
             records

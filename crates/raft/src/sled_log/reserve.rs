@@ -23,7 +23,7 @@ const MIN_HEADROOM_BYTES: u64 = 2 << 20;
 const STEP_BYTES: u64 = 1 << 20;
 /// The reserve takes at most this fraction of a small disk.
 const DISK_FRACTION: u64 = 8;
-const SPARE_FILE: &str = "RESERVE";
+pub(super) const SPARE_FILE: &str = "RESERVE";
 
 /// The reserve of one log.
 pub(super) struct Reserve {

@@ -144,6 +144,16 @@ impl Writer {
         Ok(())
     }
 
+    /// Removes `bytes` of the entries through `up_to`, without a final sync. Returns true if none is left.
+    pub(super) fn remove_oldest(&mut self, up_to: u64, mut bytes: usize) -> io::Result<bool> {
+        while bytes > 0 {
+            let Some(row) = self.db.first_row(up_to)? else { return Ok(true) };
+            bytes = bytes.saturating_sub(row.1);
+            self.remove(row)?;
+        }
+        Ok(false)
+    }
+
     /// Removes one batch of the oldest entries, and syncs. Only entries with an index of at most `up_to` are removed.
     /// Returns true if no such entry is left.
     pub(super) fn remove_some(&mut self, up_to: u64) -> io::Result<bool> {
