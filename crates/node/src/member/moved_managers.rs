@@ -3,6 +3,7 @@
 
 use super::{Member, REQUEST_TIMEOUT, seeds};
 use crate::manager::Manager;
+use crate::storage::state::Membership;
 use compact::Collect;
 use gossip::metadata_key;
 use model::{ManagerStatus, Node, NodeId, Timestamp};
@@ -97,12 +98,13 @@ impl Member {
 
     /// Looks for a known manager at the new ones among `addrs`, and returns whether it found one.
     pub(crate) async fn find_manager_at(&self, addrs: &[SocketAddr]) -> bool {
-        let managers = self.membership().managers;
+        let Membership { managers, node_id, .. } = self.membership();
         for addr in addrs {
             if managers.iter().any(|known| known.addr == *addr) {
                 continue;
             }
-            for known in &managers {
+            // This node answers at all of its own addresses, which is no sign that it has moved.
+            for known in managers.iter().filter(|known| known.node_id != node_id) {
                 if self.follow_manager(&known.node_id, *addr).await {
                     return true;
                 }
@@ -125,5 +127,23 @@ impl Member {
         self.gossip.set_seeds(seeds(&self.membership()));
         self.save().await;
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Node, NodeConfig};
+    use api::{InitOptions, Swarm as _};
+
+    /// `swarm join` would report success on a node that has just created a swarm.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn manager_does_not_find_itself_at_another_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let (listen_addr, advertise_addr) = ("0.0.0.0:23977".into(), "127.65.1.2:23977".into());
+        let config = NodeConfig { listen_addr, advertise_addr, gossip_port: 23978, ..NodeConfig::new(dir.path()) };
+        let node = Node::open(config, crate::testing::test_context()).await.unwrap();
+        node.init(InitOptions::default()).await.unwrap();
+        assert!(!node.member().unwrap().find_manager_at(&["127.65.1.3:23977".parse().unwrap()]).await);
+        node.shutdown().await;
     }
 }
