@@ -226,6 +226,7 @@ async fn write_data_dir(
     let Backup { header, state } = backup;
     let cluster = state.cluster().cloned().ok_or(ForceNewError::NoCluster)?;
     let node_id = member.node_id.clone();
+    layout.set_unfinished(&*unencrypted.env.disk, true).await?;
     // If the cluster has an unlock key, the data keys are locked with it from the start.
     let context = DiskKeys::create(layout, unencrypted, cluster.security.unlock_key.as_ref())
         .await?
@@ -248,6 +249,6 @@ async fn write_data_dir(
     member.gossip_keys = state.cluster().map(|c| c.gossip_keys.clone()).unwrap_or_default();
     member.raft_ticks = state.cluster().map(|c| c.spec.raft.ticks).unwrap_or_default();
     // Write the membership file last. Once it exists, a daemon treats the directory as complete.
-    member.save(layout, disk).await?;
+    member.create(layout, disk).await?;
     Ok(Restored { header, state, node_id, advertise_addr: member.advertise_addr })
 }

@@ -166,11 +166,15 @@ impl Node {
     async fn resume(&self) -> Result<(), OpenError> {
         let (layout, disk) = (&self.inner.layout, &self.inner.context.env.disk);
         if !Membership::exists(layout, &**disk).await? {
+            if layout.has_member_state(&**disk).await? {
+                return Err(OpenError::NoMembership(layout.membership()));
+            }
             // Removes anything left by an interrupted join.
             layout.wipe(&**disk).await?;
             self.set_state(State::Inactive);
             return Ok(());
         }
+        layout.set_unfinished(&**disk, false).await?;
         let state = match DiskKeys::find(layout, &self.inner.context).await? {
             FoundKeys::None => return Err(OpenError::NoKeys(layout.key_file())),
             FoundKeys::Locked(locked) => {
@@ -337,13 +341,14 @@ impl Node {
         let node_id = new_cluster.membership.node_id.clone();
         let started = async {
             let lock = new_cluster.cluster.security.unlock_key.as_ref();
+            layout.set_unfinished(&*self.inner.context.env.disk, true).await.map_err(internal)?;
             let keys = DiskKeys::create(layout, &self.inner.context, lock).await.map_err(internal)?;
             let disk = &*keys.encrypted_context(&self.inner.context).env.disk;
             new_cluster.identity.save(disk, layout.root()).await.map_err(internal)?;
             let parts = self.member_parts(new_cluster.membership.clone(), new_cluster.identity.clone(), keys);
             let member = Member::start(parts, &self.inner.tasks).await.map_err(member_error)?;
             let initialized = match member.init_cluster(&new_cluster).await {
-                Ok(()) => new_cluster.membership.save(layout, disk).await.map_err(internal),
+                Ok(()) => new_cluster.membership.create(layout, disk).await.map_err(internal),
                 Err(e) => Err(e),
             };
             match initialized {
@@ -425,10 +430,11 @@ impl Node {
             drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
         }
         let layout = &self.inner.layout;
+        layout.set_unfinished(&*self.inner.context.env.disk, true).await.map_err(internal)?;
         let keys = DiskKeys::create(layout, &self.inner.context, unlock_key.as_ref()).await.map_err(internal)?;
         let disk = &*keys.encrypted_context(&self.inner.context).env.disk;
         identity.save(disk, layout.root()).await.map_err(internal)?;
-        membership.save(layout, disk).await.map_err(internal)?;
+        membership.create(layout, disk).await.map_err(internal)?;
         let parts = self.member_parts(membership, identity, keys);
         Member::start(parts, &self.inner.tasks).await.map_err(member_error)
     }

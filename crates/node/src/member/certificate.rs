@@ -214,12 +214,20 @@ impl Member {
 
     /// Removes a Raft log left by a crash in the middle of a demotion. The log contains the swarm's secrets, and must
     /// not be reused if the node is promoted again.
+    ///
+    /// It first waits for a session, which proves that another manager has the state. The log may instead be the last
+    /// copy, beside a certificate that was restored from before a promotion.
     pub(super) async fn finish_demotion(&self) {
-        let left = self.context.env.disk.list(&self.layout.raft()).await;
-        if left.is_ok_and(|files| !files.is_empty()) {
+        if self.has_leftover_log().await && self.session().wait_for(|session| session.connected).await.is_ok() {
             tracing::info!("a demotion of this node was interrupted; removing its Raft log now");
             self.discard_raft_state().await;
         }
+    }
+
+    /// Returns whether this node is a worker that has Raft files.
+    pub(super) async fn has_leftover_log(&self) -> bool {
+        self.identity().role == Role::Worker
+            && self.context.env.disk.list(&self.layout.raft()).await.is_ok_and(|files| !files.is_empty())
     }
 
     async fn try_start_manager(self: &Arc<Self>) -> bool {

@@ -61,6 +61,9 @@ impl Member {
     async fn check_data_keys(&self) -> Result<Duration, String> {
         let (store, now) = (self.keys.store(), self.context.env.clock.unix_now());
         let is_manager = self.identity().role == Role::Manager;
+        if self.has_leftover_log().await {
+            return Ok(MIN_CHECK_INTERVAL);
+        }
         // Only managers use autolock. If a worker's keys are locked, it is a demoted manager and must unlock them.
         if !is_manager && !self.keys.matches_lock(None).await {
             let unlocked = self.keys.unlock_worker(now, &self.tasks).await;

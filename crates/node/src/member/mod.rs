@@ -200,7 +200,7 @@ impl Member {
         match is_manager {
             true if waits_for_space => _ = member.start_manager_if_space().await?,
             true => member.start_manager().await?,
-            false => member.finish_demotion().await,
+            false => {}
         }
         tasks.spawn("session updates", member.clone().follow_session());
         tasks.spawn("moved managers", member.clone().follow_moved_managers());

@@ -14,6 +14,7 @@ impl Member {
     /// Applies every session update until the session watch closes.
     pub(super) async fn follow_session(self: Arc<Self>) {
         let mut session = self.session.clone();
+        self.finish_demotion().await;
         let mut renewal = RenewalState::new(&self.identity(), &*self.context.env.rand);
         renewal.manager_is_missing = self.is_waiting_for_space();
         let mut applied_managers = Vec::new();

@@ -1,6 +1,7 @@
 //! The data directory's layout and the membership file, which a node keeps across restarts. The file's presence means
 //! that the node is in a swarm. It is written last on init or join and removed first on leave, so a crash never leaves
-//! the file without the rest of the node's state.
+//! the file without the rest of the node's state. The rest is deleted at a start only if a marker file shows that one
+//! of these operations was interrupted.
 
 use crate::addr::{self, Interfaces};
 use bytes::Bytes;
@@ -193,9 +194,36 @@ impl Layout {
         self.agent().join("restic-cache")
     }
 
+    /// The file that exists during an init, a join, a restore or a leave.
+    fn unfinished(&self) -> PathBuf {
+        self.0.join("unfinished")
+    }
+
+    /// Records whether the swarm's files are incomplete, and may be deleted if the membership file is missing.
+    pub(crate) async fn set_unfinished(&self, disk: &dyn Disk, is_unfinished: bool) -> Result<(), StateError> {
+        let path = self.unfinished();
+        let (verb, done) = match is_unfinished {
+            true => ("write", disk.write_atomic(&path, Bytes::new(), 0o600).await),
+            false => ("remove", disk.remove(&path).await),
+        };
+        done.map_err(|source| StateError::Io { verb, path, source })
+    }
+
+    /// Returns whether the directory has the keys or the Raft state of a completed membership.
+    pub(crate) async fn has_member_state(&self, disk: &dyn Disk) -> Result<bool, StateError> {
+        let list = async |path: PathBuf| {
+            disk.list(&path).await.map_err(|source| StateError::Io { verb: "read", path, source })
+        };
+        let (files, raft) = (list(self.0.clone()).await?, list(self.raft()).await?);
+        let has_raft = raft.contains(&self.raft_log()) || raft.contains(&self.snapshots());
+        Ok(!files.contains(&self.unfinished()) && (has_raft || files.contains(&self.key_file())))
+    }
+
     /// Deletes the node's swarm state: first the membership file, then the data keys, then the rest.
     pub async fn wipe(&self, disk: &dyn Disk) -> Result<(), StateError> {
         let io = |path: PathBuf| move |source| StateError::Io { verb: "remove", path, source };
+        // A node with a full disk must be able to leave too.
+        let _best_effort = self.set_unfinished(disk, true).await;
         // Without the data keys the rest is unreadable, even if its removal fails.
         for file in [self.membership(), self.key_file(), self.force_new()] {
             disk.remove(&file).await.map_err(io(file.clone()))?;
@@ -206,7 +234,7 @@ impl Layout {
         for dir in [self.raft(), self.agent(), self.certificates(), self.images()] {
             disk.remove_dir(&dir).await.map_err(io(dir))?;
         }
-        Ok(())
+        self.set_unfinished(disk, false).await
     }
 }
 
@@ -288,6 +316,12 @@ impl Membership {
             return Err(StateError::Format { path, found: membership.format });
         }
         Ok(Some(membership))
+    }
+
+    /// Writes the file for the first time, which completes an init, a join or a restore.
+    pub(crate) async fn create(&self, layout: &Layout, disk: &dyn Disk) -> Result<(), StateError> {
+        self.save(layout, disk).await?;
+        layout.set_unfinished(disk, false).await
     }
 
     /// Writes the file through the encrypted disk. The file contains the gossip keys, so only its owner may read it.
