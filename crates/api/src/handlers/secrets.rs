@@ -2,7 +2,7 @@
 //! data is returned. The model calls both kinds of object a `Dependency`.
 
 use crate::Api;
-use crate::transport::reply::{Reply, empty, json, json_with};
+use crate::transport::reply::{Reply, empty, json, json_array, json_with};
 use crate::transport::request::{ApiVersion, Request};
 use control::certificate_use::{CertificateScope, HttpsHosts};
 use control::change::secret;
@@ -82,6 +82,11 @@ pub(crate) async fn list(api: &Api, request: &Request, kind: DependencyKind) -> 
     let snapshot = api.read(request).await?;
     let found = all(kind, &snapshot).filter(|d| matches(d, &filters));
     let (hosts, now) = (OnceCell::new(), api.now());
+    if kind == DependencyKind::Config {
+        // The list includes the data, so it can be larger than the whole state.
+        let found: Vec<Dependency> = found.collect();
+        return Ok(json_array(found.into_iter().map(move |d| to_response(&d, &snapshot, &OnceCell::new(), now))));
+    }
     Ok(json(&found.map(|d| to_response(&d, &snapshot, &hosts, now)).collect::<Vec<_>>()))
 }
 

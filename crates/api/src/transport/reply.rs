@@ -19,6 +19,34 @@ pub(crate) type Body = BoxBody<Bytes, BodyError>;
 /// An HTTP response.
 pub(crate) type Reply = Response<Body>;
 
+/// The size of the parts in which [`json_array`] sends a long list.
+const ARRAY_PART_BYTES: usize = 256 << 10;
+
+/// Returns a JSON array whose items are created only as fast as the client reads them.
+pub(crate) fn json_array<T: Serialize>(items: impl Iterator<Item = T> + Send + Sync + 'static) -> Reply {
+    let mut items = items.enumerate();
+    // Returns the next part, and whether it is the last.
+    let mut fill = move |mut part: Vec<u8>| {
+        while part.len() < ARRAY_PART_BYTES {
+            let Some((number, item)) = items.next() else {
+                part.extend_from_slice(b"]\n");
+                return (part, true);
+            };
+            part.extend((number > 0).then_some(b','));
+            serde_json::to_writer(&mut part, &item).expect("bodies are maps with string keys, which always encode");
+        }
+        (part, false)
+    };
+    match fill(b"[".to_vec()) {
+        (whole, true) => json_bytes(StatusCode::OK, whole),
+        first => {
+            let parts = std::iter::successors(Some(first), move |(_, is_last)| (!is_last).then(|| fill(Vec::new())));
+            let frames = futures::stream::iter(parts.map(|(part, _)| Ok(Frame::data(Bytes::from(part)))));
+            json_bytes(StatusCode::OK, Bytes::new()).map(|_| StreamBody::new(frames).boxed())
+        }
+    }
+}
+
 /// Creates a body from bytes.
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
@@ -110,4 +138,25 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
 pub(crate) fn failure(failure: &Failure) -> Reply {
     let status = StatusCode::from_u16(failure.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     json_with(status, &ErrorResponse { message: failure.message.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn json_array_is_complete_at_every_part_boundary() {
+        for count in 0..6 {
+            let items = vec!["x".repeat(ARRAY_PART_BYTES / 2); count];
+            let body = json_array(items.clone().into_iter()).into_body().collect().await.unwrap().to_bytes();
+            assert!(serde_json::from_slice::<Vec<String>>(&body).unwrap() == items, "{count} items");
+        }
+    }
+
+    #[tokio::test]
+    async fn json_array_encodes_only_what_is_read() {
+        let items = (0..3).map(|n| if n == 2 { panic!("nobody reads this") } else { "x".repeat(ARRAY_PART_BYTES) });
+        let first = json_array(items).into_body().frame().await.unwrap().unwrap().into_data().unwrap();
+        assert_eq!(first.len(), ARRAY_PART_BYTES + 3);
+    }
 }

@@ -1,5 +1,5 @@
 //! Compacts the Raft log. The cluster's spec sets how often to take a snapshot, and how many entries from before the
-//! snapshot to keep for slow followers.
+//! snapshot to keep for slow followers. Limits in bytes apply as well, so that the disk usage follows the state's size.
 
 use crate::storage::raft_store::RaftStore;
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_DEFAULT, SNAPSHOT_INTERVAL_DEFAULT};
@@ -12,6 +12,12 @@ use tokio::sync::watch;
 
 /// The free space that a snapshot needs in addition to twice the estimated size of the state.
 const SNAPSHOT_MARGIN_BYTES: u64 = 4 << 20;
+
+/// A snapshot is due when the log after it, or the part of it that has been deleted, has this size. For a large state,
+/// the limit is a quarter of its size, so that the cost of snapshots stays proportional to the bytes written.
+const SURPLUS_BYTES_MIN: u64 = 16 << 20;
+/// The maximum size of the entries that are kept for slow followers.
+const KEPT_BYTES_MAX: u64 = 8 << 20;
 
 /// Triggers snapshots and purges when they are due, until the manager stops. Every manager compacts its own log.
 ///
@@ -27,9 +33,11 @@ pub(crate) async fn run(
     let mut is_postponed = false;
     // The applied index at the last snapshot request. It prevents repeated requests while the snapshot is being
     // created.
-    let mut requested = 0;
+    let (mut requested, mut triggered) = (0, None);
     // The index of the last purge request.
     let mut purged = 0;
+    // The largest size of the state since the last snapshot request.
+    let mut peak_bytes = 0;
     loop {
         let (applied, snapshot) = {
             let view = views.borrow_and_update();
@@ -40,9 +48,14 @@ pub(crate) async fn run(
             store.local().cluster().map_or((SNAPSHOT_INTERVAL_DEFAULT, KEPT_FOR_SLOW_FOLLOWERS_DEFAULT), |c| {
                 (c.spec.snapshot_interval, c.spec.raft.log_entries_for_slow_followers)
             });
-        let is_due = is_due(interval, applied, snapshot.max(requested));
+        let (last, state_bytes) = (snapshot.max(requested), store.local().bytes());
+        peak_bytes = state_bytes.max(peak_bytes);
+        let surplus_max = SURPLUS_BYTES_MIN.max(state_bytes / 4);
+        let is_too_large =
+            raft.index_exceeding(applied, surplus_max) > Some(last) || peak_bytes - state_bytes > surplus_max;
+        let is_due = is_too_large || is_due(interval, applied, last);
         if is_due {
-            let needed = 2 * store.local().bytes() + SNAPSHOT_MARGIN_BYTES;
+            let needed = 2 * state_bytes + SNAPSHOT_MARGIN_BYTES;
             let lacks_space = disk.free_bytes(&dir).await.is_some_and(|free| free < needed);
             if lacks_space && !is_postponed {
                 tracing::warn!(
@@ -53,13 +66,17 @@ pub(crate) async fn run(
             is_postponed = lacks_space;
         }
         if is_due && !is_postponed {
-            requested = applied;
-            if let Err(error) = raft.trigger_snapshot().await {
-                tracing::debug!(%error, "failed to request a Raft snapshot; stopping log compaction");
-                return;
-            }
+            (requested, peak_bytes) = (applied, state_bytes);
         }
-        let through = snapshot.saturating_sub(behind);
+        // openraft ignores a request while it creates a snapshot, so repeat it until a snapshot covers it.
+        if requested > snapshot
+            && triggered.replace((requested, snapshot)) != Some((requested, snapshot))
+            && let Err(error) = raft.trigger_snapshot().await
+        {
+            tracing::debug!(%error, "failed to request a Raft snapshot; stopping log compaction");
+            return;
+        }
+        let through = snapshot.saturating_sub(behind).max(raft.index_exceeding(snapshot, KEPT_BYTES_MAX).unwrap_or(0));
         if through > purged {
             purged = through;
             if let Err(error) = raft.purge_log(through).await {
