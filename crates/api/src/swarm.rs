@@ -162,8 +162,8 @@ pub enum LocalState {
     Error(String),
 }
 
-/// The reason why this node cannot serve the store. The messages are Docker's, except for `DiskFull`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+/// The reason why this node cannot serve the store. The messages are Docker's, except for the last two.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotManager {
     /// The node is not in a swarm.
     #[error("{}", errors::NO_SWARM)]
@@ -189,6 +189,9 @@ pub enum NotManager {
          restart automatically; its containers keep running"
     )]
     DiskFull,
+    /// A node that must not answer, with the cause and the remedy.
+    #[error("{0}")]
+    Stopped(String),
 }
 
 /// This node's gossip status.

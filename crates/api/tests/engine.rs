@@ -469,7 +469,7 @@ async fn pushed_name_is_never_resolved_in_a_registry() {
     let [in_registry, pushed] = ["a", "c"].map(|digit| format!("sha256:{}", digit.repeat(64)));
     let digest = async || world.get(path).await.ok(200).json()["Descriptor"]["digest"].clone();
     for reason in [NotManager::Worker, NotManager::NotReady, NotManager::DiskFull] {
-        *world.swarm.store.lock() = Err(reason);
+        *world.swarm.store.lock() = Err(reason.clone());
         *world.swarm.pushed_image.lock() = Ok(None);
         assert_eq!(digest().await, in_registry, "{reason:?}");
         *world.swarm.pushed_image.lock() =

@@ -97,7 +97,7 @@ async fn unlock_responses_match_docker() {
     let body = json!({"UnlockKey": KEY});
     world.post("/swarm/unlock", &body).await.is(409, "swarm is not locked");
     for (reason, state) in [(NotManager::NoSwarm, LocalState::Inactive), (NotManager::Worker, LocalState::Worker)] {
-        *world.swarm.store.lock() = Err(reason);
+        *world.swarm.store.lock() = Err(reason.clone());
         world.swarm.view.lock().state = state;
         world.post("/swarm/unlock", &body).await.is(503, &reason.to_string());
     }

@@ -12,6 +12,8 @@ pub const OVERFLOW_SUBJECT: &str = "(others)";
 pub enum AlertKind {
     /// The webhook does not accept messages. This alert is only listed, because it could not be delivered.
     WebhookFailing,
+    /// A node's disk was restored, cloned or damaged, or the managers' states differ.
+    StateMismatch,
     /// A manager cannot reach a quorum. The manager sends this alert itself, because there is no leader to do so.
     QuorumLost,
     /// A node is not ready. Drained nodes are ignored.
@@ -74,8 +76,9 @@ pub fn one_line(text: &str) -> String {
 
 impl AlertKind {
     /// All kinds, in order.
-    pub const ALL: [AlertKind; 26] = [
+    pub const ALL: [AlertKind; 27] = [
         AlertKind::WebhookFailing,
+        AlertKind::StateMismatch,
         AlertKind::QuorumLost,
         AlertKind::NodeDown,
         AlertKind::QuorumAtRisk,
@@ -107,6 +110,7 @@ impl AlertKind {
     pub fn as_str(self) -> &'static str {
         match self {
             AlertKind::WebhookFailing => "webhook-failing",
+            AlertKind::StateMismatch => "state-mismatch",
             AlertKind::QuorumLost => "quorum-lost",
             AlertKind::NodeDown => "node-down",
             AlertKind::QuorumAtRisk => "quorum-at-risk",

@@ -60,7 +60,7 @@ pub use keys::key_ring;
 pub use keys::tunnel_keys;
 pub use managers::autopilot;
 pub use managers::membership;
-pub use managers::quorum::{RaftGroup, majority};
+pub use managers::quorum::{ManagerHealth, RaftGroup, majority};
 pub use node_fault::start_fault;
 pub use orchestrator::data_versions;
 pub use orchestrator::depends_on::unmet_dependency;

@@ -316,8 +316,10 @@ fn drained_manager_that_is_locked_or_never_joins_is_listed() {
     });
     for (voters, reachable, expected) in [(5, 5, ""), (5, 4, "swarm unlock"), (4, 4, "has not joined")] {
         let [voters, reachable] = [voters, reachable].map(|count| nodes.iter().take(count).cloned().collect());
-        let found =
-            listed(&world, &AlertInputs { managers: RaftGroup { voters, reachable }, ..AlertInputs::default() });
+        let found = listed(
+            &world,
+            &AlertInputs { managers: RaftGroup { voters, reachable, ..Default::default() }, ..AlertInputs::default() },
+        );
         assert!(found.contains(expected) && found.starts_with("manager-unreachable") != expected.is_empty(), "{found}");
     }
 }

@@ -270,7 +270,7 @@ fn quorum_is_at_risk_only_after_a_failure() {
     let world = World::with_nodes(5);
     let first = |count: usize| world.node_ids().into_iter().take(count).collect();
     for (voters, reachable, kind) in [(1, 1, ""), (5, 4, ""), (3, 2, "quorum-at-risk"), (3, 1, "quorum-lost")] {
-        let group = RaftGroup { voters: first(voters), reachable: first(reachable) };
+        let group = RaftGroup { voters: first(voters), reachable: first(reachable), ..Default::default() };
         let found = conditions(&world.snapshot(), &group, Duration::ZERO, world.now);
         assert_eq!(found.into_iter().map(|condition| condition.key.kind).collect::<String>(), kind);
     }

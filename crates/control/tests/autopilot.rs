@@ -52,7 +52,11 @@ impl Swarm {
     fn group(&self) -> RaftGroup {
         let snapshot = self.world.snapshot();
         let up = |v: &&NodeId| snapshot.node(v).is_some_and(|n| n.status.state == NodeState::Ready);
-        RaftGroup { voters: self.voters.clone(), reachable: self.voters.iter().filter(up).cloned().collect() }
+        RaftGroup {
+            voters: self.voters.clone(),
+            reachable: self.voters.iter().filter(up).cloned().collect(),
+            ..Default::default()
+        }
     }
 
     fn advise(&self) -> AutopilotAdvice {

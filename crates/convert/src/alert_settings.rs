@@ -20,8 +20,8 @@ pub fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), F
     let before = state.cluster().map(|cluster| &cluster.spec.labels);
     let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
     check_managers(state, Feature::Alerts, changed.map(str::to_owned))?;
-    if let Some((setting, error)) =
-        store::format_4_setting(&cluster.spec).zip(state.require(Feature::NewerAlerts).err())
+    if let Some((setting, feature)) = store::newer_alert_setting(&cluster.spec)
+        && let Err(error) = state.require(feature)
     {
         return Err(Failure::rpc(Code::FailedPrecondition, format_args!("cannot {setting}: {error}")));
     }

@@ -1,7 +1,7 @@
 //! The state of the Raft group that a node's JSON shows.
 
 use compact::Collect;
-use control::RaftGroup;
+use control::{ManagerHealth, RaftGroup};
 use model::NodeId;
 use std::collections::BTreeMap;
 
@@ -23,6 +23,8 @@ pub struct ManagerView {
     pub voter: bool,
     /// Whether the manager is reachable.
     pub reachability: Reachability,
+    /// The result of this manager's last check of it, if it answered.
+    pub health: Option<ManagerHealth>,
 }
 
 /// Whether a manager can be reached.
@@ -48,6 +50,7 @@ impl RaftView {
         RaftGroup {
             voters: voters().map(|(id, _)| id.clone()).collect_set(),
             reachable: reachable.map(|(id, _)| id.clone()).collect_set(),
+            health: self.managers.iter().filter_map(|(id, m)| Some((id.clone(), m.health?))).collect_map(),
         }
     }
 }

@@ -39,6 +39,8 @@ pub struct ManagerMetrics {
     pub lag: u64,
     /// The number of leader elections observed since this node became a manager.
     pub elections: u64,
+    /// The time that a sync of the Raft log takes.
+    pub sync_latency: Duration,
     /// The number of route host names whose TLS certificate could not be ordered or renewed at the last attempt.
     pub failing_certificates: u64,
     /// The earliest expiry among the certificates that fail to renew, as a Unix timestamp.
@@ -106,6 +108,9 @@ impl Metrics {
                 "Leader elections observed by this manager.",
                 m.elections,
             );
+            let help =
+                "Median duration of the last syncs of the Raft log, or the time for which its disk has been hung.";
+            text.single("swarmlite_raft_sync_latency_seconds", "gauge", help, m.sync_latency.as_secs_f64());
             let help = "Host names of HTTP routes whose last TLS certificate order or renewal failed.";
             text.single("swarmlite_certificates_failing", "gauge", help, m.failing_certificates);
             if let Some(expiry) = m.failing_certificate_expiry {
@@ -204,6 +209,7 @@ mod tests {
             is_leader: true,
             lag: 3,
             elections: 2,
+            sync_latency: Duration::from_millis(250),
             failing_certificates: 5,
             failing_certificate_expiry: Some(Duration::from_secs(1_800_000_000)),
             volumes: VolumeMetrics {
@@ -236,6 +242,7 @@ mod tests {
             "swarmlite_raft_lag_entries 3",
             "# TYPE swarmlite_raft_elections_total counter",
             "swarmlite_raft_elections_total 2",
+            "swarmlite_raft_sync_latency_seconds 0.25",
             "swarmlite_certificates_failing 5",
             "swarmlite_certificates_failing_expiry_timestamp_seconds 1800000000",
             "swarmlite_volumes{backup=\"failed\"} 1",

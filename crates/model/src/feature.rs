@@ -100,6 +100,8 @@ features! {
     RelativeMounts: 5, Nodes, "sending the files of relative mounts";
     ServiceStops: 5, Managers, "stopping services";
     StackVolumes: 5, TaskNode, "finding the volumes of a stack by their label";
+    // Release 0.5.0.
+    StateChecks: 6, Managers, "alerts about restored, cloned and damaged disks";
 }
 
 /// The error for a request that needs a feature that a node lacks.

@@ -31,6 +31,7 @@ mod container;
 mod cron;
 mod depends_on;
 mod disk;
+mod disk_history;
 mod dns;
 mod docker_socket;
 mod drill;
@@ -104,6 +105,7 @@ pub use container::{
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision};
 pub use disk::{DiskPolicy, ImageCleanup};
+pub use disk_history::DiskIncident;
 pub use dns::{NameKind, NameScope, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDrill};

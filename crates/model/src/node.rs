@@ -175,6 +175,9 @@ pub struct NodeStatus {
     /// 0 if not recorded.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub admitted_format: u32,
+    /// The last incident with the node's disk, and its time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_incident: Option<(crate::DiskIncident, Timestamp)>,
 }
 
 /// A node's state.

@@ -7,9 +7,10 @@ use agent::NodeNetworks;
 use api::EngineDial;
 use engine::Engine;
 use model::BugSwitch;
-use raft::{LogStore, OpenLogError, RaftConfig, SledLog};
+use raft::{LogStore, MemoryLog, OpenLogError, RaftConfig, SledLog};
 use restic::Restic;
 use seams::Env;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,6 +95,12 @@ pub struct StoreBugs {
 pub trait RaftLogOpener: Send + Sync + 'static {
     /// Opens the log, creating an empty one if needed.
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError>;
+
+    /// Opens the log for reading, without changing or creating any file.
+    async fn inspect(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError>;
+
+    /// Durably moves the directory of a closed log, or of its snapshots. Succeeds if it does not exist.
+    async fn move_dir(&self, from: &Path, to: &Path) -> io::Result<()>;
 }
 
 /// Opens the production Raft log, without a disk reserve.
@@ -103,6 +110,28 @@ pub struct SledLogOpener;
 impl RaftLogOpener for SledLogOpener {
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
         ReservingLogOpener { reserve_bytes: 0 }.open(dir).await
+    }
+
+    async fn inspect(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
+        let dir = dir.join("log");
+        match dir.try_exists() {
+            Ok(false) => Ok(Arc::new(MemoryLog::new())),
+            Ok(true) | Err(_) => Ok(Arc::new(SledLog::open_copy(&dir).await?)),
+        }
+    }
+
+    #[allow(clippy::disallowed_methods)] // this implements the I/O trait
+    async fn move_dir(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (from, to) = (from.to_owned(), to.to_owned());
+        let moved = seams::spawn_blocking(move || {
+            if !from.try_exists()? {
+                return Ok(());
+            }
+            SledLog::release_reserve(&from)?;
+            std::fs::rename(&from, &to)?;
+            [to.parent(), from.parent()].into_iter().flatten().try_for_each(|dir| std::fs::File::open(dir)?.sync_all())
+        });
+        moved.await.map_err(io::Error::other)?
     }
 }
 
@@ -116,6 +145,14 @@ pub struct ReservingLogOpener {
 impl RaftLogOpener for ReservingLogOpener {
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
         Ok(Arc::new(SledLog::open_with_reserve(&dir.join("log"), self.reserve_bytes).await?))
+    }
+
+    async fn inspect(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
+        SledLogOpener.inspect(dir).await
+    }
+
+    async fn move_dir(&self, from: &Path, to: &Path) -> io::Result<()> {
+        SledLogOpener.move_dir(from, to).await
     }
 }
 

@@ -9,8 +9,8 @@ pub(crate) mod volume_executor;
 use crate::leader::leader_tasks::LEADER_TASKS;
 use crate::storage::raft_store::{LeaderStore, RaftStore};
 use compact::Collect;
-use control::RaftGroup;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
+use control::{ManagerHealth, RaftGroup};
 use control_drivers::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
 use model::{ManagerStatus, NodeId, Timestamp};
@@ -88,7 +88,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
     let store = Arc::new(LeaderStore::new(leader.client.clone(), term));
     let settings = control_drivers::reconcile::DriverSettings { bugs: leader.injected_bug, ..Default::default() };
     let (env, bugs) = (&leader.env, leader.injected_bug);
-    let group = || managers(&leader.raft.view(), leader.raft.config().unreachable_after);
+    let group = || managers(&leader.raft);
     let duties = || {
         let (load, gossip) = (leader.load.clone(), leader.gossip.clone());
         task_runner::run_all(
@@ -131,7 +131,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
 
 async fn send_alerts(store: Arc<LeaderStore>, raft: Raft<TokioRuntime>, load: control::load::SharedLoad, env: Env) {
     let inputs = || diagnostics::alerts::AlertInputs {
-        managers: managers(&raft.view(), raft.config().unreachable_after),
+        managers: managers(&raft),
         load: load.clone(),
         parse_certificate: api::certificate_scope,
     };
@@ -145,7 +145,7 @@ async fn fail_over_dns(
     env: Env,
 ) {
     let lost = || -> BTreeSet<NodeId> {
-        let group = managers(&raft.view(), raft.config().unreachable_after);
+        let group = managers(&raft);
         let unreachable = &group.voters - &group.reachable;
         &unreachable & &*suspects.borrow()
     };
@@ -237,11 +237,21 @@ fn members(view: &RaftView) -> RaftMembers {
 }
 
 /// Returns the leader's view of the managers. An unresponsive or stalled voter counts as unreachable.
-fn managers(view: &RaftView, unreachable_after: Duration) -> RaftGroup {
+fn managers(raft: &Raft) -> RaftGroup {
+    let (view, unreachable_after) = (raft.view(), raft.config().unreachable_after);
     let id = |raft_id: &u64| view.nodes.get(raft_id).and_then(|m| m.node_id.parse::<NodeId>().ok());
     let reached = |raft_id: &&u64| view.keeps_up(**raft_id, unreachable_after);
     let reachable: BTreeSet<NodeId> = view.voters.iter().filter(reached).filter_map(id).collect_set();
-    RaftGroup { voters: view.voters.iter().filter_map(id).collect_set(), reachable }
+    let health = raft
+        .member_health()
+        .iter()
+        .filter_map(|(raft_id, member)| Some((id(raft_id)?, manager_health(member))))
+        .collect_map();
+    RaftGroup { voters: view.voters.iter().filter_map(id).collect_set(), reachable, health }
+}
+
+pub(crate) fn manager_health(member: &raft::MemberHealth) -> ManagerHealth {
+    ManagerHealth { sync_latency: member.disk.sync_latency, is_disk_hung: member.disk.is_hung, differs: member.differs }
 }
 
 async fn apply_step(

@@ -124,6 +124,12 @@ pub enum ManagerError {
     /// Raft cannot start.
     #[error(transparent)]
     Raft(#[from] raft::StartError),
+    /// The files of the only manager are missing or damaged.
+    #[error(
+        "{0}. No other manager has the swarm's state, so nothing was changed. Put a copy of the files back, or reset \
+         this host and run `swarmlite restore` with a backup (see \"Full or damaged disks\" in the manual)"
+    )]
+    LastCopy(String),
 }
 
 /// Returns advice for a failed bind. `--listen-addr` is no remedy, because a member keeps its saved address.
@@ -320,6 +326,11 @@ impl Manager {
                 repository: self.images.clone(),
                 store: self.client.clone(),
             }))
+    }
+
+    /// Returns whether Raft has stopped for a reason from which the member recovers without a restart of the daemon.
+    pub(crate) fn can_recover(&self) -> bool {
+        self.raft.ran_out_of_space() || self.raft.state_loss().is_some()
     }
 
     /// Returns the task group that stops with the manager.

@@ -11,7 +11,7 @@ use crate::addr;
 use crate::context::{NodeConfig, NodeContext};
 use crate::manager::ManagerError;
 use crate::member::join::{UnfinishedJoin, internal};
-use crate::member::{Member, MemberError, MemberParts, join};
+use crate::member::{Member, MemberError, MemberParts, healing, join};
 use crate::recovery::force_new::{ForceNewError, ForceNewIntent};
 use crate::storage::disk_keys::{DiskKeys, FoundKeys};
 use crate::storage::state::{Layout, Membership, StateError};
@@ -202,6 +202,12 @@ impl Node {
         }
         let identity = Identity::load(&*disk, layout.root()).await?;
         let identity = identity.ok_or_else(|| OpenError::NoIdentity(layout.certificates()))?;
+        let state_loss = match identity.role {
+            Role::Manager => {
+                healing::inspect_storage(layout, &context, &membership).await.map_err(MemberError::from)?
+            }
+            Role::Worker => None,
+        };
         if self.refresh_addresses(&mut membership, identity.role)
             && let Err(error) = membership.save(layout, &*disk).await
         {
@@ -209,7 +215,7 @@ impl Node {
         }
         self.check_listen_addr_exists(&membership).await?;
         self.warn_about_changed_settings(&membership);
-        let parts = MemberParts { waits_for_space: true, ..self.member_parts(membership, identity, keys) };
+        let parts = MemberParts { waits_for_space: true, state_loss, ..self.member_parts(membership, identity, keys) };
         Ok(Member::start(parts, &self.inner.tasks).await?)
     }
 
@@ -245,6 +251,7 @@ impl Node {
             raft: self.inner.config.raft.clone(),
             injected_bugs: self.inner.config.injected_bugs,
             waits_for_space: false,
+            state_loss: None,
         }
     }
 
@@ -283,12 +290,14 @@ impl Node {
         }
     }
 
-    /// Resolves with the reason when this manager's Raft fails permanently. A full disk does not count, because the
-    /// member restarts its manager once there is space.
+    /// Resolves with the reason when this manager's Raft fails permanently. A full disk or lost state does not count,
+    /// because the member restarts its manager.
     pub async fn raft_broken(&self) -> String {
         loop {
-            let raft = self.member().and_then(|member| member.manager()).map(|manager| manager.raft.clone());
-            match raft.and_then(|raft| Some(raft.view()).filter(|view| view.broken && !raft.ran_out_of_space())) {
+            let manager = self.member().and_then(|member| member.manager());
+            match manager
+                .and_then(|manager| Some(manager.raft.view()).filter(|view| view.broken && !manager.can_recover()))
+            {
                 Some(view) => return view.stopped.unwrap_or_default(),
                 None => tokio::time::sleep(RAFT_POLL_INTERVAL).await,
             }

@@ -65,7 +65,7 @@ async fn spare_replaces_a_lost_manager() {
         let voters: BTreeSet<NodeId> =
             hosts[..3].iter().map(|h| h.node.as_ref().map_or(lost.clone(), |_| h.id())).collect();
         let reachable = voters.iter().filter(|v| **v != lost).cloned().collect();
-        advise(&found, &RaftGroup { voters, reachable }, now(&hosts[0])).step
+        advise(&found, &RaftGroup { voters, reachable, ..Default::default() }, now(&hosts[0])).step
     })
     .await;
     assert_eq!(role(&hosts[0], &spare).await, Some(Role::Worker), "a disabled autopilot changes nothing");

@@ -555,7 +555,8 @@ async fn attack_12_another_nodes_raft_id_is_rejected() {
     // One manager requests the other's Raft ID.
     let channels = channels(&hosts[0], Identity::clone(&hosts[0].identity()));
     let try_join = async |raft_id: u64| {
-        let request = rpc::proto::cluster::JoinRequest { raft_id, addr: format!("{}:2377", hosts[0].ip) };
+        let request =
+            rpc::proto::cluster::JoinRequest { raft_id, addr: format!("{}:2377", hosts[0].ip), ..Default::default() };
         for at in [0, 1] {
             let channel = channels.manager(&format!("{}:2377", hosts[at].ip)).expect("an address");
             let response = rpc::cluster_client(channel).join(request.clone()).await.expect("an answer").into_inner();

@@ -12,6 +12,7 @@
 mod audit;
 mod changes;
 mod client;
+mod history;
 mod object;
 mod releases;
 mod size;
@@ -22,8 +23,9 @@ mod transaction;
 
 pub use changes::{Changes, Commit, Delta, Event};
 pub use client::{LocalStore, ProposeError, ReadError, StoreClient};
+pub use history::Checkpoint;
 pub use object::{Kind, Object, ObjectId};
-pub use releases::format_4_setting;
+pub use releases::newer_alert_setting;
 pub use size::{bytes_of, bytes_of_task};
 pub use snapshot::Snapshot;
 pub use store::{RestoreError, Store};

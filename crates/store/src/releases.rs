@@ -20,13 +20,17 @@ const FORMAT_3_ALERTS: [&str; 9] = [
     "backup-failing",
 ];
 
-/// Describes an alert setting that needs [`Feature::NewerAlerts`], if there is one, even among invalid settings.
-pub fn format_4_setting(spec: &ClusterSpec) -> Option<String> {
+/// Describes the alert setting that needs the newest feature, if any needs one, even among invalid settings.
+pub fn newer_alert_setting(spec: &ClusterSpec) -> Option<(String, Feature)> {
     let value = |label: &str| spec.labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
     let entries = value(labels::ALERT_MUTE).into_iter().flat_map(|list| list.split(','));
     let mut kinds = entries.filter_map(|entry| entry.trim().split(':').next());
+    if let Some(kind) = kinds.clone().find(|kind| *kind == "state-mismatch") {
+        return Some((format!("mute {kind}"), Feature::StateChecks));
+    }
     let mute = kinds.find(|kind| !FORMAT_3_ALERTS.contains(kind)).map(|kind| format!("mute {kind}"));
     mute.or_else(|| value(labels::ALERT_HEARTBEAT_SECRET).map(|_| "set a heartbeat URL".to_owned()))
+        .zip(Some(Feature::NewerAlerts))
 }
 
 impl Snapshot {
@@ -68,7 +72,7 @@ impl Snapshot {
         !(lacks(Feature::RouteSettings) && spec.is_some_and(|spec| spec.policy.routes.traefik != Default::default())
             || lacks(Feature::Volumes) && self.volumes().len() > 0
             || lacks(Feature::PushedImages) && self.images().len() > 0
-            || lacks(Feature::NewerAlerts) && spec.and_then(format_4_setting).is_some()
+            || spec.and_then(newer_alert_setting).is_some_and(|(_, feature)| lacks(feature))
             || self.protecting_features().any(lacks))
     }
 

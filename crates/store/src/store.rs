@@ -2,12 +2,13 @@
 //! state for Raft snapshots.
 
 use crate::changes::{ChangeFeed, Changes, Commit, Delta};
+use crate::history::{Checkpoint, History};
 use crate::{Change, Check, Conflict, DecodeError, Object, Snapshot, Transaction};
 use model::persisted::FORMAT;
 use model::{Feature, Meta, NetworkId, PackedAuditEntry};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 /// The state machine. It applies transactions, and provides snapshots and the change stream.
 #[derive(Debug)]
@@ -15,6 +16,7 @@ pub struct Store {
     current: RwLock<Snapshot>,
     /// Locked while a transaction is applied, so that the stream is in log order.
     feed: Mutex<ChangeFeed>,
+    history: Mutex<History>,
 }
 
 /// The reason why a snapshot file cannot be restored.
@@ -54,7 +56,11 @@ struct FormatHeader {
 
 impl Default for Store {
     fn default() -> Self {
-        Store { current: RwLock::new(Snapshot::default()), feed: Mutex::new(ChangeFeed::new()) }
+        Store {
+            current: RwLock::new(Snapshot::default()),
+            feed: Mutex::new(ChangeFeed::new()),
+            history: Mutex::default(),
+        }
     }
 }
 
@@ -67,6 +73,15 @@ impl Store {
     /// Returns the current state.
     pub fn snapshot(&self) -> Snapshot {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Describes the state after the log entry `index`, if that entry is recent.
+    pub fn checkpoint(&self, index: u64) -> Option<Checkpoint> {
+        self.history().at(index)
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Subscribes to all future changes.
@@ -90,6 +105,7 @@ impl Store {
             Err(_) => Vec::new(),
         };
         next.advance_address_cursors(&deltas);
+        self.history().record(index, Some(transaction.at), &deltas);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         if !deltas.is_empty() {
             let (by, by_user) = (transaction.by.clone(), transaction.by_user.clone());
@@ -102,6 +118,7 @@ impl Store {
     /// entry.
     pub fn advance(&self, index: u64) {
         let _feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
+        self.history().record(index, None, &[]);
         self.current.write().unwrap_or_else(PoisonError::into_inner).set_index(index);
     }
 
@@ -150,6 +167,7 @@ impl Store {
             next.set_last_allocated_address(network, address);
         }
         persisted.audit.into_iter().for_each(|entry| next.audit.push(entry));
+        *self.history() = History::starting_at(&next);
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         feed.reset();
@@ -200,9 +218,13 @@ fn apply_change(state: &mut Snapshot, index: u64, tx: &Transaction, change: &Cha
     }
 }
 
-/// Creates a shared store from a snapshot, for tests and tools.
+/// Creates a shared store from a snapshot, for tests and tools. Its digests cover only later changes.
 impl From<Snapshot> for Arc<Store> {
     fn from(snapshot: Snapshot) -> Self {
-        Arc::new(Store { current: RwLock::new(snapshot), feed: Mutex::new(ChangeFeed::new()) })
+        Arc::new(Store {
+            current: RwLock::new(snapshot),
+            feed: Mutex::new(ChangeFeed::new()),
+            history: Mutex::default(),
+        })
     }
 }

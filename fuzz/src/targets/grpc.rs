@@ -119,7 +119,10 @@ fn corpus() -> Vec<Vec<u8>> {
             .encode_to_vec(),
         ),
         message(1, cluster::ProposeRequest { transaction: vec![0x80] }.encode_to_vec()),
-        message(2, cluster::JoinRequest { raft_id: 7, addr: "10.0.0.1:2377".into() }.encode_to_vec()),
+        message(
+            2,
+            cluster::JoinRequest { raft_id: 7, addr: "10.0.0.1:2377".into(), ..Default::default() }.encode_to_vec(),
+        ),
         message(
             3,
             logs::PublishRequest { subscription_id: "s".into(), batch: Some(logs::LogBatch::default()) }

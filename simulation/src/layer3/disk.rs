@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::{LogStore, MetaKey, SyncCallback};
 use seams::{Disk, Tasks};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -130,6 +130,33 @@ impl SimDisk {
         Arc::new(SimLog { dir: dir.to_owned(), disk: self.clone(), tasks: tasks.clone() })
     }
 
+    /// Returns a disk with the durable content of this one, like a provider's snapshot.
+    pub fn copy(&self) -> SimDisk {
+        let copy = SimDisk::new(SeededRand::new(0, "copy"));
+        copy.restore(self);
+        copy
+    }
+
+    /// Replaces the content with the durable content of another disk.
+    pub fn restore(&self, from: &SimDisk) {
+        let (from, mut state) = (from.shared.state.lock(), self.shared.state.lock());
+        let synced = |log: &LogState| LogState {
+            durable: log.durable.clone(),
+            current: log.durable.clone(),
+            ..LogState::default()
+        };
+        state.files = from.files.clone();
+        state.logs = from.logs.iter().map(|(path, log)| (path.clone(), synced(log))).collect();
+    }
+
+    /// Renames a directory.
+    pub fn move_dir(&self, from: &Path, to: &Path) {
+        let mut state = self.shared.state.lock();
+        let moved = |path: PathBuf| path.strip_prefix(from).map_or_else(|_| path.clone(), |rest| to.join(rest));
+        state.files = std::mem::take(&mut state.files).into_iter().map(|(path, file)| (moved(path), file)).collect();
+        state.logs = std::mem::take(&mut state.logs).into_iter().map(|(path, log)| (moved(path), log)).collect();
+    }
+
     /// Returns the duration of one sync: 0.1 to 3 ms, with an occasional stall.
     fn latency(&self) -> Duration {
         let rand = &self.shared.rand;
@@ -161,10 +188,9 @@ impl Disk for SimDisk {
 
     async fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
         let state = self.shared.state.lock();
-        let below = state.files.keys().filter_map(|p| p.strip_prefix(dir).ok());
-        let mut entries: Vec<PathBuf> = below.filter_map(|p| p.components().next()).map(|c| dir.join(c)).collect();
-        entries.dedup();
-        Ok(entries)
+        let below = state.files.keys().chain(state.logs.keys()).filter_map(|p| p.strip_prefix(dir).ok());
+        let entries: BTreeSet<PathBuf> = below.filter_map(|p| p.components().next()).map(|c| dir.join(c)).collect();
+        Ok(entries.into_iter().collect())
     }
 
     async fn create_dir(&self, _dir: &Path) -> io::Result<()> {
@@ -184,7 +210,7 @@ impl Disk for SimDisk {
 impl SimLog {
     fn with_state<T>(&self, f: impl FnOnce(&mut LogState) -> T) -> T {
         let mut state = self.disk.shared.state.lock();
-        f(state.logs.entry(self.dir.clone()).or_default())
+        f(state.logs.get_mut(&self.dir).unwrap_or(&mut LogState::default()))
     }
 
     /// Makes a write visible, and calls `synced` once it is durable. Returns its sequence number.

@@ -93,7 +93,16 @@ struct SimRaftLogs {
 #[async_trait]
 impl RaftLogOpener for SimRaftLogs {
     async fn open(&self, dir: &Path) -> Result<Arc<dyn raft::LogStore>, raft::OpenLogError> {
-        Ok(self.disk.open_log(dir, &self.tasks))
+        Ok(self.disk.open_log(&dir.join("log"), &self.tasks))
+    }
+
+    async fn inspect(&self, dir: &Path) -> Result<Arc<dyn raft::LogStore>, raft::OpenLogError> {
+        Ok(self.disk.copy().open_log(&dir.join("log"), &self.tasks))
+    }
+
+    async fn move_dir(&self, from: &Path, to: &Path) -> std::io::Result<()> {
+        self.disk.move_dir(from, to);
+        Ok(())
     }
 }
 

@@ -443,7 +443,10 @@ impl World {
             let mut raft = self.swarm.raft.lock();
             let view = raft.get_or_insert_default();
             view.leader.get_or_insert(node_id(n));
-            view.managers.insert(node_id(n), ManagerView { addr, voter: true, reachability: Reachability::Reachable });
+            view.managers.insert(
+                node_id(n),
+                ManagerView { addr, health: None, voter: true, reachability: Reachability::Reachable },
+            );
         }
     }
 

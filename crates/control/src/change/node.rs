@@ -145,7 +145,7 @@ mod tests {
 
     fn group(voters: &[u64], reachable: &[u64]) -> RaftGroup {
         let ids = |of: &[u64]| of.iter().map(|n| id(*n)).collect();
-        RaftGroup { voters: ids(voters), reachable: ids(reachable) }
+        RaftGroup { voters: ids(voters), reachable: ids(reachable), ..Default::default() }
     }
 
     fn changed(

@@ -1,7 +1,8 @@
 //! Quorum arithmetic for the managers' Raft group.
 
 use model::NodeId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// One manager's view of the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -10,6 +11,19 @@ pub struct RaftGroup {
     pub voters: BTreeSet<NodeId>,
     /// The voters that are reachable, including this manager.
     pub reachable: BTreeSet<NodeId>,
+    /// The managers that answered this manager's last check.
+    pub health: BTreeMap<NodeId, ManagerHealth>,
+}
+
+/// The health of a manager's disk and state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ManagerHealth {
+    /// The time that its disk needs for a sync.
+    pub sync_latency: Duration,
+    /// Whether its disk has stopped completing writes.
+    pub is_disk_hung: bool,
+    /// Whether its state differs from that of the observing manager.
+    pub differs: bool,
 }
 
 // === impl RaftGroup ===
@@ -63,7 +77,7 @@ mod tests {
             (vec![R, R, U, U, R], Some(0), false),
         ] {
             let reachable = reach.iter().enumerate().filter(|(_, is)| **is).map(|(n, _)| id(n)).collect();
-            let group = RaftGroup { voters: (0..reach.len()).map(id).collect(), reachable };
+            let group = RaftGroup { voters: (0..reach.len()).map(id).collect(), reachable, ..Default::default() };
             assert_eq!(group.fault_tolerance(), fault_tolerance, "{reach:?}");
             assert_eq!(group.can_lose(&id(reach.len() - 1)), can_lose_last, "{reach:?}");
         }

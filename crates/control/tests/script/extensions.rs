@@ -118,6 +118,7 @@ impl Script {
         let managers = || snapshot.nodes().filter(|n| n.spec.role == Role::Manager);
         let reachable = managers().filter(|n| n.status.state == NodeState::Ready);
         let group = swarmlite_control::RaftGroup {
+            health: Default::default(),
             voters: managers().map(|n| n.id.clone()).collect(),
             reachable: reachable.map(|n| n.id.clone()).collect(),
         };

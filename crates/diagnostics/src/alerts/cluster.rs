@@ -7,12 +7,14 @@ use control::node_fault::start_fault;
 use control::plural::pluralize;
 use control::scheduler::format_bytes;
 use control::volume_location::node_name;
-use model::{Availability, Node, NodeState, NodeTls, Role, Timestamp, limits};
+use model::{Availability, DiskIncident, Node, NodeState, NodeTls, Role, Timestamp, limits};
 use std::time::Duration;
 use store::Snapshot;
 
 /// The maximum number of nodes that a message names.
 const NAMED_MAX: usize = 3;
+/// How long a disk incident is reported.
+const INCIDENT_DURATION: Duration = Duration::from_hours(1);
 
 /// Returns the problems of the swarm itself.
 pub(super) fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
@@ -24,6 +26,8 @@ pub(super) fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Durat
     let uses_networks = snapshot.services().any(|s| s.needs_ingress() || s.spec.task.swarm_networks().next().is_some());
     for node in snapshot.nodes() {
         all.extend(absent_manager(snapshot, managers, node, delay));
+        all.extend(differing_state(snapshot, managers, node, delay));
+        all.extend(disk_incident(snapshot, node, now));
         all.extend(overdue_renewal(snapshot, node, now));
         all.extend(failing_node(snapshot, node, delay));
         all.extend(internal_error(snapshot, node));
@@ -49,12 +53,43 @@ fn absent_manager(snapshot: &Snapshot, managers: &RaftGroup, node: &Node, delay:
     }
     let name = node_name(snapshot, &node.id);
     let key = AlertKind::ManagerUnreachable.key(name);
+    if managers.health.get(&node.id).is_some_and(|health| health.is_disk_hung) {
+        return Some(Condition::new(key, format!("the disk of manager {name} does not complete its writes"), delay));
+    }
     if managers.voters.contains(&node.id) {
         let summary = format!("manager {name} is unreachable{}", unlock_advice(snapshot, node));
         return Some(Condition::new(key, summary, delay));
     }
     let summary = format!("manager {name} has not joined the Raft group; check its log, or demote it");
     Some(Condition { since: Some(node.meta.updated_at), ..Condition::new(key, summary, long_delay(delay)) })
+}
+
+/// A manager that differs from a majority heals within seconds, so a lasting difference has no majority on either side.
+fn differing_state(snapshot: &Snapshot, managers: &RaftGroup, node: &Node, delay: Duration) -> Option<Condition> {
+    managers.health.get(&node.id).filter(|health| health.differs)?;
+    let name = node_name(snapshot, &node.id);
+    let summary = format!(
+        "the state of manager {name} differs from the leader's, and stays so unless a majority agrees: start any \
+         missing manager, or demote the one with the wrong state and promote it again"
+    );
+    Some(Condition { is_critical: true, ..Condition::new(AlertKind::StateMismatch.key(name), summary, delay) })
+}
+
+fn disk_incident(snapshot: &Snapshot, node: &Node, now: Timestamp) -> Option<Condition> {
+    let (incident, at) =
+        node.status.disk_incident.as_ref().filter(|(_, at)| now.since(*at).max(at.since(now)) < INCIDENT_DURATION)?;
+    let name = node_name(snapshot, &node.id);
+    let summary = match incident {
+        DiskIncident::Healed { cause } => format!(
+            "manager {name} has taken the state from the other managers, because {cause}; any old files are in \
+             raft/set-aside in its data directory"
+        ),
+        DiskIncident::Cloned { addr } => format!(
+            "a clone of node {name} started at {addr}, and has stopped itself; `swarmlite info` there says how to \
+             continue"
+        ),
+    };
+    Some(Condition { since: Some(*at), ..Condition::new(AlertKind::StateMismatch.key(name), summary, Duration::ZERO) })
 }
 
 fn tls(node: &Node) -> Option<&NodeTls> {

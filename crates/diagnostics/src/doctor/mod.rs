@@ -102,6 +102,7 @@ pub fn examine(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> Exam
         (!evidence.is_leaderless).then(|| connectivity::diagnose(snapshot, &evidence.plan, &evidence.probes));
     // Causes come before their effects.
     let mut findings = if evidence.is_leaderless { swarm::without_leader(&case) } else { Vec::new() };
+    findings.extend(swarm::slow_disks(&case));
     findings.extend(hosts::findings(&case));
     findings.extend(firewall::findings(&case));
     if let Some(report) = &connectivity {

@@ -20,6 +20,38 @@ const ROOT_NOTICE: Duration = Duration::from_hours(180 * 24);
 /// The root CA's expiry is a problem this long in advance.
 const ROOT_CRITICAL: Duration = Duration::from_hours(30 * 24);
 
+/// A manager's disk is slow if a sync takes this long. An election then takes more than a second longer.
+const SLOW_SYNC: Duration = Duration::from_millis(250);
+
+/// Reports the managers whose disks are slow or hung. This needs no leader.
+pub(super) fn slow_disks(case: &Case<'_>) -> Vec<Finding> {
+    let remedy = "Every change and election waits for the disks of a majority. Stop what else loads the disk, check \
+                  `dmesg` and the provider's I/O limits, or move the data directory to a faster disk.";
+    let mut all = Vec::new();
+    for (id, health) in
+        case.evidence.alerts.managers.health.iter().filter(|(_, health)| health.sync_latency >= SLOW_SYNC)
+    {
+        let (name, seconds) = (node_name(case.snapshot, id), health.sync_latency.as_secs_f64());
+        let message = match health.is_disk_hung {
+            true => format!("the disk of manager {name} is hung: it has completed no write for {seconds:.0} s"),
+            false => format!("the disk of manager {name} is slow: an fsync takes {seconds:.2} s"),
+        };
+        all.push(Problem.finding("slow-disk", name, &message, remedy));
+    }
+    all
+}
+
+/// Reports the managers whose last known certificates have expired, which keeps them from electing a leader.
+fn expired_certificates(case: &Case<'_>) -> Option<Finding> {
+    let expiry = |node: &model::Node| Some(node.description.as_ref()?.tls.as_ref()?.valid?.1);
+    let expired = case.snapshot.managers().filter(|(node, _)| expiry(node).is_some_and(|at| at <= case.now));
+    let names: Vec<String> = expired.map(|(node, _)| node_name(case.snapshot, &node.id).to_owned()).collect();
+    let message = format!("managers with expired certificates cannot connect: {}", join_list(&names, "and", NAMED_MAX));
+    let remedy =
+        "Check the clock with `date`. If it is right, see \"Recover from an expired certificate\" in the manual.";
+    (!names.is_empty()).then(|| Problem.finding(AlertKind::NodeCertificateExpiring.as_str(), "", &message, remedy))
+}
+
 /// Returns the findings of a manager that has no leader. Its state may be outdated, so the alert rules do not run.
 pub(super) fn without_leader(case: &Case<'_>) -> Vec<Finding> {
     let managers = &case.evidence.alerts.managers;
@@ -32,10 +64,11 @@ pub(super) fn without_leader(case: &Case<'_>) -> Vec<Finding> {
                   or unlock them, and give them back any address that has changed. If they are lost for good, run \
                   `swarmlite init --force-new-cluster` on a survivor.";
     let skipped = "without a leader, only this manager's host was checked";
-    vec![
+    let effects = [
         Problem.finding("no-leader", "", &message, remedy),
         NotChecked.finding("swarm", "", skipped, "Run the check again when the swarm has a leader."),
-    ]
+    ];
+    expired_certificates(case).into_iter().chain(effects).collect()
 }
 
 pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
@@ -83,6 +116,7 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
                 "Read the log of {subject}. For the errors of its tasks, see `swarmlite node ps --no-trunc {subject}`."
             )
         }
+        Some(Kind::StateMismatch) => "See \"Restored and cloned machines\" in the recovery guide.".to_owned(),
         Some(Kind::DiskFull) => FREE_SPACE.to_owned(),
         Some(Kind::WebhookFailing) => "Correct the webhook's URL, and run `swarmlite alert test`.".to_owned(),
         Some(Kind::StateFull) => "Remove what you do not need. `swarmlite info` shows the state's size.".to_owned(),

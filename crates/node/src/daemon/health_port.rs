@@ -155,6 +155,7 @@ fn manager_metrics(manager: &Manager) -> ManagerMetrics {
         is_leader: view.role == raft::Role::Leader,
         lag: view.last_log.unwrap_or_default().saturating_sub(view.last_applied.unwrap_or_default()),
         elections: manager.elections.load(Ordering::Relaxed),
+        sync_latency: manager.raft.member_health()[&view.raft_id].disk.sync_latency,
         volumes: volume_metrics(&state, Timestamp::from_unix(manager.env.clock.unix_now())),
     }
 }

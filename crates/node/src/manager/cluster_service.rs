@@ -4,8 +4,9 @@
 use crate::storage::raft_store::{not_leader, propose_locally};
 use crate::storage::store_machine::encode_conflict;
 use bytes::Bytes;
+use control::alert_kind::one_line;
 use dispatcher::{LeaderReports, ReportError};
-use model::{ManagerStatus, NodeId, Role, Timestamp};
+use model::{DiskIncident, ManagerStatus, NodeId, Role, Timestamp};
 use raft::{Raft, RaftView, TokioRuntime};
 use rpc::proto::cluster as pb;
 use rpc::proto::cluster::cluster_server::Cluster;
@@ -47,12 +48,21 @@ impl ClusterService {
     ) -> Result<(), String> {
         loop {
             let state = self.store.current().await.map_err(|e| e.to_string())?;
-            let node = state.node(node_id).ok_or_else(|| format!("this node ({node_id}) is not part of this swarm"))?;
-            let mut node = model::Node::clone(node);
+            let before =
+                state.node(node_id).ok_or_else(|| format!("this node ({node_id}) is not part of this swarm"))?;
+            let mut node = model::Node::clone(before);
             if !change(&mut node)? {
                 return Ok(());
             }
             let mut tx = Transaction::new(Timestamp::from_unix(self.clock.unix_now()));
+            let raft_id = |node: &model::Node| node.manager.as_ref().map(|manager| manager.raft_id);
+            if let (Some(old), Some(cluster)) =
+                (raft_id(before).filter(|old| Some(*old) != raft_id(&node)), state.cluster())
+            {
+                let mut cluster = model::Cluster::clone(cluster);
+                cluster.retire_raft_id(old, node_id);
+                tx.update(cluster);
+            }
             tx.update(node);
             match self.store.propose(tx).await {
                 Ok(_) => return Ok(()),
@@ -76,8 +86,12 @@ impl ClusterService {
         }
     }
 
-    async fn join_group(&self, node_id: &NodeId, raft_id: u64, addr: &str) -> Result<Option<u64>, String> {
+    async fn join_group(&self, node_id: &NodeId, request: &pb::JoinRequest) -> Result<Option<u64>, String> {
+        let pb::JoinRequest { raft_id, ref addr, ref lost_state } = *request;
         let state = self.store.current().await.map_err(|e| e.to_string())?;
+        if is_replaced(&state, node_id, raft_id) {
+            return Err(format!("this node has replaced its Raft id {raft_id}, so its disk is an older copy"));
+        }
         let member = self.raft.view().nodes.get(&raft_id).map(|m| m.node_id.clone());
         if is_raft_id_taken(&state, member.as_deref(), node_id, raft_id) {
             return Err(format!("Raft id {raft_id} belongs or belonged to another node, and ids are never reused"));
@@ -85,6 +99,10 @@ impl ClusterService {
         self.set_manager(node_id, |node| {
             if node.spec.role != Role::Manager {
                 return Err(format!("this node ({}) is a worker, and only managers can join the Raft group", node.id));
+            }
+            if !lost_state.is_empty() && node.manager.as_ref().is_some_and(|known| known.raft_id != raft_id) {
+                let healed = DiskIncident::Healed { cause: one_line(lost_state) };
+                node.status.disk_incident = Some((healed, Timestamp::from_unix(self.clock.unix_now())));
             }
             let manager = Some(ManagerStatus { raft_id, addr: addr.to_owned() });
             let changed = node.manager != manager;
@@ -114,6 +132,13 @@ impl ClusterService {
         .await?;
         self.wait_for_group(|v| !v.nodes.contains_key(&raft_id)).await
     }
+}
+
+/// Returns whether the node once had this Raft ID, and has another now.
+fn is_replaced(state: &Snapshot, node_id: &NodeId, raft_id: u64) -> bool {
+    let retired = state.cluster().map_or(&[][..], |c| &c.security.certificates.retired_raft_ids);
+    let current = state.node(node_id).and_then(|node| node.manager.as_ref());
+    current.is_some_and(|current| current.raft_id != raft_id) && retired.contains(&(raft_id, node_id.clone()))
 }
 
 /// Returns whether a Raft ID belongs, or belonged, to another node. A member that reused an ID would be credited with
@@ -162,7 +187,7 @@ impl Cluster for ClusterService {
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
         use pb::join_response::Outcome;
         let peer = rpc::caller(&request)?;
-        let pb::JoinRequest { raft_id, addr } = request.into_inner();
+        let pb::JoinRequest { raft_id, ref addr, .. } = *request.get_ref();
         if raft_id == 0 || addr.parse::<SocketAddr>().is_err() {
             return Err(Status::invalid_argument(format!(
                 "cannot join as a manager: expected IP:PORT and a nonzero Raft ID, got `{addr}` and {raft_id}"
@@ -170,13 +195,15 @@ impl Cluster for ClusterService {
         }
         let outcome = match self.ensure_leader() {
             Err(other) => Outcome::NotLeader(other),
-            Ok(()) => match self.join_group(&peer.node_id, raft_id, &addr).await {
+            Ok(()) => match self.join_group(&peer.node_id, request.get_ref()).await {
                 Ok(Some(index)) => Outcome::Joined(pb::Joined { index }),
                 Ok(None) => Outcome::NotLeader(not_leader(self.raft.view().leader_member())),
                 Err(reason) => Outcome::Refused(reason),
             },
         };
-        Ok(Response::new(pb::JoinResponse { outcome: Some(outcome) }))
+        let replaced =
+            matches!(outcome, Outcome::Refused(_)) && is_replaced(&self.store.local(), &peer.node_id, raft_id);
+        Ok(Response::new(pb::JoinResponse { outcome: Some(outcome), replaced }))
     }
 
     async fn leave(&self, request: Request<pb::LeaveRequest>) -> Result<Response<pb::LeaveResponse>, Status> {

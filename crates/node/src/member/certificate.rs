@@ -17,6 +17,8 @@ use store::StoreClient;
 
 /// The delay between attempts to start the manager.
 pub(super) const START_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The interval at which a manager that has lost state looks for a quorum.
+const HEAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The certificate renewal state between two checks.
 pub(super) struct RenewalState {
@@ -60,7 +62,8 @@ impl Member {
             state.manager_is_missing = !self.try_start_manager().await;
         }
         let wait = self.check_certificate(session_info, state).await;
-        if state.manager_is_missing { wait.min(START_RETRY_DELAY) } else { wait }
+        let retry = if self.state_loss().is_some() { HEAL_RETRY_DELAY } else { START_RETRY_DELAY };
+        if state.manager_is_missing { wait.min(retry) } else { wait }
     }
 
     async fn check_certificate(self: &Arc<Self>, session_info: &SessionInfo, state: &mut RenewalState) -> Duration {
@@ -198,6 +201,7 @@ impl Member {
             }
             (Role::Manager, Role::Worker) => {
                 state.manager_is_missing = false;
+                *self.healing.lock() = Default::default();
                 self.waiting_for_space.store(false, std::sync::atomic::Ordering::Relaxed);
                 self.stop_manager().await;
                 // Remove the Raft log first, because it contains the swarm's secrets. As soon as `self.identity` has
@@ -231,6 +235,9 @@ impl Member {
     }
 
     async fn try_start_manager(self: &Arc<Self>) -> bool {
+        if !self.try_heal().await {
+            return false;
+        }
         let started = self.start_manager_if_space().await;
         if let Err(e) = &started {
             tracing::error!(error = %e, "failed to start the manager on this node; retrying");

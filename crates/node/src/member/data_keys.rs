@@ -61,7 +61,8 @@ impl Member {
     async fn check_data_keys(&self) -> Result<Duration, String> {
         let (store, now) = (self.keys.store(), self.context.env.clock.unix_now());
         let is_manager = self.identity().role == Role::Manager;
-        if self.has_leftover_log().await {
+        // A log that is not open cannot be re-encrypted, and its keys must stay.
+        if self.state_loss().is_some() || self.has_leftover_log().await {
             return Ok(MIN_CHECK_INTERVAL);
         }
         // Only managers use autolock. If a worker's keys are locked, it is a demoted manager and must unlock them.

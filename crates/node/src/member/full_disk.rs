@@ -16,18 +16,6 @@ impl Member {
         self.waiting_for_space.load(Ordering::Relaxed)
     }
 
-    /// Resolves when the running manager's Raft has stopped because the disk is full.
-    pub(super) async fn manager_ran_out_of_space(&self) {
-        if let Some((raft, mut views)) = self.manager().map(|manager| (manager.raft.clone(), manager.views.clone())) {
-            // The channel closes when Raft stops, so both results mean that it has stopped.
-            let _ = views.wait_for(|view| view.stopped.is_some()).await;
-            if raft.ran_out_of_space() {
-                return;
-            }
-        }
-        std::future::pending().await
-    }
-
     /// Stops the manager until there is space.
     pub(super) async fn suspend_manager(&self) {
         self.set_waiting_for_space(true);

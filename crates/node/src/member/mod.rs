@@ -5,6 +5,7 @@ mod certificate;
 mod clock;
 mod data_keys;
 mod full_disk;
+pub(crate) mod healing;
 pub(crate) mod host_facts;
 pub(crate) mod join;
 pub(crate) mod manager_link;
@@ -74,6 +75,8 @@ pub(crate) struct MemberParts {
     pub(crate) injected_bugs: InjectedBugs,
     /// Whether a manager on a full disk waits for space instead of failing to start. `init` and `join` fail.
     pub(crate) waits_for_space: bool,
+    /// The loss from which a manager must heal before it starts.
+    pub(crate) state_loss: Option<raft::StateLoss>,
 }
 
 /// A running member.
@@ -96,6 +99,7 @@ pub struct Member {
     manager: RwLock<Option<Arc<Manager>>>,
     /// Whether the manager is stopped because the disk is full.
     waiting_for_space: AtomicBool,
+    healing: parking_lot::Mutex<healing::Healing>,
     /// The duration of the last engine info call, or `None` if it failed.
     engine_latency: Mutex<Option<Duration>>,
     /// The time at which `gossip_liveness` first found each node missing from gossip.
@@ -144,6 +148,7 @@ impl Member {
             raft,
             injected_bugs,
             waits_for_space,
+            state_loss,
         } = parts;
         let is_manager = identity.role == Role::Manager;
         let (identity, _) = watch::channel(Some(Arc::new(identity)));
@@ -193,14 +198,16 @@ impl Member {
             agent_config,
             manager: RwLock::new(None),
             waiting_for_space: AtomicBool::new(false),
+            healing: Default::default(),
             engine_latency: Mutex::default(),
             missing_since: Mutex::default(),
             tasks: tasks.clone(),
         });
-        match is_manager {
-            true if waits_for_space => _ = member.start_manager_if_space().await?,
-            true => member.start_manager().await?,
-            false => {}
+        match state_loss {
+            _ if !is_manager => {}
+            Some(loss) => member.begin_healing(loss),
+            None if waits_for_space => _ = member.start_manager_if_space().await?,
+            None => member.start_manager().await?,
         }
         tasks.spawn("session updates", member.clone().follow_session());
         tasks.spawn("moved managers", member.clone().follow_moved_managers());
@@ -307,9 +314,10 @@ impl Member {
     }
 
     pub(crate) fn local_view(&self) -> LocalView {
+        let error = self.expiry_error().or_else(|| self.state_error());
         let membership = self.membership.borrow();
         LocalView {
-            state: match (self.expiry_error(), self.identity().role) {
+            state: match (error, self.identity().role) {
                 (Some(message), _) => LocalState::Error(message),
                 (None, Role::Manager) if self.is_waiting_for_space() => {
                     LocalState::Error(NotManager::DiskFull.to_string())
@@ -335,6 +343,8 @@ impl Member {
             if views.wait_for(|v| v.voters.contains(&v.raft_id)).await.is_ok() {
                 return;
             }
+            // The manager has stopped, and is about to be removed or replaced.
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 

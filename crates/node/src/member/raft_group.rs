@@ -47,7 +47,7 @@ impl Member {
             let joined = if view.role == raft::Role::Leader {
                 self.publish_own_addr(&manager, &mut has_moved).await
             } else {
-                self.join_via_any(&view).await
+                self.join_via_any(&manager.raft, &view).await
             };
             let wait = match joined {
                 Ok(()) => CONFIRM_INTERVAL,
@@ -62,7 +62,7 @@ impl Member {
 
     /// Sends the join request to the last known leader. If that fails, tries the other managers, which can report the
     /// current leader's address.
-    async fn join_via_any(&self, view: &raft::RaftView) -> Result<(), String> {
+    async fn join_via_any(&self, raft: &raft::Raft, view: &raft::RaftView) -> Result<(), String> {
         let me = self.membership.borrow().advertise_addr.to_string();
         let mut tried = compact::set([me]);
         let mut queue = VecDeque::from(self.manager_addrs());
@@ -74,7 +74,7 @@ impl Member {
             if !tried.insert(addr.clone()) {
                 continue;
             }
-            match self.join_via(&addr, view.raft_id).await {
+            match self.join_via(&addr, raft).await {
                 Ok(()) => return Ok(()),
                 Err(JoinFailure { reason, leader_addr }) => {
                     last = format!("{addr}: {reason}");
@@ -86,14 +86,18 @@ impl Member {
         Err(last)
     }
 
-    async fn join_via(&self, addr: &str, raft_id: u64) -> Result<(), JoinFailure> {
+    async fn join_via(&self, addr: &str, raft: &raft::Raft) -> Result<(), JoinFailure> {
         use rpc::proto::cluster::join_response::Outcome;
         let channel = self.channels.manager(addr).map_err(|e| e.to_string())?;
         let my_addr = self.membership.borrow().advertise_addr.to_string();
-        let request = rpc::proto::cluster::JoinRequest { raft_id, addr: my_addr };
+        let request =
+            rpc::proto::cluster::JoinRequest { raft_id: raft.raft_id(), addr: my_addr, lost_state: self.healed_loss() };
         let mut client = rpc::cluster_client(channel);
         let response = tokio::time::timeout(JOIN_GROUP_TIMEOUT, client.join(request)).await;
         let response = response.map_err(|_| "no answer in time".to_owned())?.map_err(|s| rpc::describe(&s))?;
+        if response.get_ref().replaced {
+            raft.record_state_loss(raft::StateLoss::Outdated { witness: None });
+        }
         match response.into_inner().outcome {
             Some(Outcome::Joined(_)) => Ok(()),
             Some(Outcome::NotLeader(n)) => Err(JoinFailure {
@@ -122,6 +126,11 @@ impl Member {
                  --force, which deletes its copy of the swarm's state"
                     .into(),
             ));
+        }
+        if let Some(text) = self.state_error().filter(|_| !force) {
+            return Err(SwarmError::Unavailable(format!(
+                "{text}. To delete its copy of the state anyway, use --force"
+            )));
         }
         if let Some(manager) = self.manager()
             && let Err(reason) = self.leave_group(&manager, force).await

@@ -3,6 +3,7 @@
 
 use super::certificate::{RenewalState, START_RETRY_DELAY};
 use super::{Member, seeds};
+use crate::manager::Manager;
 use crate::storage::state::KnownManager;
 use agent::SessionInfo;
 use control::gossip_keys;
@@ -16,7 +17,7 @@ impl Member {
         let mut session = self.session.clone();
         self.finish_demotion().await;
         let mut renewal = RenewalState::new(&self.identity(), &*self.context.env.rand);
-        renewal.manager_is_missing = self.is_waiting_for_space();
+        renewal.manager_is_missing = self.is_waiting_for_space() || self.state_loss().is_some();
         let mut applied_managers = Vec::new();
         loop {
             let mut session_info = session.borrow_and_update().clone();
@@ -31,16 +32,32 @@ impl Member {
             let wait = self.maintain_certificate(&session_info, &mut renewal).await;
             tokio::select! {
                 biased;
-                () = self.manager_ran_out_of_space() => {
-                    self.suspend_manager().await;
+                manager = self.manager_failed() => {
                     renewal.manager_is_missing = true;
-                    // The next start may succeed only to fail at the same write, such as a large snapshot.
-                    tokio::time::sleep(START_RETRY_DELAY).await;
+                    if let Some(loss) = manager.raft.state_loss() {
+                        self.stop_after_loss(&manager, loss).await;
+                    } else {
+                        self.suspend_manager().await;
+                        // The next start may succeed only to fail at the same write, such as a large snapshot.
+                        tokio::time::sleep(START_RETRY_DELAY).await;
+                    }
                 }
                 changed = session.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(wait) => {}
             }
         }
+    }
+
+    /// Resolves when the running manager's Raft has stopped, because the disk is full or has lost state.
+    async fn manager_failed(&self) -> Arc<Manager> {
+        if let Some(manager) = self.manager() {
+            // The channel closes when Raft stops, so both results mean that it has stopped.
+            let _ = manager.views.clone().wait_for(|view| view.stopped.is_some()).await;
+            if manager.can_recover() {
+                return manager;
+            }
+        }
+        std::future::pending().await
     }
 
     async fn update_membership(&self, session_info: &SessionInfo) {

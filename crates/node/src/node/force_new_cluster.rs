@@ -127,6 +127,10 @@ fn left_disk_unchanged(error: &OpenError) -> bool {
 /// Fails on a worker, which has no state to recover from. Also fails if a majority of the managers is alive, because no
 /// new cluster is needed then.
 async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
+    // A manager that has lost state would have healed if the others had a quorum.
+    if member.state_loss().is_some() {
+        return Ok(());
+    }
     let Some(manager) = member.manager() else {
         return Err(SwarmError::Invalid(
             "this node is not a manager, so it has no state to create a new cluster from: run this command on a surviving manager".into(),

@@ -46,6 +46,9 @@ impl Swarm for Node {
         if self.member().is_some_and(|member| member.is_waiting_for_space()) {
             return Err(NotManager::DiskFull);
         }
+        if let Some(text) = self.member().and_then(|member| member.state_error()) {
+            return Err(NotManager::Stopped(text));
+        }
         let not_manager = || match self.local_view().state {
             LocalState::Inactive => NotManager::NoSwarm,
             LocalState::Worker => NotManager::Worker,
@@ -77,10 +80,13 @@ impl Swarm for Node {
         let view = manager.raft.view();
         let ids: Vec<NodeId> = view.nodes.values().filter_map(|m| m.node_id.parse().ok()).collect();
         let liveness = member.gossip_liveness(ids.iter());
-        let me = &member.identity().node_id;
+        let (me, health) = (&member.identity().node_id, manager.raft.member_health());
         let managers = view.nodes.iter().filter_map(|(raft_id, m)| {
             let node: NodeId = m.node_id.parse().ok()?;
-            let reachability = if node == *me {
+            let health = health.get(raft_id).map(crate::leader::manager_health);
+            let reachability = if view.hung.contains(raft_id) {
+                Reachability::Unreachable
+            } else if node == *me {
                 Reachability::Reachable
             } else if view.role == raft::Role::Leader {
                 to_reachability(view.keeps_up(*raft_id, manager.raft.config().unreachable_after))
@@ -90,7 +96,8 @@ impl Swarm for Node {
                 let is_alive = liveness.get(&node).copied().flatten();
                 reachability_from_follower(is_alive, manager.client.is_lagging(*raft_id))
             };
-            let manager_view = ManagerView { addr: m.addr.clone(), voter: view.voters.contains(raft_id), reachability };
+            let manager_view =
+                ManagerView { addr: m.addr.clone(), voter: view.voters.contains(raft_id), reachability, health };
             Some((node, manager_view))
         });
         Some(RaftView {

@@ -241,8 +241,10 @@ impl ForceNewIntent {
         mut membership: Membership,
     ) -> Result<Membership, ForceNewError> {
         let store = Arc::new(Store::new());
+        let copy = context.raft_logs.inspect(&layout.raft()).await?;
+        let machine = StoreMachine::new(store.clone(), StoreBugs::default());
+        let last = OfflineStorage::new(copy, context.env.disk.clone(), layout.snapshots()).replay(&machine).await?;
         let raft = open_offline(layout, context).await?;
-        let last = raft.replay(&StoreMachine::new(store.clone(), StoreBugs::default())).await?;
         let addr = self.advertise_addr.to_string();
         let new_manager =
             NewManager { node_id: membership.node_id.clone(), raft_id: self.raft_id, addr, backup_time: None };

@@ -144,6 +144,13 @@ impl DiskKeys {
         unlock_key: Option<&model::UnlockKey>,
         now: Duration,
     ) -> Result<bool, KeyStoreError> {
+        // Files that were set aside include a key file, which the new unlock key would not protect.
+        if unlock_key.is_some()
+            && !self.matches_lock(unlock_key).await
+            && let Err(error) = self.plain_disk.remove_dir(&self.layout.set_aside()).await
+        {
+            tracing::warn!(%error, "failed to delete {}, which autolock does not protect", self.layout.set_aside().display());
+        }
         self.store.relock(unlock_key.map(to_lock), now).await
     }
 
@@ -179,7 +186,7 @@ impl DiskKeys {
         let skip = if is_manager { self.layout.raft_log() } else { self.layout.raft() };
         let mut expendable = raft::old_snapshots(self.disk.clone(), self.layout.snapshots()).await?;
         expendable.push(agent::saved_logs_directory(&self.layout.agent_state()));
-        let files = self.disk.reencrypt(&[skip, self.layout.images()], &expendable).await?;
+        let files = self.disk.reencrypt(&[skip, self.layout.images(), self.layout.set_aside()], &expendable).await?;
         if is_manager {
             let log = self.logs.open.lock().upgrade().ok_or(RetireError::NoManager)?;
             let raft = raft.ok_or(RetireError::NoManager)?;
@@ -215,6 +222,14 @@ impl RaftLogOpener for EncryptedLogs {
         let log = Arc::new(EncryptedLog::open(inner, self.keyring.clone(), dir).await?);
         *self.open.lock() = Arc::downgrade(&log);
         Ok(log)
+    }
+
+    async fn inspect(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
+        Ok(Arc::new(EncryptedLog::open(self.inner.inspect(dir).await?, self.keyring.clone(), dir).await?))
+    }
+
+    async fn move_dir(&self, from: &Path, to: &Path) -> std::io::Result<()> {
+        self.inner.move_dir(from, to).await
     }
 }
 

@@ -217,6 +217,7 @@ impl StoreClient for RaftStore {
         let started = Instant::now();
         let index = self.shared_read_index().await?;
         match self.raft.wait_applied(index, LEADER_TIMEOUT).await {
+            Ok(()) if self.raft.state_loss().is_some() || self.raft.differs_from_leader() => Err(ReadError::NotManager),
             Ok(()) => Ok(self.store.snapshot()),
             Err(raft::WaitError::Timeout { .. }) => Err(ReadError::NoLeader { waited: started.elapsed() }),
             Err(raft::WaitError::Stopped(_)) => Err(ReadError::NotManager),

@@ -150,6 +150,11 @@ impl Layout {
     pub(crate) fn snapshots(&self) -> PathBuf {
         self.raft().join("snapshots")
     }
+    /// The directory for the logs and snapshots that a manager has given up.
+    pub(crate) fn set_aside(&self) -> PathBuf {
+        self.raft().join("set-aside")
+    }
+
     /// The file that records an unfinished `init --force-new-cluster`, so that the daemon can complete it after a
     /// crash.
     pub(crate) fn force_new(&self) -> PathBuf {
@@ -297,6 +302,11 @@ impl Membership {
             .filter(|_| !listen.ip().is_unspecified() && addr::interface_of(listen.ip(), interfaces).is_none())
             .unwrap_or(listen);
         next
+    }
+
+    /// Returns the known managers other than this node.
+    pub(crate) fn other_managers(&self) -> impl Iterator<Item = &KnownManager> {
+        self.managers.iter().filter(|known| known.node_id != self.node_id)
     }
 
     /// Changes the address of a known manager. Does nothing for another node.

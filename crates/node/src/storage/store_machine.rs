@@ -52,6 +52,10 @@ impl StateMachine for StoreMachine {
         self.store.restore(bytes).map_err(|e| e.to_string())
     }
 
+    fn digest_at(&self, index: u64) -> Option<u64> {
+        self.store.checkpoint(index).map(|checkpoint| checkpoint.digest)
+    }
+
     fn old_snapshots_kept(&self) -> usize {
         let configured = self.store.snapshot().cluster().map_or(0, |c| c.spec.raft.keep_old_snapshots);
         // Cap the setting, so that a corrupt value cannot fill the disk with snapshots.
