@@ -59,7 +59,7 @@ pub trait ManagerConnector: Send + Sync + 'static {
         Vec::new()
     }
     /// Resolves when the last channel still works but should be replaced, because its certificate is about to become
-    /// invalid. The agent then immediately opens a session on a new channel.
+    /// invalid or a better manager is available. The agent then immediately opens a session on a new channel.
     async fn outdated(&self) {
         std::future::pending().await
     }

@@ -62,7 +62,7 @@ enum SessionEnd {
     InvalidUpdate(#[from] crate::assignment::InvalidUpdate),
     #[error("the manager is behind: it sent outdated task assignments; trying the next manager")]
     Behind,
-    #[error("reconnecting because the node's certificate was renewed")]
+    #[error("reconnecting to use a renewed certificate, or this node's own manager")]
     Outdated,
     #[error(
         "the container engine has not responded for a minute: until it does, this node has no session with the managers and is marked down; is the engine running?"

@@ -122,6 +122,14 @@ impl LeaderReports {
         })
     }
 
+    /// Records that the previous leader's machine does not answer, and when its last Raft message arrived.
+    pub fn record_lost_leader(&self, node: NodeId, silent_since: Instant) {
+        if let Some(leader_state) = &*self.leader_state.lock() {
+            leader_state.sessions.lock().lost_leader = Some((node, silent_since));
+            leader_state.session_reported.notify_one();
+        }
+    }
+
     /// Records session reports. Returns the number rejected, and the nodes whose description must be resent.
     fn record(&self, leader_state: &LeaderState, request: &ReportRequest) -> (u32, Vec<String>) {
         let snapshot = leader_state.store.local();
@@ -265,6 +273,7 @@ impl LeaderReports {
                     "this manager was stalled; extending the nodes' heartbeat deadlines by the duration of the stall"
                 );
                 leader_since += overslept;
+                leader_state.sessions.lock().lost_leader = None;
                 leader_state.sessions.lock().extend_deadlines(&leader_state.store.local(), overslept);
             }
             // After a long stall, the agents have given up their connections and gossip suspects every node, so the

@@ -15,6 +15,7 @@
 //! | [`rules::already_down`] | The node is down | No change |
 //! | [`rules::goodbye`] | A ready node has closed its session gracefully | Disconnected |
 //! | [`rules::first_session`] | The node has never had a session | Down after 30 s, or more in a large swarm |
+//! | [`rules::lost_leader`] | The previous leader's machine is gone | Down 3 units after its last Raft message |
 //! | [`rules::new_leader`] | The leader has led for less than 3 units | No change until then |
 //! | [`timeouts::stopped`] | The daemon has stopped gracefully | Down after 6 units |
 //! | [`timeouts::crashed`] | A worker's daemon has died | Down after 1.75 units |
@@ -138,6 +139,7 @@ fn decide(evidence: &NodeEvidence<'_>, swarm: &SwarmConditions, inputs: Liveness
         .or_else(|| rules::already_down(evidence, inputs.injected_bugs))
         .or_else(|| rules::goodbye(evidence))
         .or_else(|| rules::first_session(evidence, inputs))
+        .or_else(|| rules::lost_leader(evidence, scale.unit, inputs))
         .or_else(|| rules::new_leader(scale.unit, inputs))
         .unwrap_or_else(|| rules::down_after(evidence, timeout(evidence, scale), inputs.now));
     rules::wait_in_mass_failure(decision, evidence, swarm, inputs.now)

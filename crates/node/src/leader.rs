@@ -31,6 +31,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for a new leader's first confirmation by a majority.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the previous leader's machine may take to accept or refuse a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// After a longer election, the network or the hosts are in trouble, and the previous leader's silence proves nothing.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// The components that a leader uses.
 pub(crate) struct LeaderParts {
     pub(crate) raft: Raft<TokioRuntime>,
@@ -121,12 +126,31 @@ async fn lead(leader: &LeaderParts, term: u64) {
         restart_on_panic("autoscaling", || leader.control.run(autoscaling())),
         restart_on_panic("restore drills", || leader.control.run(drills())),
         leader.reports.lead(store.clone(), leader.suspects.clone(), leader.unresponsive.clone()),
+        probe_previous_leader(leader),
         reconcile_group(leader, &store, term),
         restart_on_panic("leader tasks", duties),
         restart_on_panic("certificates", || acme::run(&*store, env)),
         restart_on_panic("proxy probes", || leader.control.run(probes())),
         restart_on_panic("DNS failover", || leader.control.run(dns())),
     );
+}
+
+/// Tells failure detection if the previous leader's machine is gone. Its kernel would accept or refuse a connection even
+/// if the daemon were starved of CPU, paused or restarting.
+async fn probe_previous_leader(leader: &LeaderParts) {
+    let Some((member, silence)) = leader.raft.previous_leader().filter(|(_, silence)| *silence < ELECTION_TIME_MAX)
+    else {
+        return;
+    };
+    let (Ok(node), Ok(addr)) = (member.node_id.parse(), member.addr.parse()) else { return };
+    let silent_since = tokio::time::Instant::now() - silence;
+    let is_gone = match tokio::time::timeout(PROBE_TIMEOUT, leader.env.net.connect(addr)).await {
+        Ok(connected) => connected.is_err_and(|error| error.kind() == std::io::ErrorKind::HostUnreachable),
+        Err(_elapsed) => true,
+    };
+    if is_gone {
+        leader.reports.record_lost_leader(node, silent_since);
+    }
 }
 
 async fn send_alerts(store: Arc<LeaderStore>, raft: Raft<TokioRuntime>, load: control::load::SharedLoad, env: Env) {

@@ -409,7 +409,13 @@ impl LeaderClient for ManagerClient {
         let mut client = cluster_client(&self.channels, &member).ok_or_else(|| {
             unavailable(format!("the leader's address `{}` or node ID `{}` is invalid", member.addr, member.node_id))
         })?;
-        let response = tokio::time::timeout(REPORT_TIMEOUT, client.report(request)).await;
+        // A leader that has lost power never answers, and its successor needs the heartbeats at once.
+        let mut views = self.views.clone();
+        let response = tokio::select! {
+            biased;
+            response = tokio::time::timeout(REPORT_TIMEOUT, client.report(request)) => response,
+            _ = views.wait_for(|now| now.leader != view.leader) => return Err(unavailable("the leader changed".into())),
+        };
         match response {
             Err(_) => Err(unavailable(format!("the leader at {} did not answer in time", member.addr))),
             Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {

@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::adaptive_clock::AdaptiveInstant;
 use crate::check_quorum::CheckQuorum;
 use crate::config::RaftConfig;
 use crate::disk_full::DiskFull;
@@ -49,6 +50,8 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     pub(crate) clock: Arc<ClockHandle>,
     pub(crate) check_quorum: Arc<CheckQuorum>,
     pub(crate) checks: Arc<PeerChecks>,
+    /// The Raft ID of the last leader that sent an append, and the time of that append.
+    last_leader: Arc<Mutex<Option<(u64, AdaptiveInstant)>>>,
     proposals: Arc<ProposalQueue<RT>>,
     /// Lets background tasks detect that the last handle was dropped.
     handles: Arc<()>,
@@ -95,6 +98,7 @@ impl<RT: AsyncRuntime> Clone for Raft<RT> {
             clock: self.clock.clone(),
             check_quorum: self.check_quorum.clone(),
             checks: self.checks.clone(),
+            last_leader: self.last_leader.clone(),
             proposals: self.proposals.clone(),
             handles: self.handles.clone(),
             disk_full: self.disk_full.clone(),
@@ -173,6 +177,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             clock,
             check_quorum,
             checks,
+            last_leader: Arc::default(),
             handles: Arc::default(),
             disk_full,
             stream_ends: Default::default(),
@@ -219,6 +224,13 @@ impl<RT: AsyncRuntime> Raft<RT> {
         let differing: Vec<u64> =
             self.checks.peers.lock().iter().filter(|(_, peer)| peer.differs).map(|(id, _)| *id).collect();
         differing.into_iter().any(|id| Some(id) == leader())
+    }
+
+    /// Returns the last other leader that this member has heard from, and for how long it has been silent. Time in which
+    /// this process was stalled does not count.
+    pub fn previous_leader(&self) -> Option<(Member, Duration)> {
+        let (id, at) = (*self.last_leader.lock())?;
+        Some((self.view().nodes.remove(&id)?, self.clock.now().running_since(&at)))
     }
 
     /// Returns this member's settings.
@@ -470,6 +482,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// Records an append from a leader, and checks that this member may process it.
     pub(crate) fn admit_append(&self, append: &AppendEntriesRequest<TypeConfig<RT>>) -> Result<(), PeerError> {
         self.clock.on_leader_message(append.vote.leader_id.term);
+        *self.last_leader.lock() = Some((append.vote.leader_id.voted_for, self.clock.now()));
         let entries = append.entries.iter().map(|entry| entry.log_id);
         self.check_leader_log(append.vote, &mut entries.chain(append.prev_log_id).chain(append.leader_commit))
     }

@@ -25,7 +25,11 @@ const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// The sessions reported to the current leader. This is kept only in memory, because a new leader receives fresh
 /// reports.
 #[derive(Debug, Clone, Default)]
-pub struct SessionRecords(BTreeMap<NodeId, SessionRecord>);
+pub struct SessionRecords {
+    by_node: BTreeMap<NodeId, SessionRecord>,
+    /// The previous leader and the time of its last Raft message, if its machine no longer answers.
+    pub lost_leader: Option<(NodeId, Instant)>,
+}
 
 /// The leader's record of one node's session.
 #[derive(Debug, Clone, PartialEq)]
@@ -93,7 +97,7 @@ impl SessionRecords {
         now: Instant,
     ) -> bool {
         let last = now.checked_sub(Duration::from_millis(report.silent_ms)).unwrap_or(now);
-        let session = self.0.entry(node.clone()).or_insert_with(|| SessionRecord {
+        let session = self.by_node.entry(node.clone()).or_insert_with(|| SessionRecord {
             last_heartbeat: last,
             closed: report.closed,
             aborted: report.aborted,
@@ -139,7 +143,7 @@ impl SessionRecords {
     /// Records that a manager misses the heartbeats of a node that has a session with it. This has no effect if the
     /// node has recently sent a heartbeat to another manager.
     pub fn record_overdue(&mut self, node: &NodeId, now: Instant) {
-        if let Some(session) = self.0.get_mut(node)
+        if let Some(session) = self.by_node.get_mut(node)
             && session.silence(now) >= overdue_after(DEFAULT_PERIOD)
         {
             session.overdue_at = Some(now);
@@ -150,7 +154,7 @@ impl SessionRecords {
     /// host is cloned while it is a member. Cloned managers are not detected, because a manager's address is read from
     /// the store and not from its connection.
     pub fn detect_clone(&mut self, node: &NodeId, now: Instant) -> Option<[String; 2]> {
-        let session = self.0.get_mut(node)?;
+        let session = self.by_node.get_mut(node)?;
         let is_cloned = session.address_changes.count >= CLONE_ADDRESS_CHANGES
             && is_within(session.address_changes.last, CLONE_CHANGE_WINDOW, now);
         if !is_cloned || is_within(session.address_changes.warned_at, CLONE_WARNING_INTERVAL, now) {
@@ -162,14 +166,14 @@ impl SessionRecords {
 
     /// Returns the record of one node's session.
     pub fn get(&self, node: &NodeId) -> Option<&SessionRecord> {
-        self.0.get(node)
+        self.by_node.get(node)
     }
 
     /// Moves the nodes' last heartbeats forward by `silence`, at most to now. [`Duration::MAX`] sets them to now. Nodes
     /// that are down are skipped. Otherwise they would appear to have sent a heartbeat, and would be marked ready.
     pub fn extend_deadlines(&mut self, snapshot: &Snapshot, silence: Duration) {
         let now = Instant::now();
-        for (id, session) in &mut self.0 {
+        for (id, session) in &mut self.by_node {
             if snapshot.node(id).is_some_and(|node| node.status.state != NodeState::Down) {
                 session.last_heartbeat = session.last_heartbeat.checked_add(silence).map_or(now, |at| at.min(now));
                 (session.aborted, session.overdue_at) = (false, None);
@@ -179,19 +183,19 @@ impl SessionRecords {
 
     /// Records since when gossip suspects each node.
     pub fn track_suspects(&mut self, suspects: &BTreeSet<NodeId>, now: Instant) {
-        for (id, session) in &mut self.0 {
+        for (id, session) in &mut self.by_node {
             session.suspicion.track(suspects.contains(id), now);
         }
     }
 
     /// Drops the records of nodes that are no longer members.
     pub fn retain_members(&mut self, snapshot: &Snapshot) {
-        self.0.retain(|id, _| snapshot.node(id).is_some());
+        self.by_node.retain(|id, _| snapshot.node(id).is_some());
     }
 
     /// Returns the sessions that have not ended with a goodbye.
     pub(super) fn without_goodbye(&self) -> impl Iterator<Item = (&NodeId, &SessionRecord)> {
-        self.0.iter().filter(|(_, session)| !session.closed)
+        self.by_node.iter().filter(|(_, session)| !session.closed)
     }
 }
 

@@ -76,6 +76,22 @@ pub(super) fn first_session(evidence: &NodeEvidence<'_>, inputs: LivenessInputs<
     })
 }
 
+/// The previous leader needs no time to find the new one if Raft, gossip and TCP all show that its machine is gone. Its
+/// Raft messages count as its heartbeats.
+pub(super) fn lost_leader(
+    evidence: &NodeEvidence<'_>,
+    unit: Duration,
+    inputs: LivenessInputs<'_>,
+) -> Option<NodeDecision> {
+    let (_, since) = inputs.sessions.lost_leader.as_ref().filter(|(id, _)| *id == evidence.node.id)?;
+    let applies = evidence.is_suspected && !evidence.has_heartbeat() && evidence.node.status.state == NodeState::Ready;
+    let deadline = *since + unit * GRACE_PERIODS;
+    applies.then(|| match inputs.now.checked_duration_since(deadline) {
+        Some(expired_for) => NodeDecision::Down { expired_for, reason: HEARTBEAT_FAILURE },
+        None => NodeDecision::Wait(Some(deadline)),
+    })
+}
+
 /// Until it has had time to hear from all nodes, a new leader cannot distinguish one failure from a mass failure.
 pub(super) fn new_leader(unit: Duration, inputs: LivenessInputs<'_>) -> Option<NodeDecision> {
     is_leader_new(inputs, unit).then(|| NodeDecision::Wait(Some(inputs.leader_since + unit * GRACE_PERIODS)))
@@ -195,6 +211,21 @@ mod tests {
         for n in 0..3 {
             assert_eq!(live_session(&swarm.evidence(n), ms(1000), ms(1000), swarm.now), None, "node {n}");
         }
+    }
+
+    #[test]
+    fn lost_leader_is_down_after_three_periods_only_if_all_signs_agree() {
+        let mut swarm = Swarm::new(3);
+        let id = swarm.evidence(0).node.id.clone();
+        let decide = |swarm: &Swarm| lost_leader(&swarm.evidence(0), ms(1000), swarm.inputs());
+        swarm.sessions.lost_leader = Some((id.clone(), swarm.now - ms(2900)));
+        assert_eq!(decide(&swarm), None, "gossip still hears it");
+        swarm.suspects.insert(id);
+        assert_eq!(decide(&swarm), Some(wait(&swarm, 100)));
+        swarm.now += ms(100);
+        assert_eq!(decide(&swarm), Some(down(0, HEARTBEAT_FAILURE)));
+        swarm.heartbeats(0..1, 0);
+        assert_eq!(decide(&swarm), None);
     }
 
     #[test]

@@ -16,11 +16,12 @@ use model::{
 use network::linux::IngressNet;
 use parking_lot::Mutex;
 use rpc::Channels;
-use seams::{BoxStream, DedicatedRuntime, Env, RandExt as _};
+use seams::{Backoff, BoxStream, DedicatedRuntime, Env, RandExt as _};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use store::StoreClient;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -29,6 +30,8 @@ use tonic::transport::Channel;
 /// manager is left.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
+/// The delay before the agent of a manager returns to its own manager. It grows while such returns fail.
+const RETURN_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(60) };
 /// The longest sleep while waiting for a wall-clock deadline. The deadline is rechecked this often because the clock
 /// may be adjusted during the wait.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,6 +68,10 @@ pub(crate) struct ManagerLink {
     used: Mutex<Option<Arc<Identity>>>,
     failed: Mutex<BTreeMap<SocketAddr, Instant>>,
     current: Mutex<Option<SocketAddr>>,
+    own_store: Mutex<Option<Weak<dyn StoreClient>>>,
+    own_store_changed: tokio::sync::Notify,
+    /// The number of returns to this node's own manager since one led to a session.
+    returns: Mutex<u32>,
 }
 
 // === impl ManagerLink ===
@@ -90,6 +97,9 @@ impl ManagerLink {
             used: Mutex::default(),
             failed: Mutex::default(),
             current: Mutex::default(),
+            own_store: Mutex::default(),
+            own_store_changed: Default::default(),
+            returns: Mutex::default(),
         }
     }
 
@@ -101,6 +111,36 @@ impl ManagerLink {
     /// Runs volume and image transfers on a separate async runtime, so that their encryption does not delay heartbeats.
     pub(crate) fn with_transfer_runtime(self, transfers: DedicatedRuntime) -> ManagerLink {
         ManagerLink { transfers, ..self }
+    }
+
+    /// Announces that this node has started a manager.
+    pub(crate) fn set_own_store(&self, store: Weak<dyn StoreClient>) {
+        *self.own_store.lock() = Some(store);
+        self.own_store_changed.notify_one();
+    }
+
+    fn uses_own_manager(&self) -> bool {
+        *self.current.lock() == Some(self.membership.borrow().advertise_addr)
+    }
+
+    /// Resolves when the session is with another manager, although this node's own works. The loss of that manager would
+    /// otherwise silence two nodes, which in a swarm of three looks like a mass failure.
+    async fn own_manager_is_ready(&self) {
+        loop {
+            let delay = RETURN_BACKOFF.delay(*self.returns.lock() + 1);
+            tokio::time::sleep(delay).await;
+            let store = self.own_store.lock().as_ref().and_then(Weak::upgrade);
+            let Some(store) = store.filter(|_| !self.uses_own_manager()) else {
+                self.own_store_changed.notified().await;
+                continue;
+            };
+            let me = self.membership.borrow().advertise_addr;
+            if store.current().await.is_ok() && self.membership.borrow().managers.iter().any(|known| known.addr == me) {
+                self.failed.lock().remove(&me);
+                *self.returns.lock() += 1;
+                return;
+            }
+        }
     }
 
     fn is_manager(&self) -> bool {
@@ -195,10 +235,26 @@ impl ManagerConnector for ManagerLink {
         self.transfers.run(async move { rpc::volume_data::connect(&channels, &channel).await }).await
     }
 
+    fn on_session_info(&self, _info: &agent::SessionInfo) {
+        if self.uses_own_manager() {
+            *self.returns.lock() = 0;
+        }
+    }
+
+    async fn outdated(&self) {
+        tokio::select! {
+            biased;
+            () = self.certificate_is_outdated() => {}
+            () = self.own_manager_is_ready() => {}
+        }
+    }
+}
+
+impl ManagerLink {
     /// Resolves when the session should reconnect to use the node's new certificate. If the issuer has changed, it
     /// resolves immediately, because the old root CA will soon be untrusted. After an ordinary renewal, it resolves
     /// shortly before the old certificate expires, with jitter so that nodes do not all reconnect together.
-    async fn outdated(&self) {
+    async fn certificate_is_outdated(&self) {
         let Some(used) = self.used.lock().clone() else { return std::future::pending().await };
         let margin = used.expiry() / 20;
         let early = margin + Duration::from_secs(self.env.rand.below(margin.as_secs()));

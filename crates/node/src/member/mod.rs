@@ -57,6 +57,8 @@ const METADATA_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a node must be missing from gossip before a follower reports it as unreachable. This gives a new node time
 /// to appear.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+/// How long a stopping follower waits for the leader to record that it is stopping.
+const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the member's background tasks may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -95,6 +97,7 @@ pub struct Member {
     gossip_members: watch::Sender<BTreeSet<NodeId>>,
     agent: Mutex<Option<Agent>>,
     agent_config: AgentConfig,
+    link: Arc<ManagerLink>,
     session: watch::Receiver<SessionInfo>,
     manager: RwLock<Option<Arc<Manager>>>,
     /// Whether the manager is stopped because the disk is full.
@@ -180,7 +183,8 @@ impl Member {
             ..AgentConfig::new(membership.borrow().node_id.clone(), layout.agent_state())
         };
         let (engine, networks, env) = (context.engine.clone(), context.networks.clone(), context.env.clone());
-        let agent = Agent::start(agent_config.clone(), env, engine, Arc::new(link), networks, tasks).await?;
+        let link = Arc::new(link);
+        let agent = Agent::start(agent_config.clone(), env, engine, link.clone(), networks, tasks).await?;
         let member = Arc::new(Member {
             context,
             keys,
@@ -196,6 +200,7 @@ impl Member {
             session: agent.session(),
             agent: Mutex::new(Some(agent)),
             agent_config,
+            link,
             manager: RwLock::new(None),
             waiting_for_space: AtomicBool::new(false),
             healing: Default::default(),
@@ -379,6 +384,7 @@ impl Member {
         };
         let manager = Manager::start(parts, &self.tasks).await?;
         *self.manager.write().unwrap_or_else(PoisonError::into_inner) = Some(manager.clone());
+        self.link.set_own_store(Arc::downgrade(&manager.client) as _);
         manager.tasks().spawn_graceful("autolock", self.clone().follow_autolock(manager.clone()));
         manager.tasks().spawn("missing managers", self.clone().track_missing_managers(manager.clone()));
         let member = self.clone();
@@ -485,15 +491,31 @@ impl Member {
         agent::remove_everything(&self.agent_config, &self.context.env, &*self.context.engine).await
     }
 
-    /// Stops the member. Leadership is transferred, and containers keep running.
-    pub(crate) async fn stop(&self) {
-        self.stop_manager().await;
+    async fn stop_agent(&self) {
         let agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(agent) = agent
             && !agent.stop(STOP_TIMEOUT).await
         {
             tracing::warn!("this node's agent did not stop in time; continuing without waiting for it");
         }
+    }
+
+    /// Stops the member. Leadership is transferred, and containers keep running.
+    pub(crate) async fn stop(&self) {
+        // A follower forwards its own agent's goodbye, without which the restart would look like a power cut. A new
+        // leader gives the previous one enough time anyway.
+        let follower =
+            self.manager().filter(|manager| manager.raft.leading_term().is_none() && self.session.borrow().connected);
+        if let Some(manager) = follower {
+            self.stop_agent().await;
+            let (id, mut views) = (self.membership().node_id, manager.views.clone());
+            let is_ready =
+                || manager.client.local().node(&id).is_some_and(|node| node.status.state == NodeState::Ready);
+            let recorded = views.wait_for(|view| view.leader.is_none() || !is_ready());
+            drop(tokio::time::timeout(GOODBYE_TIMEOUT, recorded).await);
+        }
+        self.stop_manager().await;
+        self.stop_agent().await;
         self.gossip.stop().await;
         if !self.tasks.shutdown(STOP_TIMEOUT).await {
             tracing::warn!(
