@@ -35,6 +35,11 @@ pub trait ManagerConnector: Send + Sync + 'static {
     fn addr(&self) -> String {
         String::new()
     }
+    /// Returns this daemon's claim to its node ID.
+    fn claim(&self) -> model::IdentityClaim {
+        model::IdentityClaim::default()
+    }
+
     /// Probes the connectivity to other nodes and listens for their probes, for a few seconds. Returns `None` if
     /// probing is unsupported.
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {

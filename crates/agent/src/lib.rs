@@ -326,8 +326,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     }
     let mut first_error = None;
     let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);
-    let mut containers = engine.list(&names::node_label_filter(&config.node_id)).await?;
-    containers.retain(|c| !names::has_copied_labels(&c.name, &c.labels));
+    let containers = task_containers(&config.node_id, engine).await?;
     // Stop all containers concurrently, so that this takes only one grace period.
     let removed = futures::future::join_all(containers.iter().map(|c| stop_and_remove(engine, c, &removals))).await;
     for (container, removed) in containers.iter().zip(removed) {
@@ -371,4 +370,20 @@ async fn stop_and_remove(
     // The semaphore is never closed.
     let _permit = removals.acquire().await;
     engine.remove(&container.id).await
+}
+
+/// Stops the containers of a node whose agent is not running. The containers and their data stay.
+///
+/// # Errors
+/// Returns the engine's first error.
+pub async fn stop_containers(node: &NodeId, engine: &dyn Engine) -> Result<(), EngineError> {
+    let containers = task_containers(node, engine).await?;
+    let stops = containers.iter().map(|container| engine.stop(&container.id, model::limits::STOP_GRACE_PERIOD_DEFAULT));
+    futures::future::join_all(stops).await.into_iter().collect()
+}
+
+async fn task_containers(node: &NodeId, engine: &dyn Engine) -> Result<Vec<ContainerSummary>, EngineError> {
+    let mut containers = engine.list(&names::node_label_filter(node)).await?;
+    containers.retain(|c| !names::has_copied_labels(&c.name, &c.labels));
+    Ok(containers)
 }

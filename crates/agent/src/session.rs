@@ -180,7 +180,11 @@ impl Session {
             }
             self.description.lock().clone_from(&description);
             // The channel is new, so it has capacity.
-            let first = proto::SessionRequest { addr: self.context.connector.addr(), ..describe_request(&description) };
+            let first = proto::SessionRequest {
+                addr: self.context.connector.addr(),
+                claim: model::persisted::encode(&self.context.connector.claim()).unwrap_or_default(),
+                ..describe_request(&description)
+            };
             let _ = requests.try_send(first);
             let mut client = client(&channel);
             let opened = timeout(RPC_TIMEOUT, client.session(ReceiverStream::new(request_rx))).await;

@@ -121,6 +121,11 @@ impl Dispatcher {
         Dispatcher { shared: Arc::new(shared) }
     }
 
+    /// Describes the daemon that has a session here under a node's ID.
+    pub fn instance(&self, node: &NodeId) -> Option<rpc::proto::cluster::Instance> {
+        self.shared.sessions.lock().instance(node, Instant::now())
+    }
+
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
@@ -334,20 +339,26 @@ impl Shared {
         let first = tokio::time::timeout(DESCRIPTION_TIMEOUT, requests.message()).await;
         let first = first
             .map_err(|_| Status::deadline_exceeded("the manager timed out waiting for the node to register"))??;
-        let SessionRequest { body, addr: advertised } = first.unwrap_or_default();
+        let SessionRequest { body, addr: advertised, claim } = first.unwrap_or_default();
         let Some(Body::Description(bytes)) = body else {
             return Err(Status::invalid_argument("protocol error: the node connected without sending host details"));
         };
         let description = decode_description(&bytes, &self.store.local())?;
         let id = self.rand.id25();
         let node = caller.node;
-        let addr = node_address(&self.store.local(), &node, caller.addr, &advertised);
+        let addr = node_address(&self.store.local(), &node, caller.addr.clone(), &advertised);
         crate::data_path_address::check_unique(&self.store.local(), &node, &addr, &description)?;
         let ended = self.sessions.lock().open(&node, id.clone(), addr, description, Instant::now());
         let ended = ended.map_err(|e| match e {
             OpenSessionError::RateLimited(_) => Status::resource_exhausted(e.to_string()),
             OpenSessionError::CutOff => Status::unavailable(e.to_string()),
         })?;
+        self.sessions.lock().set_claimant(
+            &node,
+            &id,
+            model::persisted::decode(&claim).unwrap_or_default(),
+            caller.addr,
+        );
         self.sessions_changed.notify_one();
         let mut disconnect = None;
         let outcome = self.run_session(&node, &id, &mut requests, sender, &ended, &mut disconnect).await;

@@ -3,8 +3,8 @@
 
 use crate::{MAX_REGISTRATIONS, REGISTRATION_WINDOW};
 use compact::Collect;
-use model::{NodeDescription, NodeId};
-use rpc::proto::cluster::SessionReport;
+use model::{IdentityClaim, NodeDescription, NodeId};
+use rpc::proto::cluster::{Instance, SessionReport};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -40,6 +40,8 @@ struct Session {
     reported_heartbeat: Option<Instant>,
     description_reported: bool,
     ended: CancellationToken,
+    /// The daemon's claim to the node ID, and the source address of its connection.
+    claimant: (IdentityClaim, String),
 }
 
 /// The way in which the agent's side ended a session.
@@ -110,11 +112,29 @@ impl Sessions {
             reported_heartbeat,
             description_reported,
             ended: ended.clone(),
+            claimant: Default::default(),
         };
         if let Some(older) = self.by_node.insert(node.clone(), session) {
             older.ended.cancel();
         }
         Ok(ended)
+    }
+
+    /// Records which daemon has opened a session.
+    pub(crate) fn set_claimant(&mut self, node: &NodeId, id: &str, claim: IdentityClaim, source: String) {
+        if let Some(session) = self.current(node, id) {
+            session.claimant = (claim, source);
+        }
+    }
+
+    /// Describes the daemon that has the node's session.
+    pub(crate) fn instance(&self, node: &NodeId, now: Instant) -> Option<Instance> {
+        let Session { claimant: (claim, addr), last, .. } = self.by_node.get(node)?;
+        Some(Instance {
+            claim: model::persisted::encode(claim).ok()?,
+            addr: addr.clone(),
+            silent_ms: ms(now.saturating_duration_since(*last)),
+        })
     }
 
     /// Records a heartbeat. Returns `false` if this is not the node's current session.

@@ -148,6 +148,8 @@ pub fn restore<'a>(
             advertise_interface: None,
             interface_addr: None,
             former_addr: None,
+            host: Default::default(),
+            former_managers: Vec::new(),
             managers: Vec::new(),
             gossip_keys: Vec::new(),
             raft_ticks: Default::default(),

@@ -3,6 +3,7 @@
 pub(crate) mod accept_removed;
 pub(crate) mod cluster_service;
 pub(crate) mod compaction;
+mod instances;
 mod usage;
 
 use crate::context::{RaftLogOpener, StoreBugs};
@@ -80,6 +81,8 @@ pub(crate) struct Manager {
 pub(crate) struct ManagerParts {
     pub(crate) node_id: NodeId,
     pub(crate) raft_id: u64,
+    /// Describes this daemon to a node that looks for its original.
+    pub(crate) own_instance: Box<dyn Fn() -> pb::Instance + Send + Sync>,
     pub(crate) layout: Layout,
     pub(crate) listen_addr: SocketAddr,
     pub(crate) advertise_addr: SocketAddr,
@@ -263,7 +266,13 @@ impl Manager {
             workers: parts.threads.workers,
             transfers: parts.threads.transfers,
         };
-        rpc::serve(listener, serve, manager.routes(dispatcher, volumes.data.clone(), usage), tasks);
+        let instances = instances::InstanceFinder {
+            own_id: parts.node_id.clone(),
+            own_instance: parts.own_instance,
+            dispatcher: dispatcher.clone(),
+            channels: parts.channels.clone(),
+        };
+        rpc::serve(listener, serve, manager.routes(dispatcher, instances, volumes.data.clone(), usage), tasks);
         tasks.spawn("connections", stay_connected(parts.channels.clone(), manager.views.clone()));
         tasks.spawn("members", publish_gossip_members(manager.client.clone(), parts.members));
         tasks.spawn(
@@ -301,8 +310,15 @@ impl Manager {
         Ok(manager)
     }
 
-    fn routes(&self, dispatcher: Dispatcher, data: DataRelay, usage: UsageService) -> tonic::service::Routes {
+    fn routes(
+        &self,
+        dispatcher: Dispatcher,
+        instances: instances::InstanceFinder,
+        data: DataRelay,
+        usage: UsageService,
+    ) -> tonic::service::Routes {
         let cluster = ClusterService {
+            instances,
             raft: self.raft.clone(),
             views: self.views.clone(),
             store: self.client.clone(),

@@ -2,6 +2,7 @@
 //! same code runs in a daemon and in the simulation.
 
 mod addresses;
+mod clones;
 mod force_new_cluster;
 pub(crate) mod locked;
 pub(crate) mod observe;
@@ -65,6 +66,18 @@ pub enum OpenError {
          listen-addr in daemon.toml to the name of the network interface, and restart the daemon"
     )]
     NoListenAddr(IpAddr),
+    /// Another host is this node.
+    #[error(
+        "this node is a clone of the one at {original}, so it starts nothing; its data is kept. To add it as a new \
+         node, run `swarmlite leave --force` here, and then `swarmlite join`. To use it instead of the original, keep \
+         that switched off, and delete {marker}"
+    )]
+    Clone {
+        /// The original's address.
+        original: String,
+        /// The file that keeps the clone stopped.
+        marker: PathBuf,
+    },
     /// A pending `--force-new-cluster` could not be completed.
     #[error(transparent)]
     ForceNew(#[from] ForceNewError),
@@ -97,6 +110,8 @@ struct Inner {
     /// A join that timed out and continues in the background. `leave` withdraws the join by asking the manager to
     /// remove this node.
     unfinished_join: Mutex<Option<UnfinishedJoin>>,
+    /// The random number of the last start of a member.
+    last_run: parking_lot::Mutex<Option<u64>>,
 }
 
 #[derive(Clone)]
@@ -107,8 +122,8 @@ enum State {
     /// The disk cannot be read without the unlock key.
     Locked(Arc<LockedStore>),
     Active(Arc<Member>),
-    /// The member cannot start yet, usually because its listen address is missing. The text gives the reason and the
-    /// fix. The node keeps trying.
+    /// The member cannot start yet, usually because its listen address is missing or it is a clone. The text gives the
+    /// reason and the fix. The node keeps trying.
     Waiting(DiskKeys, String),
     /// The node has left, and its containers are being stopped.
     Leaving(Arc<Member>),
@@ -150,6 +165,7 @@ impl Node {
                     deployments: api::DeploymentLimit::default(),
                     joining: Mutex::default(),
                     unfinished_join: Mutex::default(),
+                    last_run: Default::default(),
                 }),
             };
             // `init` and `join` fail if the engine is in Docker's own swarm mode. Only warn here, because an existing
@@ -183,7 +199,7 @@ impl Node {
             }
             FoundKeys::Open(keys) => match self.resume_with(keys.clone()).await {
                 Ok(member) => State::Active(member),
-                Err(error @ OpenError::NoListenAddr(_)) => self.waiting(keys, &error),
+                Err(error @ (OpenError::NoListenAddr(_) | OpenError::Clone { .. })) => self.waiting(keys, &error),
                 Err(error) => return Err(error),
             },
         };
@@ -192,6 +208,7 @@ impl Node {
     }
 
     async fn resume_with(&self, keys: DiskKeys) -> Result<Arc<Member>, OpenError> {
+        self.check_not_clone().await?;
         let layout = &self.inner.layout;
         let context = keys.encrypted_context(&self.inner.context);
         let disk = context.env.disk.clone();
@@ -215,8 +232,12 @@ impl Node {
         }
         self.check_listen_addr_exists(&membership).await?;
         self.warn_about_changed_settings(&membership);
-        let parts = MemberParts { waits_for_space: true, state_loss, ..self.member_parts(membership, identity, keys) };
-        Ok(Member::start(parts, &self.inner.tasks).await?)
+        let parts =
+            MemberParts { waits_for_space: true, state_loss, ..self.member_parts(membership.clone(), identity, keys) };
+        match Member::start(parts, &self.inner.tasks).await {
+            Err(MemberError::Clone(original)) => Err(self.mark_as_clone(&membership, original).await),
+            started => Ok(started?),
+        }
     }
 
     /// Warns if the daemon's address settings have changed since the node joined. Such changes are ignored, because
@@ -239,7 +260,9 @@ impl Node {
     }
 
     fn member_parts(&self, membership: Membership, identity: Identity, keys: DiskKeys) -> MemberParts {
+        let run = self.inner.context.env.rand.next_u64();
         MemberParts {
+            runs: (run, self.inner.last_run.lock().replace(run)),
             membership,
             identity,
             context: keys.encrypted_context(&self.inner.context),
@@ -514,12 +537,12 @@ impl Node {
         let guard = self.inner.changing.try_lock().map_err(|_| busy())?;
         match self.state() {
             State::Inactive => Ok(guard),
-            State::Pending(_)
-            | State::Locked(_)
-            | State::Active(_)
-            | State::Waiting(..)
-            | State::Leaving(_)
-            | State::Broken(_) => Err(SwarmError::AlreadyInSwarm),
+            State::Waiting(_, text) => {
+                Err(SwarmError::Unavailable(format!("{} However, {text}", SwarmError::AlreadyInSwarm)))
+            }
+            State::Pending(_) | State::Locked(_) | State::Active(_) | State::Leaving(_) | State::Broken(_) => {
+                Err(SwarmError::AlreadyInSwarm)
+            }
         }
     }
 

@@ -52,6 +52,8 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.cluster.v1.Cluster/Join", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.cluster.v1.Cluster/Leave", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.cluster.v1.Cluster/Report", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.cluster.v1.Cluster/FindInstances", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.cluster.v1.Cluster/FindLocalInstances", RequiredRole::Manager, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/Session", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.dispatcher.v1.Dispatcher/Assignments", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.dispatcher.v1.Dispatcher/UpdateTaskStatus", RequiredRole::Member, RpcKind::Unary),

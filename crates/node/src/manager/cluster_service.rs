@@ -1,6 +1,7 @@
 //! The `Cluster` gRPC service, which other managers call on the leader. It never forwards: a manager that is not the
-//! leader responds with the leader's address, if known.
+//! leader responds with the leader's address, if known. The search for clones works on every manager.
 
+use super::instances::InstanceFinder;
 use crate::storage::raft_store::{not_leader, propose_locally};
 use crate::storage::store_machine::encode_conflict;
 use bytes::Bytes;
@@ -23,6 +24,9 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for confirming a read with a majority.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The minimum interval between two records of a node's clones, which limits the writes that a worker can cause.
+const CLONE_RECORD_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Serves `Cluster` on a manager.
 pub(crate) struct ClusterService {
     pub(crate) raft: Raft<TokioRuntime>,
@@ -30,6 +34,7 @@ pub(crate) struct ClusterService {
     pub(crate) store: Arc<dyn StoreClient>,
     pub(crate) reports: Arc<LeaderReports>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) instances: InstanceFinder,
 }
 
 // === impl ClusterService ===
@@ -40,8 +45,8 @@ impl ClusterService {
         if view.role == raft::Role::Leader { Ok(()) } else { Err(not_leader(view.leader_member())) }
     }
 
-    /// Updates a node's manager status in the store. The leader's membership loop then changes the Raft group.
-    async fn set_manager(
+    /// Updates a node in the store. If its manager status changes, the leader's membership loop changes the Raft group.
+    async fn update_node(
         &self,
         node_id: &NodeId,
         change: impl Fn(&mut model::Node) -> Result<bool, String>,
@@ -96,7 +101,7 @@ impl ClusterService {
         if is_raft_id_taken(&state, member.as_deref(), node_id, raft_id) {
             return Err(format!("Raft id {raft_id} belongs or belonged to another node, and ids are never reused"));
         }
-        self.set_manager(node_id, |node| {
+        self.update_node(node_id, |node| {
             if node.spec.role != Role::Manager {
                 return Err(format!("this node ({}) is a worker, and only managers can join the Raft group", node.id));
             }
@@ -124,7 +129,7 @@ impl ClusterService {
         if !force && self.raft.failures_tolerated() == 0 && self.raft.view().voters.len() > 2 {
             return Err("can't remove member from the raft: this would result in a loss of quorum".into());
         }
-        self.set_manager(node_id, |node| {
+        self.update_node(node_id, |node| {
             let changed = node.spec.role != Role::Worker;
             node.spec.role = Role::Worker;
             Ok(changed)
@@ -218,6 +223,33 @@ impl Cluster for ClusterService {
             },
         };
         Ok(Response::new(pb::LeaveResponse { outcome: Some(outcome) }))
+    }
+
+    async fn find_instances(
+        &self,
+        request: Request<pb::FindInstancesRequest>,
+    ) -> Result<Response<pb::Instances>, Status> {
+        let node_id = rpc::caller(&request)?.node_id;
+        let caller_addr = rpc::remote_addr(&request).map(|addr| addr.ip().to_string()).unwrap_or_default();
+        if request.get_ref().is_clone {
+            let now = Timestamp::from_unix(self.clock.unix_now());
+            let record = |node: &mut model::Node| {
+                let before =
+                    node.status.disk_incident.replace((DiskIncident::Cloned { addr: caller_addr.clone() }, now));
+                Ok(!matches!(before, Some((DiskIncident::Cloned { .. }, at)) if now.since(at) < CLONE_RECORD_INTERVAL))
+            };
+            self.update_node(&node_id, record).await.map_err(Status::unavailable)?;
+        }
+        let instances = self.instances.find(&node_id, &self.raft.view(), &self.store.local()).await;
+        Ok(Response::new(pb::Instances { instances, caller_addr }))
+    }
+
+    async fn find_local_instances(
+        &self,
+        request: Request<pb::FindLocalInstancesRequest>,
+    ) -> Result<Response<pb::Instances>, Status> {
+        let node_id = request.get_ref().node_id.parse().map_err(|_| Status::invalid_argument("invalid node ID"))?;
+        Ok(Response::new(pb::Instances { instances: self.instances.find_local(&node_id), ..Default::default() }))
     }
 
     async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::ReportResponse>, Status> {

@@ -144,7 +144,8 @@ impl Member {
     pub(super) async fn try_heal(&self) -> bool {
         let Some(loss) = self.state_loss() else { return true };
         self.add_witness(&loss);
-        if !self.others_have_quorum().await {
+        // The log of a clone is outdated too, but a clone must not replace its original.
+        if !self.others_have_quorum().await || self.clone_guard.search().await.is_some() {
             return false;
         }
         if let Err(error) = self.replace_raft_id().await {

@@ -2,6 +2,7 @@
 
 use crate::addr::Interfaces;
 use crate::image_rpc;
+use crate::member::clone_guard::CloneGuard;
 use crate::member::probe::Prober;
 use crate::member::{host_facts, proxy_probe};
 use crate::storage::state::Membership;
@@ -62,6 +63,8 @@ pub(crate) struct ManagerLink {
     channels: Channels,
     env: Env,
     prober: Option<Prober>,
+    clone_guard: Option<Arc<CloneGuard>>,
+    claim_changed: tokio::sync::Notify,
     /// The async runtime that drives the connections for volume data and pushed images.
     transfers: DedicatedRuntime,
     /// The identity used for the last channel.
@@ -93,6 +96,8 @@ impl ManagerLink {
             channels,
             env,
             prober: None,
+            clone_guard: None,
+            claim_changed: Default::default(),
             transfers: DedicatedRuntime::default(),
             used: Mutex::default(),
             failed: Mutex::default(),
@@ -111,6 +116,16 @@ impl ManagerLink {
     /// Runs volume and image transfers on a separate async runtime, so that their encryption does not delay heartbeats.
     pub(crate) fn with_transfer_runtime(self, transfers: DedicatedRuntime) -> ManagerLink {
         ManagerLink { transfers, ..self }
+    }
+
+    /// Keeps a clone from opening a session.
+    pub(crate) fn with_clone_guard(self, guard: Arc<CloneGuard>) -> ManagerLink {
+        ManagerLink { clone_guard: Some(guard), ..self }
+    }
+
+    /// Replaces the session, so that the managers learn this node's new claim to its ID.
+    pub(crate) fn reconnect(&self) {
+        self.claim_changed.notify_one();
     }
 
     /// Announces that this node has started a manager.
@@ -179,7 +194,16 @@ impl ManagerConnector for ManagerLink {
             self.pick().ok_or_else(|| ManagerUnreachable("no manager of the swarm is known to this node".into()))?;
         *self.current.lock() = Some(addr);
         *self.used.lock() = self.identity.borrow().clone();
-        self.channels.manager(&self.dial_addr(addr).to_string()).map_err(|e| ManagerUnreachable(e.to_string()))
+        let channel =
+            self.channels.manager(&self.dial_addr(addr).to_string()).map_err(|e| ManagerUnreachable(e.to_string()))?;
+        if let Some(guard) = &self.clone_guard {
+            guard.admit(&channel).await.map_err(ManagerUnreachable)?;
+        }
+        Ok(channel)
+    }
+
+    fn claim(&self) -> model::IdentityClaim {
+        self.clone_guard.as_ref().map(|guard| guard.claim()).unwrap_or_default()
     }
 
     fn addr(&self) -> String {
@@ -246,6 +270,7 @@ impl ManagerConnector for ManagerLink {
             biased;
             () = self.certificate_is_outdated() => {}
             () = self.own_manager_is_ready() => {}
+            () = self.claim_changed.notified() => {}
         }
     }
 }
@@ -335,6 +360,8 @@ mod tests {
             advertise_interface: None,
             interface_addr: None,
             former_addr: None,
+            host: Default::default(),
+            former_managers: Vec::new(),
             managers: vec![crate::storage::state::KnownManager { node_id, addr }],
             gossip_keys: Vec::new(),
             raft_ticks: Default::default(),

@@ -3,6 +3,7 @@
 
 mod certificate;
 mod clock;
+mod clone_guard;
 mod data_keys;
 mod full_disk;
 pub(crate) mod healing;
@@ -10,6 +11,7 @@ pub(crate) mod host_facts;
 pub(crate) mod join;
 pub(crate) mod manager_link;
 mod moved_managers;
+mod probation;
 pub(crate) mod probe;
 mod proxy_probe;
 mod raft_group;
@@ -18,6 +20,7 @@ mod session;
 use crate::context::{InjectedBugs, NodeContext};
 use crate::keys::{gossip_keys, tunnel_keys};
 use crate::manager::{Manager, ManagerError, ManagerParts};
+use crate::member::clone_guard::CloneGuard;
 use crate::member::join::{NewCluster, internal};
 use crate::member::manager_link::ManagerLink;
 use crate::member::probe::Prober;
@@ -77,6 +80,8 @@ pub(crate) struct MemberParts {
     pub(crate) injected_bugs: InjectedBugs,
     /// Whether a manager on a full disk waits for space instead of failing to start. `init` and `join` fail.
     pub(crate) waits_for_space: bool,
+    /// The random number of this start, and that of the previous start in this process.
+    pub(crate) runs: (u64, Option<u64>),
     /// The loss from which a manager must heal before it starts.
     pub(crate) state_loss: Option<raft::StateLoss>,
 }
@@ -98,6 +103,7 @@ pub struct Member {
     agent: Mutex<Option<Agent>>,
     agent_config: AgentConfig,
     link: Arc<ManagerLink>,
+    pub(crate) clone_guard: Arc<CloneGuard>,
     session: watch::Receiver<SessionInfo>,
     manager: RwLock<Option<Arc<Manager>>>,
     /// Whether the manager is stopped because the disk is full.
@@ -122,6 +128,9 @@ pub enum MemberError {
     /// The agent failed to start.
     #[error(transparent)]
     Agent(#[from] StateFileError),
+    /// The node's original runs at this address.
+    #[error("this node is a clone of the one at {0}")]
+    Clone(String),
 }
 
 // === impl Member ===
@@ -152,11 +161,20 @@ impl Member {
             injected_bugs,
             waits_for_space,
             state_loss,
+            runs: (run, previous_run),
         } = parts;
         let is_manager = identity.role == Role::Manager;
         let (identity, _) = watch::channel(Some(Arc::new(identity)));
         let channels = Channels::new(context.env.clone(), identity.subscribe(), ChannelTimings::default());
         let (membership, _) = watch::channel(membership);
+        let clone_guard = Arc::new(CloneGuard::new(run, previous_run, membership.subscribe(), channels.clone()));
+        // Gossip and Raft would already disturb the original. A process that follows a new address has no time to lose.
+        if previous_run.is_none()
+            && clone_guard.claim().moved_at.is_some()
+            && let Some(original) = clone_guard.search().await
+        {
+            return Err(MemberError::Clone(original));
+        }
         let (gossip_members, members) = watch::channel(BTreeSet::new());
         // A manager always takes part in gossip. A worker starts with gossip disabled. When it opens a session, the
         // manager tells it whether to take part.
@@ -174,6 +192,7 @@ impl Member {
         let link =
             ManagerLink::new(membership.subscribe(), identity.subscribe(), tls, interfaces, channels.clone(), env)
                 .with_prober(prober)
+                .with_clone_guard(clone_guard.clone())
                 .with_transfer_runtime(context.threads.transfers.clone());
         let agent_config = AgentConfig {
             hostname,
@@ -201,6 +220,7 @@ impl Member {
             agent: Mutex::new(Some(agent)),
             agent_config,
             link,
+            clone_guard,
             manager: RwLock::new(None),
             waiting_for_space: AtomicBool::new(false),
             healing: Default::default(),
@@ -216,6 +236,7 @@ impl Member {
         }
         tasks.spawn("session updates", member.clone().follow_session());
         tasks.spawn("moved managers", member.clone().follow_moved_managers());
+        tasks.spawn("search for the original", member.clone().search_until_move_is_final());
         tasks.spawn("watch the clock", member.clone().watch_clock());
         tasks.spawn_graceful("data keys", member.clone().maintain_data_keys());
         tasks.spawn("publish node metadata", member.clone().publish_metadata());
@@ -359,9 +380,11 @@ impl Member {
         let Membership { node_id, raft_id, listen_addr, advertise_addr, raft_ticks, .. } =
             self.membership.borrow().clone();
         let ticks = RaftTicks::clamped(raft_ticks.heartbeat, raft_ticks.election);
+        let clone_guard = self.clone_guard.clone();
         let parts = ManagerParts {
             node_id,
             raft_id,
+            own_instance: Box::new(move || clone_guard.instance()),
             listen_addr,
             advertise_addr,
             restic: self.context.restic.clone(),

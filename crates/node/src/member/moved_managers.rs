@@ -69,6 +69,9 @@ impl Member {
                         self.follow_manager(&known.node_id, addr).await;
                     }
                 }
+                for former in self.membership().former_managers {
+                    self.follow_manager(&former.node_id, former.addr).await;
+                }
                 // A node without an engine has ended its session itself.
                 if *self.context.networks.engine_lost.borrow() {
                     since = Instant::now();
@@ -123,7 +126,15 @@ impl Member {
             return false;
         }
         tracing::info!("manager {node_id} has moved to {addr}; reconnecting there");
-        self.membership.send_modify(|membership| membership.set_manager_addr(node_id, addr));
+        self.membership.send_modify(|membership| {
+            let Membership { managers, former_managers, .. } = membership;
+            let is_return = former_managers.iter().any(|former| former.addr == addr);
+            former_managers.retain(|former| {
+                former.node_id != *node_id && managers.iter().any(|known| known.node_id == former.node_id)
+            });
+            former_managers.extend(managers.iter().filter(|known| known.node_id == *node_id && !is_return).cloned());
+            membership.set_manager_addr(node_id, addr);
+        });
         self.gossip.set_seeds(seeds(&self.membership()));
         self.save().await;
         true

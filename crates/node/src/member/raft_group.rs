@@ -89,6 +89,8 @@ impl Member {
     async fn join_via(&self, addr: &str, raft: &raft::Raft) -> Result<(), JoinFailure> {
         use rpc::proto::cluster::join_response::Outcome;
         let channel = self.channels.manager(addr).map_err(|e| e.to_string())?;
+        let admitted = tokio::time::timeout(JOIN_GROUP_TIMEOUT, self.clone_guard.admit(&channel)).await;
+        admitted.map_err(|_| "no answer in time".to_owned())??;
         let my_addr = self.membership.borrow().advertise_addr.to_string();
         let request =
             rpc::proto::cluster::JoinRequest { raft_id: raft.raft_id(), addr: my_addr, lost_state: self.healed_loss() };

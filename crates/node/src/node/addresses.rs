@@ -19,10 +19,21 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Restarts the member whenever its address has been replaced, and starts a member that waits for its address.
+    /// Stops a member that is a clone.
     pub(super) async fn follow_addresses(self) {
         let mut was_missing = false;
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let guard = self.member().map(|member| member.clone_guard.clone());
+            let recognized = async {
+                match guard {
+                    Some(guard) => guard.recognized().await,
+                    None => std::future::pending().await,
+                }
+            };
+            if let Ok(original) = tokio::time::timeout(POLL_INTERVAL, recognized).await {
+                self.stop_clone(original).await;
+                continue;
+            }
             let needs_start = match self.state() {
                 State::Active(member) => self.has_new_address(&member, &mut was_missing),
                 state => matches!(state, State::Waiting(..)),
@@ -50,6 +61,16 @@ impl Node {
         }
         *was_missing = interface.is_some();
         false
+    }
+
+    async fn stop_clone(&self, original: String) {
+        let _changing = self.inner.changing.lock().await;
+        let _restarting = self.inner.restarting.lock().await;
+        let State::Active(member) = self.state() else { return tokio::time::sleep(POLL_INTERVAL).await };
+        self.set_state(State::Pending(member.membership().advertise_addr.ip().to_string()));
+        member.stop().await;
+        let error = self.mark_as_clone(&member.membership(), original).await;
+        self.set_state(self.waiting(member.disk_keys(), &error));
     }
 
     async fn restart_member(&self) {
@@ -83,8 +104,10 @@ impl Node {
     /// Updates saved addresses that the host no longer has. Returns true if the membership has changed.
     pub(super) fn refresh_addresses(&self, membership: &mut Membership, role: Role) -> bool {
         let interfaces = &*self.inner.context.interfaces;
-        let mut next =
-            membership.with_current_addrs(role, &self.inner.config.listen_addr, interfaces).with_interface(interfaces);
+        let mut next = membership.with_current_addrs(role, &self.inner.config.listen_addr, interfaces);
+        let now = model::Timestamp::from_unix(self.inner.context.env.clock.unix_now());
+        next.host.observe([membership.advertise_addr, next.advertise_addr], interfaces, now);
+        next = next.with_interface(interfaces);
         let pairs = [(membership.advertise_addr, next.advertise_addr), (membership.listen_addr, next.listen_addr)];
         if let Some((old, new)) = pairs.into_iter().find(|(old, new)| old != new) {
             let (old, new) = (old.ip(), new.ip());

@@ -56,7 +56,8 @@ impl Swarm for Node {
             LocalState::Error(_) if self.member().is_some_and(|m| m.expiry_error().is_some()) => {
                 NotManager::CertificatesExpired
             }
-            LocalState::Pending | LocalState::Manager | LocalState::Error(_) => NotManager::NotReady,
+            LocalState::Error(text) => NotManager::Stopped(text),
+            LocalState::Pending | LocalState::Manager => NotManager::NotReady,
         };
         let manager = self.member().and_then(|m| m.manager()).ok_or_else(not_manager)?;
         // A manager has no state to serve until it is in the Raft group.

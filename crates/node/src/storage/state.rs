@@ -4,6 +4,7 @@
 //! of these operations was interrupted.
 
 use crate::addr::{self, Interfaces};
+use crate::storage::host_record::HostRecord;
 use bytes::Bytes;
 use model::{ClusterId, NodeId, RaftTicks, Role, SharedKey};
 use seams::Disk;
@@ -51,8 +52,14 @@ pub struct Membership {
     /// may be a floating address that merely was on the interface while DHCP was late.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_addr: Option<IpAddr>,
+    /// The hosts that this data directory has been on.
+    #[serde(default)]
+    pub host: HostRecord,
     /// The last known managers.
     pub managers: Vec<KnownManager>,
+    /// The previous addresses of managers that seemed to have moved. The node returns to them if it has followed a clone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_managers: Vec<KnownManager>,
     /// The last known gossip keys.
     pub gossip_keys: Vec<SharedKey>,
     /// The last known Raft timeouts. They are cached here because Raft needs them at startup, and the cluster's spec is
@@ -199,6 +206,11 @@ impl Layout {
         self.agent().join("restic-cache")
     }
 
+    /// The file that keeps a recognized clone from starting. It holds the address of the original, unencrypted.
+    pub(crate) fn clone_marker(&self) -> PathBuf {
+        self.0.join("clone-of")
+    }
+
     /// The file that exists during an init, a join, a restore or a leave.
     fn unfinished(&self) -> PathBuf {
         self.0.join("unfinished")
@@ -230,7 +242,7 @@ impl Layout {
         // A node with a full disk must be able to leave too.
         let _best_effort = self.set_unfinished(disk, true).await;
         // Without the data keys the rest is unreadable, even if its removal fails.
-        for file in [self.membership(), self.key_file(), self.force_new()] {
+        for file in [self.membership(), self.key_file(), self.force_new(), self.clone_marker()] {
             disk.remove(&file).await.map_err(io(file.clone()))?;
             // The temporary file that a crash during a write may have left.
             let unfinished = PathBuf::from([file.as_os_str(), "tmp".as_ref()].join(".".as_ref()));
@@ -258,9 +270,10 @@ impl Membership {
         SocketAddr::new(self.data_path_addr.unwrap_or(self.advertise_addr.ip()), self.data_path_port)
     }
 
-    /// Records the interface that has the advertised address, if there is one.
-    pub(crate) fn with_interface(self, interfaces: &dyn Interfaces) -> Membership {
+    /// Records the interface that has the advertised address, if there is one, and the first host.
+    pub(crate) fn with_interface(mut self, interfaces: &dyn Interfaces) -> Membership {
         let ip = self.advertise_addr.ip();
+        self.host.addr = self.host.addr.or_else(|| self.host.current_addr(ip, interfaces));
         match addr::interface_of(ip, interfaces).filter(|name| name != "lo") {
             Some(name) => Membership { advertise_interface: Some(name), interface_addr: Some(ip), ..self },
             None => self,
@@ -378,6 +391,8 @@ mod tests {
                 advertise_interface: None,
                 interface_addr: None,
                 former_addr: None,
+                host: Default::default(),
+                former_managers: Vec::new(),
                 managers: vec![KnownManager { node_id: node_id.clone(), addr }],
                 gossip_keys: Vec::new(),
                 raft_ticks: RaftTicks::default(),
