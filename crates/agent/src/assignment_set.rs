@@ -17,6 +17,12 @@ pub struct Position {
     pub term: u64,
     /// Log index.
     pub index: u64,
+    /// The time of the last transaction up to that index, or 0. The agent only returns it to the managers.
+    #[serde(default)]
+    pub written_at: u64,
+    /// The manager's proof for the index and the time, or 0.
+    #[serde(default)]
+    pub proof: u64,
 }
 
 /// The current assignments and their position, which is `None` until the first update arrives.
@@ -60,13 +66,13 @@ pub(crate) enum ApplyOutcome {
 
 impl From<proto::Position> for Position {
     fn from(p: proto::Position) -> Position {
-        Position { term: p.term, index: p.index }
+        Position { term: p.term, index: p.index, written_at: p.written_at, proof: p.proof }
     }
 }
 
 impl From<Position> for proto::Position {
     fn from(p: Position) -> proto::Position {
-        proto::Position { term: p.term, index: p.index }
+        proto::Position { term: p.term, index: p.index, written_at: p.written_at, proof: p.proof }
     }
 }
 
@@ -162,7 +168,9 @@ impl AssignmentSet {
         if stale && !accept_stale {
             return ApplyOutcome::Stale;
         }
-        if update.follows.is_some() && update.follows != self.position {
+        // A manager of an earlier release returns only the term and the index.
+        let version = |position: Option<Position>| position.map(|p| (p.term, p.index));
+        if update.follows.is_some() && version(update.follows) != version(self.position) {
             return ApplyOutcome::Gap;
         }
         let before = update.follows.is_none().then(|| std::mem::take(&mut self.assigned));
@@ -187,7 +195,7 @@ mod tests {
     use model::{Payload, testing};
 
     fn at(term: u64, index: u64) -> Position {
-        Position { term, index }
+        Position { term, index, ..Default::default() }
     }
 
     fn complete(position: Position, tasks: &[u8]) -> AssignmentUpdate {

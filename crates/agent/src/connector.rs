@@ -113,6 +113,8 @@ pub struct SessionInfo {
     pub ended: Option<Instant>,
     /// The manager's message if it refused the last session because another node has this node's address.
     pub address_conflict: Option<String>,
+    /// The message of a manager whose state is older than this node's assignments, until a session opens.
+    pub outdated_state: Option<String>,
 }
 
 // === impl SessionInfo ===

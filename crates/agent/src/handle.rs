@@ -59,6 +59,11 @@ pub(crate) struct WorkerHandle {
 // === impl WorkerHandle ===
 
 impl WorkerHandle {
+    /// Describes the node's active tasks.
+    pub(crate) fn task_summaries(&self) -> Vec<model::TaskSummary> {
+        self.view.lock().iter().filter(|task| task.is_active()).map(model::TaskSummary::from).collect()
+    }
+
     /// Creates a handle with the initial state, and the worker's receiver.
     pub(crate) fn new(
         position: Option<Position>,

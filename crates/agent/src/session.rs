@@ -132,7 +132,13 @@ pub(crate) async fn run(
             SessionEnd::Rpc(_, status) if status.code() == Code::AlreadyExists => Some(status.message().to_owned()),
             _ => None,
         };
-        let has_conflict = conflict.is_some();
+        let mut has_conflict = conflict.is_some();
+        if let SessionEnd::Rpc(_, status) = &ended
+            && status.code() == Code::OutOfRange
+        {
+            has_conflict = true;
+            session.info.send_modify(|info| info.outdated_state = Some(status.message().to_owned()));
+        }
         session
             .info
             .send_if_modified(|info| std::mem::replace(&mut info.address_conflict, conflict) != info.address_conflict);
@@ -179,8 +185,11 @@ impl Session {
                 description = self.describe().await;
             }
             self.description.lock().clone_from(&description);
+            let tasks = self.info.borrow().outdated_state.as_ref().map(|_| self.worker.task_summaries());
             // The channel is new, so it has capacity.
             let first = proto::SessionRequest {
+                have: self.worker.position().map(Into::into),
+                tasks: tasks.and_then(|tasks| model::persisted::encode(&tasks).ok()).unwrap_or_default(),
                 addr: self.context.connector.addr(),
                 claim: model::persisted::encode(&self.context.connector.claim()).unwrap_or_default(),
                 ..describe_request(&description)
@@ -326,6 +335,7 @@ impl Session {
             is_unreachable: message.unreachable,
             ended: None,
             address_conflict: None,
+            outdated_state: None,
         };
         self.context.connector.on_session_info(&info);
         seams::send_if_changed(&self.context.networks.node.routing, routing);

@@ -31,7 +31,10 @@ async fn restarted_agent_adopts_without_a_manager() {
     fixture.manager().set_alive(true);
     fixture.until_state(2, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(2)).err, "task: non-zero exit (5)");
-    assert_eq!(fixture.manager().state.lock().requested_positions.last(), Some(&Some(Position { term: 1, index: 1 })));
+    assert_eq!(
+        fixture.manager().state.lock().requested_positions.last(),
+        Some(&Some(Position { term: 1, index: 1, ..Default::default() }))
+    );
     assert_eq!(fixture.engine.starts().len(), 2);
 }
 

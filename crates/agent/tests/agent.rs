@@ -279,11 +279,11 @@ async fn session_carries_info_heartbeats_and_goodbye() {
 #[tokio::test(start_paused = true)]
 async fn stale_manager_is_ignored_and_abandoned() {
     let fixture = Fixture::started(2).await;
-    fixture.manager().state.lock().position = Position { term: 3, index: 10 };
+    fixture.manager().state.lock().position = Position { term: 3, index: 10, ..Default::default() };
     fixture.manager().assign(3, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
     // The second manager has a higher term but an older log, without the task.
-    fixture.managers[1].state.lock().position = Position { term: 4, index: 5 };
+    fixture.managers[1].state.lock().position = Position { term: 4, index: 5, ..Default::default() };
     fixture.manager().set_alive(false);
     fixture
         .until("the agent leaves the stale manager", |w| {
@@ -302,10 +302,10 @@ async fn accept_stale_bug_removes_a_task() {
     let mut fixture = Fixture::new(2);
     fixture.config.injected_bugs = AgentBugs { accept_stale_assignments: BugSwitch::ON, ..AgentBugs::default() };
     fixture.start().await;
-    fixture.manager().state.lock().position = Position { term: 3, index: 10 };
+    fixture.manager().state.lock().position = Position { term: 3, index: 10, ..Default::default() };
     fixture.manager().assign(3, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    fixture.managers[1].state.lock().position = Position { term: 2, index: 5 };
+    fixture.managers[1].state.lock().position = Position { term: 2, index: 5, ..Default::default() };
     fixture.manager().set_alive(false);
     fixture.until("the task is gone", |w| w.engine.containers().is_empty()).await;
 }
@@ -316,7 +316,7 @@ async fn gap_in_updates_requests_the_complete_set() {
     let fixture = Fixture::started(1).await;
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    let at = |term, index| Some(Position { term, index }.into());
+    let at = |term, index| Some(Position { term, index, ..Default::default() }.into());
     let put = |n| vec![model::persisted::encode(&task(n, "web")).unwrap().into()];
     let kind = Kind::Incremental.into();
     let good = AssignmentsMessage {
@@ -331,7 +331,7 @@ async fn gap_in_updates_requests_the_complete_set() {
     // Create a gap: the manager has all four tasks, but the agent never receives the update that adds task 3.
     {
         let mut state = fixture.manager().state.lock();
-        state.position = Position { term: 1, index: 4 };
+        state.position = Position { term: 1, index: 4, ..Default::default() };
         state.tasks = (1..=4).map(|n| (task_id(n), task(n, "web"))).collect();
     }
     let gap = AssignmentsMessage {

@@ -32,6 +32,7 @@ mod keys;
 pub mod load;
 mod managers;
 pub mod orchestrator;
+pub mod outdated_state;
 pub mod planning;
 mod revision;
 pub mod scheduler;

@@ -126,8 +126,8 @@ impl Assignments {
         }
         let follows = self.agent_state.as_ref().map(AgentState::position);
         if let Some(base) = follows {
-            position.term = position.term.max(base.term);
-            position.index = position.index.max(base.index);
+            let newest = if base.index > position.index { base } else { position };
+            position = Position { term: position.term.max(base.term), ..newest };
         }
         let (follows, put, remove) = match (&self.agent_state, removals) {
             (Some(agent_state), Removals::Known(removed)) => {

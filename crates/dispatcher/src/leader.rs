@@ -122,6 +122,11 @@ impl LeaderReports {
         })
     }
 
+    /// Returns whether the node has had a session during this leadership.
+    pub fn has_heard(&self, node: &NodeId) -> bool {
+        self.leader_state.lock().as_ref().is_some_and(|state| state.sessions.lock().get(node).is_some())
+    }
+
     /// Records that the previous leader's machine does not answer, and when its last Raft message arrived.
     pub fn record_lost_leader(&self, node: NodeId, silent_since: Instant) {
         if let Some(leader_state) = &*self.leader_state.lock() {

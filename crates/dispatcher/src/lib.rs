@@ -31,6 +31,7 @@ mod networks;
 mod notifier;
 mod pace;
 mod peer;
+mod positions;
 mod relay;
 mod report;
 mod server;

@@ -11,6 +11,7 @@
 //!
 //! | Rule | Condition | Result |
 //! |---|---|---|
+//! | [`rules::newer_state`] | The node has seen a newer state than the swarm has | No change |
 //! | [`rules::live_session`] | The session is open, and the silence is shorter than 3 units | Ready |
 //! | [`rules::already_down`] | The node is down | No change |
 //! | [`rules::goodbye`] | A ready node has closed its session gracefully | Disconnected |
@@ -135,6 +136,7 @@ pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> Liv
 fn decide(evidence: &NodeEvidence<'_>, swarm: &SwarmConditions, inputs: LivenessInputs<'_>) -> NodeDecision {
     let scale = swarm.timescale_for(evidence);
     let decision = rules::injected_short_timeout(evidence, scale.unit, inputs.injected_bugs)
+        .or_else(|| rules::newer_state(evidence))
         .or_else(|| rules::live_session(evidence, scale.unit, swarm.interval, inputs.now))
         .or_else(|| rules::already_down(evidence, inputs.injected_bugs))
         .or_else(|| rules::goodbye(evidence))

@@ -8,12 +8,12 @@ use crate::liveness::heartbeat_period;
 use crate::notifier::ChangeNotifier;
 use crate::peer::Caller;
 use crate::report::{StatusQueue, send_sessions};
-use crate::session_update;
 use crate::sessions::{Disconnect, OpenSessionError, Sessions};
 use crate::status::{InvalidStatus, ReportedStatus};
 use crate::{
     BATCH_CHANGES, BATCH_INTERVAL, CATCH_UP_TIMEOUT, DispatcherBugs, GRACE_PERIODS, LeaderClient, MAX_DESCRIPTION_BYTES,
 };
+use crate::{positions, session_update};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use model::{Feature, NodeDescription, NodeId, ServiceId};
@@ -324,6 +324,10 @@ impl Shared {
         Ok(WatchServicesResponse { removed: missing(&current) })
     }
 
+    async fn check_position(&self, node: &NodeId, have: Position, tasks: &[u8]) -> Result<(), Status> {
+        positions::check(&*self.store, node, have, tasks, model::Timestamp::from_unix(self.clock.unix_now())).await
+    }
+
     fn attachments(&self) -> AttachmentHandler<'_> {
         AttachmentHandler { store: &*self.store, rand: &*self.rand, clock: &*self.clock }
     }
@@ -339,13 +343,17 @@ impl Shared {
         let first = tokio::time::timeout(DESCRIPTION_TIMEOUT, requests.message()).await;
         let first = first
             .map_err(|_| Status::deadline_exceeded("the manager timed out waiting for the node to register"))??;
-        let SessionRequest { body, addr: advertised, claim } = first.unwrap_or_default();
+        let SessionRequest { body, addr: advertised, claim, have, tasks } = first.unwrap_or_default();
         let Some(Body::Description(bytes)) = body else {
             return Err(Status::invalid_argument("protocol error: the node connected without sending host details"));
         };
         let description = decode_description(&bytes, &self.store.local())?;
         let id = self.rand.id25();
         let node = caller.node;
+        // An outdated session would change the node's role and routes, and let it delete images and logs.
+        if let Some(have) = have.filter(|_| !self.injected_bugs.serve_from_behind.is_on()) {
+            self.check_position(&node, have, &tasks).await?;
+        }
         let addr = node_address(&self.store.local(), &node, caller.addr.clone(), &advertised);
         crate::data_path_address::check_unique(&self.store.local(), &node, &addr, &description)?;
         let ended = self.sessions.lock().open(&node, id.clone(), addr, description, Instant::now());
@@ -475,6 +483,10 @@ impl Shared {
         sender: &Sender<AssignmentsMessage>,
     ) -> Status {
         let have = request.have.filter(|_| !self.injected_bugs.serve_from_behind.is_on());
+        // The agents of releases up to 0.4.0 send their position only here.
+        if let Err(status) = self.check_position(&node, have.unwrap_or_default(), &[]).await {
+            return status;
+        }
         if let Some(have) = &have
             && let Err(status) = self.catch_up(have).await
         {
@@ -516,7 +528,8 @@ impl Shared {
     ) -> Option<Result<Instant, Status>> {
         // Read the position, then the removals, then the snapshot. Each is then at least as new as the one before, so
         // the position sent to the agent is never ahead of the data sent with it.
-        let position = Position { term: *self.term.borrow(), index: *self.notifier.processed_index().borrow() };
+        let (term, index) = (*self.term.borrow(), *self.notifier.processed_index().borrow());
+        let position = positions::issue(&*self.store, term, index);
         let removals = self.notifier.removals(node, assignments.since());
         let snapshot = self.store.local();
         let batch = assignments.diff(&snapshot, removals, &self.notifier.networks(), position)?;

@@ -145,7 +145,7 @@ async fn resuming_agent_gets_missing_payloads() {
     }
     let index = manager.put([with_payloads(task(10, 1, TaskState::Running), &[secret(50, 1), secret(51, 1)])]).await;
     let (mut client, session) = node_1(&manager).await;
-    let have = Some(Position { term: 1, index });
+    let have = Some(Position { term: 1, index, ..Default::default() });
     // The agent reconnects without having restarted. It lacks one payload, and has one that it no longer needs.
     let mut stream = follow(&mut client, &session, have, &[secret(50, 1), secret(52, 1)]).await;
     let first = next(&mut stream).await;

@@ -136,7 +136,9 @@ async fn position_before_history_gets_complete_set() {
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
     // The position predates this manager's history.
-    let message = next(&mut assignments(&mut client, &session, Some(Position { term: 1, index: 0 })).await).await;
+    let message =
+        next(&mut assignments(&mut client, &session, Some(Position { term: 1, index: 0, ..Default::default() })).await)
+            .await;
     assert_eq!((message.kind(), put(&message)), (Kind::Complete, vec![10]));
 }
 
@@ -165,13 +167,13 @@ async fn stale_manager_waits_then_rejects_the_stream() {
     let session = Session::open(&mut client).await.unwrap();
     session.keep_alive(&manager.tasks);
     let index = manager.store.local().index();
-    let ahead = Position { term: 1, index: index + 10 };
+    let ahead = Position { term: 1, index: index + 10, ..Default::default() };
     let mut stream = assignments(&mut client, &session, Some(ahead)).await;
     let status = stream.message().await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("behind"), "{status}");
     // The agent's position has a newer Raft term. The stream waits until this manager reaches that term.
-    let mut stream = assignments(&mut client, &session, Some(Position { term: 7, index })).await;
+    let mut stream = assignments(&mut client, &session, Some(Position { term: 7, index, ..Default::default() })).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     manager.term.send_replace(7);
     assert_eq!(next(&mut stream).await.position.unwrap().term, 7);

@@ -33,6 +33,8 @@ bodies! {
         /// Swarmlite extension: advice from autopilot, the feature that replaces failed managers. Each entry is one
         /// sentence. Reported only by managers.
         "Autopilot" autopilot: Vec<String>, "omit";
+        /// Swarmlite extension: if the swarm's state was restored from an older copy, what is newer on each node.
+        "NewerThanState" newer_than_state: Vec<String>, "omit";
         /// Swarmlite extension: the size of the swarm's state, in bytes. Reported only by managers.
         "StateBytes" state_bytes: u64, "omit";
         /// Swarmlite extension: the limit for `StateBytes`. User changes that would exceed it are rejected. Reported

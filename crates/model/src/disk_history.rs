@@ -1,7 +1,7 @@
 //! The records of disks that were restored, cloned or damaged. A manager of an earlier release drops them, and then
 //! behaves as that release did.
 
-use crate::Timestamp;
+use crate::{ServiceName, Task, TaskId, Timestamp, VolumeName};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 
@@ -35,5 +35,48 @@ impl IdentityClaim {
     /// Returns a value that is greater for an original than for its clone, which has started at another address.
     pub fn rank(&self) -> impl Ord + use<> {
         (self.generation, Reverse(self.moved_at))
+    }
+}
+
+/// The evidence that a node has seen a newer state than the swarm has, because the managers' disks were restored.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct NewerState {
+    /// The log index of the node's assignments.
+    pub index: u64,
+    /// Whether the node has proved that a manager issued that index. A worker could otherwise stop the swarm by lying.
+    pub is_proven: bool,
+    /// Describes how the node's tasks differ from the state. `None` if the node has not listed them.
+    pub changes: Option<Vec<String>>,
+    /// The volumes that a service uses on this node, although the state has them on another.
+    pub moved_volumes: Vec<(VolumeName, ServiceName)>,
+}
+
+/// A task, as its node describes it to a manager that may not know it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskSummary {
+    /// The task's ID.
+    pub id: TaskId,
+    /// The name of its service.
+    pub service: ServiceName,
+    /// Its slot.
+    pub slot: u64,
+    /// The version of the service's spec.
+    pub spec_version: u64,
+    /// Its image, or an empty text for a plugin.
+    pub image: String,
+    /// Its local volumes, if it has started.
+    pub volumes: Vec<VolumeName>,
+}
+
+impl From<&Task> for TaskSummary {
+    fn from(task: &Task) -> TaskSummary {
+        TaskSummary {
+            id: task.id.clone(),
+            service: task.service_name.clone(),
+            slot: task.slot,
+            spec_version: task.spec_version,
+            image: task.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
+            volumes: task.local_mounts().filter(|_| task.has_started()).map(|mount| mount.name).collect(),
+        }
     }
 }

@@ -105,7 +105,7 @@ pub use container::{
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision};
 pub use disk::{DiskPolicy, ImageCleanup};
-pub use disk_history::{DiskIncident, IdentityClaim};
+pub use disk_history::{DiskIncident, IdentityClaim, NewerState, TaskSummary};
 pub use dns::{NameKind, NameScope, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDrill};

@@ -178,6 +178,9 @@ pub struct NodeStatus {
     /// The last incident with the node's disk, and its time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_incident: Option<(crate::DiskIncident, Timestamp)>,
+    /// Set while the node's assignments are newer than the swarm's state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newer_state: Option<Box<crate::NewerState>>,
 }
 
 /// A node's state.

@@ -10,7 +10,7 @@ use crate::leader::leader_tasks::LEADER_TASKS;
 use crate::storage::raft_store::{LeaderStore, RaftStore};
 use compact::Collect;
 use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
-use control::{ManagerHealth, RaftGroup};
+use control::{ManagerHealth, RaftGroup, outdated_state};
 use control_drivers::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
 use model::{ManagerStatus, NodeId, Timestamp};
@@ -31,6 +31,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for a new leader's first confirmation by a majority.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The minimum interval between two checks for an outdated state.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the first leader after a start waits for a worker. Agents retry every two seconds.
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the previous leader's machine may take to accept or refuse a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a longer election, the network or the hosts are in trouble, and the previous leader's silence proves nothing.
@@ -118,21 +122,63 @@ async fn lead(leader: &LeaderParts, term: u64) {
     let dns = || fail_over_dns(store.clone(), leader.raft.clone(), leader.suspects.clone(), env.clone());
     // The parts that act on what users store restart alone. An object that makes one of them panic would otherwise
     // restart every manager in turn, and nobody would send the alert.
+    let act = || async {
+        tokio::join!(
+            restart_on_panic("control loops", || leader.control.run(loops())),
+            restart_on_panic("volume operations", || leader.control.run(operations())),
+            restart_on_panic("stack copies", || leader.control.run(copies())),
+            restart_on_panic("autoscaling", || leader.control.run(autoscaling())),
+            restart_on_panic("restore drills", || leader.control.run(drills())),
+            restart_on_panic("leader tasks", duties),
+            restart_on_panic("certificates", || acme::run(&*store, env)),
+            restart_on_panic("proxy probes", || leader.control.run(probes())),
+            restart_on_panic("DNS failover", || leader.control.run(dns())),
+        )
+    };
+    let act_unless_outdated = async {
+        let _no_worker_is_up = tokio::time::timeout(WITNESS_TIMEOUT, wait_for_witness(leader, &store)).await;
+        loop {
+            wait_for_pause(&store, false).await;
+            tokio::select! {
+                biased;
+                () = wait_for_pause(&store, true) => tracing::error!("{}", outdated_state::MESSAGE),
+                _ = act() => return,
+            }
+        }
+    };
     tokio::join!(
-        restart_on_panic("control loops", || leader.control.run(loops())),
-        restart_on_panic("volume operations", || leader.control.run(operations())),
-        restart_on_panic("stack copies", || leader.control.run(copies())),
+        act_unless_outdated,
         restart_on_panic("alerts", || leader.control.run(alerts())),
-        restart_on_panic("autoscaling", || leader.control.run(autoscaling())),
-        restart_on_panic("restore drills", || leader.control.run(drills())),
         leader.reports.lead(store.clone(), leader.suspects.clone(), leader.unresponsive.clone()),
         probe_previous_leader(leader),
         reconcile_group(leader, &store, term),
-        restart_on_panic("leader tasks", duties),
-        restart_on_panic("certificates", || acme::run(&*store, env)),
-        restart_on_panic("proxy probes", || leader.control.run(probes())),
-        restart_on_panic("DNS failover", || leader.control.run(dns())),
     );
+}
+
+/// Managers that have just started may have been restored, and would then start tasks on volumes that have moved. Waits
+/// until a worker has accepted or rejected their state.
+async fn wait_for_witness(leader: &LeaderParts, store: &LeaderStore) {
+    loop {
+        let state = store.local();
+        let workers =
+            || state.nodes().filter(|node| node.manager.is_none() && node.status.state == model::NodeState::Ready);
+        let is_at_risk = leader.raft.previous_leader().is_none() && state.volumes().next().is_some();
+        if !is_at_risk || workers().next().is_none() || workers().any(|node| leader.reports.has_heard(&node.id)) {
+            return;
+        }
+        tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Waits until [`outdated_state::is_paused`] has the given value.
+async fn wait_for_pause(store: &LeaderStore, is_paused: bool) {
+    let mut changes = store.changes().of_cluster_and_nodes();
+    while outdated_state::is_paused(&store.local()) != is_paused {
+        changes.next().await;
+        // The check reads every node, so one covers all changes of an interval.
+        tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
+        while changes.try_next().is_some_and(|event| !matches!(event, store::Event::Closed)) {}
+    }
 }
 
 /// Tells failure detection if the previous leader's machine is gone. Its kernel would accept or refuse a connection even

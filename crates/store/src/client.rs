@@ -17,6 +17,11 @@ pub trait StoreClient: Send + Sync + 'static {
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError>;
     /// Subscribes to all future changes, as this manager applies them.
     fn changes(&self) -> Changes;
+
+    /// See [`Store::checkpoint`].
+    fn checkpoint(&self, _index: u64) -> Option<crate::Checkpoint> {
+        None
+    }
 }
 
 /// The reason why a proposal was not applied, or is not known to have been applied.

@@ -98,7 +98,7 @@ fn corpus() -> Vec<Vec<u8>> {
     let mut framed = vec![2, 0];
     framed.extend(u32::try_from(updates.len()).unwrap_or_default().to_be_bytes());
     framed.extend(&updates);
-    let have = Some(pb::Position { term: 1, index: 2 });
+    let have = Some(pb::Position { term: 1, index: 2, ..Default::default() });
     let network = pb::KnownNetwork { network_id: id::<model::NetworkId>(1).to_string(), index: 2, digest: 3 };
     let known = pb::KnownNetworks { known: vec![network] };
     let message = |n: u8, bytes: Vec<u8>| tagged(8 + n, bytes);

@@ -355,7 +355,11 @@ impl ManagerProcess {
     /// Returns a node's tasks from this manager's local state, and the version (term and log index) of that state.
     pub(super) fn assignments(&self, node: &NodeId) -> (agent::Position, Vec<Arc<model::Task>>) {
         let snapshot = self.store.snapshot();
-        let position = agent::Position { term: self.leader_term.load(Ordering::Relaxed), index: snapshot.index() };
+        let position = agent::Position {
+            term: self.leader_term.load(Ordering::Relaxed),
+            index: snapshot.index(),
+            ..Default::default()
+        };
         let assigned = snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
         (position, assigned.map(model::Task::for_agent).collect())
     }

@@ -119,7 +119,7 @@ impl MockManager {
     pub(crate) fn assign(&self, term: u64, tasks: Vec<Task>) {
         let message = {
             let mut state = self.state.lock();
-            state.position = Position { term, index: state.position.index + 1 };
+            state.position = Position { term, index: state.position.index + 1, ..Default::default() };
             state.tasks = tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
             complete_message(&state)
         };

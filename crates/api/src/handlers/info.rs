@@ -43,6 +43,7 @@ pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure>
     if api.grant().is_some() {
         // The warnings can name the volumes and hosts of any stack.
         swarm.warnings.clear();
+        swarm.newer_than_state.clear();
         swarm.encryption_awaited.clear();
         swarm.encryption_left_behind.clear();
     }
@@ -100,6 +101,10 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     // advice from autopilot, the feature that replaces lost managers.
     group.reachable.retain(|id| raft.managers.get(id).is_some_and(|m| m.reachability == Reachability::Reachable));
     block.autopilot = autopilot::advise(&snapshot, &group, api.now()).lines;
+    block.newer_than_state = control::outdated_state::describe(&snapshot);
+    if !block.newer_than_state.is_empty() {
+        block.error = control::outdated_state::MESSAGE.into();
+    }
     if block.managers == 2 {
         block.warnings.push(TWO_MANAGERS_WARNING.into());
     }

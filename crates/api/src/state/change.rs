@@ -81,6 +81,9 @@ impl Api {
                 Err(Refusal::Invalid(ChangeError::State(_)) | Refusal::Denied(_)) if may_be_stale => continue,
                 Err(error) => return Err(self.explain(error, state, build).await),
             };
+            if control::outdated_state::blocks(&state, &tx) {
+                return Err(Failure::new(503, control::outdated_state::MESSAGE));
+            }
             let outcome = if tx.is_empty() {
                 Ok(())
             } else {

@@ -212,6 +212,9 @@ async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     // Printed to stderr, so that scripts that parse stdout are not affected.
     if !args.quiet && args.format.is_none() && args.filter.is_empty() {
         ctx.note(format!("\n{}", quorum_summary(&nodes)));
+        if !info.swarm.error.is_empty() {
+            ctx.note(format!("Warning: {}.", info.swarm.error));
+        }
         for node in nodes.iter().filter(|node| node.status.is_disk_full()) {
             let name = &node.description.hostname;
             ctx.note(format!("Node {name} gets no new tasks, because its disk is nearly full. Free some space on it."));

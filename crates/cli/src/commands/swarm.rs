@@ -225,6 +225,9 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
         default_addr_pool: Some(args.default_addr_pool),
         subnet_size: args.default_addr_pool_mask_length,
     };
+    if request.force_new_cluster {
+        confirm_outdated_state(ctx).await?;
+    }
     let autolock = request.auto_lock_managers;
     let response = ctx.client.post("/swarm/init", &[], &request).await.map_err(with_address_hint)?;
     let id: String = decode("POST /swarm/init", &response)?;
@@ -234,6 +237,25 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
     if autolock {
         ctx.line("")?;
         unlock::show(ctx).await?;
+    }
+    Ok(())
+}
+
+/// Shows what is newer than a restored state. Asks only on a terminal, because scripts already pass a flag that forces.
+async fn confirm_outdated_state(ctx: &Context) -> Result<(), CliError> {
+    let Info { swarm, .. } = ctx.client.get("/info", &[]).await?;
+    if swarm.newer_than_state.is_empty() {
+        return Ok(());
+    }
+    ctx.line(format!(
+        "The swarm's state was restored from an older copy. This is newer:\n  {}\n",
+        swarm.newer_than_state.join("\n  ")
+    ))?;
+    if swarm.managers > 1 {
+        ctx.line("The other managers will become workers. Promote them again afterward.\n")?;
+    }
+    if crate::terminal::stdin_is_terminal() && !ctx.confirm("Continue from the restored state?").await? {
+        return Err(CliError::text("nothing was changed: answer y to continue, or put the manager's newer disk back"));
     }
     Ok(())
 }

@@ -132,6 +132,7 @@ pub fn unavailable(node: &Node) -> String {
         (NodeState::Ready, Availability::Pause) => "paused".into(),
         (NodeState::Ready, _) => "drained".into(),
         (NodeState::Down, _) => format!("down{because}"),
+        (NodeState::Disconnected, _) if node.status.newer_state.is_some() => format!("disconnected{because}"),
         (NodeState::Disconnected, _) => "its daemon was stopped".into(),
         (NodeState::Unknown, _) => format!("no heartbeat received yet{because}"),
     }

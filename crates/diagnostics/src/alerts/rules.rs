@@ -70,6 +70,11 @@ fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration, now: Timestamp) ->
         let summary = node.is_disk_full().then(|| format!("the disk of node {name} is nearly full"))?;
         return Some(Condition::new(AlertKind::DiskFull.key(name), summary, delay));
     }
+    if node.status.newer_state.is_some() {
+        let condition =
+            Condition::new(AlertKind::StateMismatch.key(""), control::outdated_state::MESSAGE.into(), Duration::ZERO);
+        return Some(Condition { is_critical: true, ..condition });
+    }
     if node.spec.availability == Availability::Drain {
         return None;
     }

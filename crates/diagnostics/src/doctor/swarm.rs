@@ -84,6 +84,12 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     };
     let mut all: Vec<Finding> = ranked.into_iter().map(describe).collect();
     all.extend(routes(case, &conditions, &settings));
+    let remedy = "Check this before you continue from the restored state.";
+    all.extend(
+        control::outdated_state::describe(case.snapshot)
+            .iter()
+            .map(|line| Advice.finding("newer-than-state", "", line, remedy)),
+    );
     all.extend(dns_advice(case));
     all.extend(drained_nodes(case));
     all.extend([manager_count(case), root_expiry(case), volumes_without_backups(case)].into_iter().flatten());

@@ -122,7 +122,10 @@ pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -
     let update = update::describe_wait(&explainer, &slots);
     let route_faults = RouteHealth::new(snapshot, now).faults(service);
     let excluded = explainer.excluded_nodes();
-    let lines = explainer.lines(&slots, &tasks, &update, &route_faults, excluded.as_ref());
+    let mut lines = explainer.lines(&slots, &tasks, &update, &route_faults, excluded.as_ref());
+    if control::outdated_state::is_paused(snapshot) {
+        lines.insert(0, format!("This may be outdated: {}.", control::outdated_state::MESSAGE));
+    }
     let exclusions = excluded.filter(|_| update.is_empty() && explainer.runs_nowhere(&slots));
     ServiceExplanation {
         service: service.id.clone(),

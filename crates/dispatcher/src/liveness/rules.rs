@@ -31,6 +31,11 @@ pub(super) fn injected_short_timeout(
     applies.then_some(NodeDecision::Down { expired_for: Duration::ZERO, reason: HEARTBEAT_FAILURE })
 }
 
+/// A node that has seen a newer state gets no session, but it runs its tasks, so they must not be replaced.
+pub(super) fn newer_state(evidence: &NodeEvidence<'_>) -> Option<NodeDecision> {
+    evidence.node.status.newer_state.as_ref().map(|_| NodeDecision::Wait(None))
+}
+
 /// A node with an open session and a heartbeat within the grace period is ready, even if gossip suspects it.
 pub(super) fn live_session(
     evidence: &NodeEvidence<'_>,

@@ -446,8 +446,10 @@ fn stage_is_sent_together_with_the_keys_of_every_network() {
     let mut agent = crate::assign::Assignments::new(id(1), None, &request, DispatcherBugs::default());
     // Returns the stage, and the numbers of networks that get keys, lose their keys, and are withdrawn.
     let mut receive = |fixture: &Fixture, networks: &NetworkMembership| {
-        let (position, removals) =
-            (Position { term: 1, index: fixture.index() }, crate::notifier::Removals::Known(Vec::new()));
+        let (position, removals) = (
+            Position { term: 1, index: fixture.index(), ..Default::default() },
+            crate::notifier::Removals::Known(Vec::new()),
+        );
         let batch = agent.diff(&fixture.store.snapshot(), removals, networks, position)?;
         let message = agent.send(batch, &crate::encoder::Encoder::default()).remove(0);
         let with_keys = message.networks.iter().filter(|change| !change.keys.is_empty()).count();

@@ -349,7 +349,9 @@ impl Member {
                     LocalState::Error(NotManager::DiskFull.to_string())
                 }
                 (None, Role::Manager) => LocalState::Manager,
-                (None, Role::Worker) => LocalState::Worker,
+                (None, Role::Worker) => {
+                    self.session.borrow().outdated_state.clone().map_or(LocalState::Worker, LocalState::Error)
+                }
             },
             node_id: Some(membership.node_id.clone()),
             node_addr: membership.advertise_addr.ip().to_string(),

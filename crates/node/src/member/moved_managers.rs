@@ -73,7 +73,8 @@ impl Member {
                     self.follow_manager(&former.node_id, former.addr).await;
                 }
                 // A node without an engine has ended its session itself.
-                if *self.context.networks.engine_lost.borrow() {
+                // One that has seen a newer state has logged the remedy.
+                if *self.context.networks.engine_lost.borrow() || session.borrow().outdated_state.is_some() {
                     since = Instant::now();
                 }
                 if !has_advised && since.elapsed() >= ADVISE_AFTER {

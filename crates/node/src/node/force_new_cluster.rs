@@ -3,18 +3,21 @@
 
 use super::{Node, OpenError, State};
 use crate::addr;
+use crate::manager::Manager;
 use crate::member::Member;
 use crate::member::join::{self, internal};
 use crate::recovery::force_new::ForceNewIntent;
 use crate::storage::disk_keys::DiskKeys;
 use api::{InitOptions, SwarmError};
-use model::NodeId;
+use model::{NodeId, Role, Timestamp};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use store::StoreClient as _;
+use store::{Snapshot, StoreClient as _, Transaction};
 
+/// How long the other managers of a swarm with an outdated state may take to leave its Raft group.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for a majority of the managers to respond. If a majority is still alive, forcing a new cluster
 /// would result in two clusters with the same nodes.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,9 +33,9 @@ impl Node {
         member: Arc<Member>,
         options: &InitOptions,
     ) -> Result<NodeId, SwarmError> {
-        ensure_quorum_is_lost(&member).await?;
         let intent = self.intent(&member, options)?;
         self.check_listen_addr(intent.listen_addr).await?;
+        ensure_only_manager(&member).await?;
         let (keys, layout) = (member.disk_keys(), &self.inner.layout);
         let disk = keys.encrypted_context(&self.inner.context).env.disk;
         intent.save(layout, &*disk).await.map_err(internal)?;
@@ -125,8 +128,8 @@ fn left_disk_unchanged(error: &OpenError) -> bool {
 }
 
 /// Fails on a worker, which has no state to recover from. Also fails if a majority of the managers is alive, because no
-/// new cluster is needed then.
-async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
+/// new cluster is needed then, unless their state is outdated.
+async fn ensure_only_manager(member: &Member) -> Result<(), SwarmError> {
     // A manager that has lost state would have healed if the others had a quorum.
     if member.state_loss().is_some() {
         return Ok(());
@@ -140,11 +143,33 @@ async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
         return Ok(());
     }
     match tokio::time::timeout(QUORUM_CHECK_TIMEOUT, manager.client.current()).await {
+        Ok(Ok(state)) if control::outdated_state::is_reported(&state) => demote_others(member, &manager, &state).await,
         Ok(Ok(_)) => Err(SwarmError::Invalid(
             "the swarm has a leader and a majority of its managers, so creating a new cluster would leave two swarms that claim the same nodes. Use --force-new-cluster only after quorum is lost; to remove a lost manager, run `node demote` and `node rm`".into(),
         )),
         Ok(Err(_)) | Err(_) => Ok(()),
     }
+}
+
+/// Removes the other managers from the old Raft group, so that they cannot continue it beside the new one.
+async fn demote_others(member: &Member, manager: &Manager, state: &Snapshot) -> Result<(), SwarmError> {
+    let (own_id, mut tx) =
+        (member.membership().node_id, Transaction::new(Timestamp::from_unix(manager.env.clock.unix_now())));
+    for (node, _) in state.managers().filter(|(node, _)| node.id != own_id) {
+        let mut node = model::Node::clone(node);
+        node.spec.role = Role::Worker;
+        tx.update(node);
+    }
+    let failed =
+        |reason: String| SwarmError::Unavailable(format!("failed to demote the other managers: {reason}; try again"));
+    manager.client.propose(tx).await.map_err(|error| failed(error.to_string()))?;
+    let is_alone = |view: &raft::RaftView| view.role == raft::Role::Leader && view.voters.len() == 1;
+    manager
+        .raft
+        .wait_view("them to leave", DEMOTION_TIMEOUT, is_alone)
+        .await
+        .map(drop)
+        .map_err(|error| failed(error.to_string()))
 }
 
 async fn wait_for_leadership(member: &Member) -> Result<NodeId, SwarmError> {

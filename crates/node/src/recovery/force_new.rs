@@ -185,6 +185,9 @@ pub(crate) async fn write_new_group(
     let mut key = [0; 32];
     env.rand.fill(&mut key);
     let now = Timestamp::from_unix(since_epoch);
+    let mut resumed = Transaction::new(now);
+    control::outdated_state::resume(&store.snapshot(), &mut resumed);
+    store.apply(at.index - 1, &resumed)?;
     let tx = new_cluster_transaction(&store.snapshot(), new_manager, key, now).ok_or(ForceNewError::NoCluster)?;
     store.apply(at.index, &tx)?;
     let state = store.snapshot();

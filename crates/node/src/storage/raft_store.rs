@@ -228,6 +228,10 @@ impl StoreClient for RaftStore {
         self.propose_via_leader(&transaction).await
     }
 
+    fn checkpoint(&self, index: u64) -> Option<store::Checkpoint> {
+        self.store.checkpoint(index)
+    }
+
     fn changes(&self) -> Changes {
         self.store.changes()
     }
