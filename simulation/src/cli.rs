@@ -49,6 +49,9 @@ pub struct Args {
     /// Run the scenario in which a node is partitioned until its certificate expires.
     #[arg(long, conflicts_with_all = ["seeds", "inject_bug"])]
     expiry: bool,
+    /// Run the scenario with restored, cloned, missing, damaged, full and hung disks.
+    #[arg(long, conflicts_with_all = ["expiry", "inject_bug"])]
+    disks: bool,
     /// Number of seeds to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
@@ -156,12 +159,17 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     log_to_stderr();
     exit_on_panic(seed);
     spawn_stall_watchdog(seed);
-    if args.expiry {
-        return match layer3::run_expiry_scenario(seed, args.trace) {
+    if args.expiry || args.disks {
+        let (outcome, meaning) = match args.disks {
+            true => (layer3::run_disk_scenario(seed, args.trace), "the managers recovered from every disk fault"),
+            false => (
+                layer3::run_expiry_scenario(seed, args.trace),
+                "the partitioned node is down, and all other nodes renewed their certificates in time",
+            ),
+        };
+        return match outcome {
             Ok(fingerprint) => {
-                eprintln!(
-                    "seed {seed}: {fingerprint}: the partitioned node is down, and all other nodes renewed their certificates in time"
-                );
+                eprintln!("seed {seed}: {fingerprint}: {meaning}");
                 ExitCode::SUCCESS
             }
             Err(failure) => {
@@ -223,6 +231,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
                     }
                     let mut command = Command::new(&executable);
                     command.args(["--layer", &args.layer().to_string(), "--seed", &seed.to_string()]);
+                    command.args(args.disks.then_some("--disks"));
                     if let Some(bug) = args.inject_bug {
                         command.args(["--inject-bug", bug.name()]);
                     }
@@ -242,7 +251,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
         }
     });
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if args.inject_bug.is_none() {
+    if args.inject_bug.is_none() && !args.disks {
         let coverage = coverage.into_inner().unwrap_or_else(PoisonError::into_inner);
         eprintln!("total {coverage}");
         let missing = coverage.missing(seeds.end - seeds.start);
@@ -270,10 +279,10 @@ fn report_result(seeds: &Range<u64>, failed: &[u64], args: &Args) -> ExitCode {
         }
         (None, _) => {
             eprintln!(
-                "{} of {} seeds FAILED: {failed:?}; see one with --layer {} --seed N --trace",
+                "{} of {} seeds FAILED: {failed:?}; see one with {} --seed N --trace",
                 failed.len(),
                 seeds.end - seeds.start,
-                args.layer()
+                if args.disks { "--disks".to_owned() } else { format!("--layer {}", args.layer()) }
             );
             ExitCode::from(EXIT_FAILED)
         }

@@ -3,6 +3,8 @@
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+#[path = "chaos/disks.rs"]
+mod disks;
 #[path = "chaos/networks.rs"]
 mod networks;
 #[path = "chaos/rotation.rs"]

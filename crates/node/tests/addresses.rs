@@ -193,3 +193,28 @@ async fn check_of_an_unlisted_address_leaves_the_gossip_port_free() {
     host.node = Some(Node::open(config, context).await.expect("the node starts"));
     all_ready(&host, 1).await;
 }
+
+// Promise: disk-clone
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clone_of_the_only_manager_yields_and_keeps_its_changes() {
+    let net = new_net();
+    let (mut original, mut clone) = (swarm(net, 1, 0).await.remove(0), Machine::start(net, 2).await);
+    original.host.halt().await;
+    clone.host.halt().await;
+    crate::disks::write_files(clone.host.dir.path(), &crate::disks::read_files(original.host.dir.path()));
+    clone.boot().await;
+    let only_on_clone = create(&clone.host, "on-clone", 0).await;
+    original.boot().await;
+    until("the clone to stop", async || {
+        clone.host.node().store().err().filter(|error| error.to_string().contains("is a clone"))
+    })
+    .await;
+    create(&original.host, "on-original", 0).await;
+    assert!(state(&original.host).await.nodes().all(|node| node.status.disk_incident.is_some()));
+
+    original.host.halt().await;
+    original.host.env().disk.remove(&clone.host.dir.path().join("clone-of")).await.unwrap();
+    until("the clone to start", async || clone.host.node().store().ok()).await;
+    assert!(state(&clone.host).await.service(&only_on_clone).is_some());
+    clone.host.halt().await;
+}

@@ -7,6 +7,7 @@ mod attack_identity;
 mod autopilot;
 mod certificates;
 mod cluster;
+mod disks;
 mod external_ca;
 mod failed_join;
 mod families;

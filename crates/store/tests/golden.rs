@@ -32,13 +32,14 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 5] {
+fn samples() -> [Sample; 6] {
     [
         Sample { number: 1, transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: 2, transaction: sample::stated::transaction(), objects: sample::stated::objects() },
         Sample { number: 3, transaction: sample::volumes::transaction(), objects: sample::volumes::objects() },
         Sample { number: 4, transaction: sample::local_data::transaction(), objects: sample::local_data::objects() },
         Sample { number: 5, transaction: sample::faults::transaction(), objects: sample::faults::objects() },
+        Sample { number: 6, transaction: sample::disks::transaction(), objects: sample::disks::objects() },
     ]
 }
 
@@ -161,6 +162,37 @@ fn volume_operations_and_backup_results_survive_a_snapshot() {
         assert!(eq_ignoring_meta(snapshot.get(&expected.id()).expect("the object is restored"), expected));
     }
     assert_eq!(snapshot.operations_of(&sample::volumes::volume().id).count(), 1);
+}
+
+fn digest_of(snapshot: &[u8]) -> u64 {
+    let store = Store::new();
+    store.restore(snapshot).expect("the snapshot is valid");
+    store.checkpoint(store.snapshot().index()).expect("the newest state has a checkpoint").digest
+}
+
+/// Managers of different releases compare this value.
+// Promise: disk-comparison
+#[test]
+fn digest_is_the_same_in_every_release() {
+    assert_eq!(digest_of(&files("snapshot-5.")[0].1), 0);
+    assert_eq!(digest_of(&files("snapshot-6.")[0].1), digest_of(&files("snapshot-5.")[0].1));
+}
+
+// Promise: disk-comparison
+#[test]
+fn digest_changes_with_every_write_and_equals_that_of_a_snapshot() {
+    let (store, mut seen) = (Store::new(), std::collections::BTreeSet::new());
+    store.restore(&snapshot_of(sample::disks::objects())).expect("the snapshot is valid");
+    let updates = sample::disks::objects().into_iter().map(swarmlite_store::Change::Put);
+    let removals = sample::disks::objects().into_iter().map(|object| swarmlite_store::Change::Remove(object.id()));
+    for (change, index) in updates.chain(removals).zip(6..) {
+        let mut transaction = Transaction::new(model::Timestamp(index));
+        transaction.changes.push(change);
+        store.apply(index, &transaction).expect("it has no checks");
+        let digest = store.checkpoint(index).expect("a checkpoint").digest;
+        assert!(seen.insert(digest), "entry {index}");
+        assert_eq!(digest, digest_of(&Store::encode(&store.snapshot())), "entry {index}");
+    }
 }
 
 fn eq_ignoring_meta(a: Object, b: Object) -> bool {

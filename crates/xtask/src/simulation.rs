@@ -31,6 +31,13 @@ pub(crate) fn layer_3(context: Context) -> StepResult {
     run_seeds(context, "3", 0, LAYER_3_SEEDS)
 }
 
+/// Runs the disk scenario. Any four consecutive seeds cover all its faults.
+pub(crate) fn disks(context: Context) -> StepResult {
+    let first = context.seed.unwrap_or_default();
+    let seeds = format!("{first}..{}", first.saturating_add(4));
+    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--disks", "--seeds", &seeds])))
+}
+
 /// Simulates seeds that the other steps do not cover. The range starts at `context.seed` if that is set.
 pub(crate) fn random_seeds(context: Context) -> StepResult {
     let first = context.seed.unwrap_or(LAYER_2_SEEDS);

@@ -75,6 +75,7 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("sim-double-run", "the same seed produces the same trace", Background, 30, simulation::double_run),
     step("sim-layer-2", "simulation of Raft, the store and the control loops", Background, 30, simulation::layer_2),
     step("sim-layer-3", "simulation of complete nodes", Background, 30, simulation::layer_3),
+    step("sim-disks", "simulation of restored, cloned and failing disks", Background, 30, simulation::disks),
 ];
 
 /// The steps that `--all` adds. They are slow, or their result depends on chance or on third-party releases.
@@ -118,7 +119,7 @@ pub(crate) const ALIASES: &[(&str, &str)] = &[("sim-canaries", "sim-injected-bug
 /// The conformance tests that run only with `--all`. All others run by default.
 const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
 /// The chaos tests that run only with `--all`. All others run by default.
-const SLOW_CHAOS_TESTS: &[&str] = &["networks::", "routes::", "key_rotations"];
+const SLOW_CHAOS_TESTS: &[&str] = &["disks::", "networks::", "routes::", "key_rotations"];
 /// The volume tests that run by default. All others run only with `--all`.
 const BASIC_VOLUME_TESTS: &[&str] = &["basic::"];
 /// The volume tests of the `copies` step. The `volumes` step skips them.

@@ -35,6 +35,10 @@ struct DiskState {
     logs: BTreeMap<PathBuf, LogState>,
     /// The factor by which the duration of each sync is multiplied.
     slowdown: u32,
+    /// Whether writes wait until the disk recovers.
+    is_hung: bool,
+    /// Whether writes fail for lack of space.
+    is_full: bool,
     /// Injected bug: log writes are acknowledged before they are durable.
     acknowledges_before_sync: bool,
     /// The sequence number of the latest log write.
@@ -57,6 +61,7 @@ pub struct SimLog {
     dir: PathBuf,
     disk: SimDisk,
     tasks: Tasks,
+    disk_full: raft::DiskFull,
 }
 
 /// The effect of a power loss on unsynced log writes.
@@ -127,7 +132,12 @@ impl SimDisk {
     /// Opens a log, creating it if necessary. Its syncs run on `tasks`.
     pub fn open_log(&self, dir: &Path, tasks: &Tasks) -> Arc<SimLog> {
         self.shared.state.lock().logs.entry(dir.to_owned()).or_default();
-        Arc::new(SimLog { dir: dir.to_owned(), disk: self.clone(), tasks: tasks.clone() })
+        Arc::new(SimLog {
+            dir: dir.to_owned(),
+            disk: self.clone(),
+            tasks: tasks.clone(),
+            disk_full: Default::default(),
+        })
     }
 
     /// Returns a disk with the durable content of this one, like a provider's snapshot.
@@ -147,6 +157,51 @@ impl SimDisk {
         };
         state.files = from.files.clone();
         state.logs = from.logs.iter().map(|(path, log)| (path.clone(), synced(log))).collect();
+    }
+
+    /// Makes all writes wait, or lets them continue.
+    pub fn set_hung(&self, is_hung: bool) {
+        self.shared.state.lock().is_hung = is_hung;
+    }
+
+    /// Makes all writes fail for lack of space, or frees space.
+    pub fn set_full(&self, is_full: bool) {
+        self.shared.state.lock().is_full = is_full;
+    }
+
+    /// Fails if the disk is full.
+    pub(super) fn check_space(&self) -> io::Result<()> {
+        if self.shared.state.lock().is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    /// Flips a bit in the newest snapshot or in the last entry of the log below `raft`.
+    pub fn damage(&self, raft: &Path) {
+        let flip = |bytes: &Bytes| {
+            let mut bytes = bytes.to_vec();
+            let at = self.shared.rand.between(0, bytes.len() as u64 - 1);
+            bytes[at as usize] ^= 4;
+            Bytes::from(bytes)
+        };
+        let DiskState { files, logs, .. } = &mut *self.shared.state.lock();
+        let log = logs.get_mut(&raft.join("log")).expect("a manager has a log");
+        let snapshot = files.iter_mut().rfind(|(path, _)| path.starts_with(raft.join("snapshots")));
+        match (log.durable.bounds().filter(|_| snapshot.is_none() || self.shared.rand.chance(500)), snapshot) {
+            (Some((_, last)), _) => {
+                let entry = flip(&log.durable.read(last..last + 1, usize::MAX)[0]);
+                log.durable.apply(&LogChange::Truncate(last));
+                log.durable.apply(&LogChange::Append(last, vec![entry]));
+                log.current = log.durable.clone();
+            }
+            (None, snapshot) => snapshot.into_iter().for_each(|(_, file)| *file = flip(file)),
+        }
+    }
+
+    /// Waits for as long as one sync takes.
+    async fn sync(&self) {
+        tokio::time::sleep(self.latency()).await;
+        while self.shared.state.lock().is_hung {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
 
     /// Renames a directory.
@@ -175,9 +230,10 @@ impl Disk for SimDisk {
     async fn write_atomic(&self, path: &Path, bytes: Bytes, _mode: u32) -> io::Result<()> {
         // The `insert` below simulates an atomic rename. A crash before the rename leaves the old file. A crash after
         // it leaves the new one, even if the write was not acknowledged.
-        tokio::time::sleep(self.latency()).await;
+        self.check_space()?;
+        self.sync().await;
         self.shared.state.lock().files.insert(path.to_owned(), bytes);
-        tokio::time::sleep(self.latency()).await;
+        self.sync().await;
         Ok(())
     }
 
@@ -208,6 +264,10 @@ impl Disk for SimDisk {
 // === impl SimLog ===
 
 impl SimLog {
+    fn check_space(&self) -> io::Result<()> {
+        self.disk.check_space().inspect_err(|error| self.disk_full.record(error))
+    }
+
     fn with_state<T>(&self, f: impl FnOnce(&mut LogState) -> T) -> T {
         let mut state = self.disk.shared.state.lock();
         f(state.logs.get_mut(&self.dir).unwrap_or(&mut LogState::default()))
@@ -241,6 +301,7 @@ impl SimLog {
     }
 
     async fn write_durably(&self, change: LogChange) -> io::Result<()> {
+        self.check_space()?;
         let mut synced = self.disk.shared.synced.subscribe();
         let call = self.queue_write(change, None);
         if self.disk.shared.state.lock().acknowledges_before_sync {
@@ -256,7 +317,7 @@ impl SimLog {
         self.tasks.spawn("model disk sync", async move {
             loop {
                 let up_to = disk.shared.state.lock().calls;
-                tokio::time::sleep(disk.latency()).await;
+                disk.sync().await;
                 let (done, more) = {
                     let mut state = disk.shared.state.lock();
                     let Some(log) = state.logs.get_mut(&dir) else { return };
@@ -283,6 +344,10 @@ impl SimLog {
 
 #[async_trait]
 impl LogStore for SimLog {
+    fn disk_full(&self) -> raft::DiskFull {
+        self.disk_full.clone()
+    }
+
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>> {
         Ok(self.with_state(|log| log.current.bounds()))
     }
@@ -292,6 +357,7 @@ impl LogStore for SimLog {
     }
 
     async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
+        self.check_space()?;
         self.queue_write(LogChange::Append(first, entries), Some(synced));
         Ok(())
     }

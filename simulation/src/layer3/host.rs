@@ -93,6 +93,7 @@ struct SimRaftLogs {
 #[async_trait]
 impl RaftLogOpener for SimRaftLogs {
     async fn open(&self, dir: &Path) -> Result<Arc<dyn raft::LogStore>, raft::OpenLogError> {
+        self.disk.check_space().map_err(|_| raft::OpenLogError::DiskFull { dir: dir.to_owned() })?;
         Ok(self.disk.open_log(&dir.join("log"), &self.tasks))
     }
 

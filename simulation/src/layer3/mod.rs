@@ -7,6 +7,8 @@ mod checker;
 mod clock;
 mod commit_events;
 mod disk;
+mod disk_faults;
+mod disk_lab;
 mod drills;
 mod encryption;
 mod expiry;
@@ -33,6 +35,7 @@ mod workload_coverage;
 
 pub use clock::{EPOCH, SimClock, set_elapsed};
 pub use disk::{CrashOutcome, SimDisk, SimLog};
+pub use disk_faults::run_disk_scenario;
 pub use expiry::run_expiry_scenario;
 pub use faults::{FAULT_KINDS, FaultInjector, FaultKind};
 pub use host::{API_PORT, DaemonSignal, SimHost};

@@ -288,6 +288,22 @@ fn without_a_leader_only_the_own_host_is_checked() {
     assert!(fixture.findings()[1].message.ends_with("for h2: 2377/tcp, 4789/udp, 4790/udp and 7946/udp"));
 }
 
+// Promise: disk-hung
+#[test]
+fn slow_disks_and_expired_certificates_are_named_without_a_leader() {
+    let mut fixture = Fixture::new(1);
+    fixture.evidence.is_leaderless = true;
+    for (millis, expiry, is_reported) in [(249, NOW.plus(DAY), false), (250, NOW, true)] {
+        let health = control::ManagerHealth { sync_latency: Duration::from_millis(millis), ..Default::default() };
+        fixture.evidence.alerts.managers.health.insert(fixture.nodes[0].id.clone(), health);
+        let tls = model::NodeTls { valid: Some((Timestamp(0), expiry)), ..Default::default() };
+        fixture.nodes[0].description.as_mut().unwrap().tls = Some(tls);
+        for line in ["problem slow-disk h1", "problem node-certificate-expiring"] {
+            assert_eq!(fixture.summary().contains(&line.to_owned()), is_reported, "{:?}", fixture.summary());
+        }
+    }
+}
+
 #[test]
 fn host_without_a_usage_sample_is_not_fine() {
     let mut fixture = Fixture::new(1);

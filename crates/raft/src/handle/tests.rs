@@ -1,5 +1,7 @@
 //! Tests of one member in virtual time. The tests play its peers.
 
+mod faults;
+
 use super::*;
 use crate::peer::encode_header;
 use crate::types::{Entry, SnapshotMeta, Vote};

@@ -1,0 +1,202 @@
+//! A scenario in which disks are restored, cloned, lost, damaged, full and hung, while clients write through every
+//! manager. Four consecutive seeds cover all faults, and the seed also chooses the victims and the timing.
+
+use super::clock::set_elapsed;
+use super::disk_lab::{DiskLab, MANAGERS, SPARE, WORKER};
+use super::host::DATA_DIR;
+use super::run::Failure;
+use crate::event;
+use crate::rng::SeededRand;
+use crate::trace::{self, Fingerprint};
+use model::DiskIncident;
+use std::path::Path;
+use std::time::Duration;
+
+/// The time after which the other managers have stored how far a manager's log has reached (ADR 24).
+const WITNESSED_AFTER: Duration = Duration::from_secs(8);
+
+#[derive(Debug, Clone, Copy)]
+enum Loss {
+    Restored,
+    Missing,
+    Damaged,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    /// One manager loses state while the others run.
+    Lose(Loss),
+    /// One manager loses state, and then meets only a manager that has missed the last writes.
+    LoseBesideLaggard(Loss),
+    /// The same with a disk from the moment at which the other manager stopped, which nobody present can know.
+    UnwitnessedRestore,
+    /// A clone of a manager, or of the worker, starts beside its original.
+    Clone {
+        of_worker: bool,
+    },
+    /// A clone starts while its original is off.
+    CloneDuringRestart,
+    Full,
+    Hung,
+}
+
+const PLANS: [[Fault; 3]; 4] = [
+    [Fault::Lose(Loss::Restored), Fault::Clone { of_worker: true }, Fault::LoseBesideLaggard(Loss::Missing)],
+    [Fault::Lose(Loss::Damaged), Fault::Hung, Fault::LoseBesideLaggard(Loss::Restored)],
+    [Fault::Lose(Loss::Missing), Fault::CloneDuringRestart, Fault::LoseBesideLaggard(Loss::Damaged)],
+    [Fault::Full, Fault::Clone { of_worker: false }, Fault::UnwitnessedRestore],
+];
+
+/// Runs the scenario. Like every run of layer 3, it needs its own process.
+///
+/// # Errors
+/// Fails if an invariant is violated, or the swarm does not recover.
+pub fn run_disk_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failure> {
+    interpose::arm(seed);
+    trace::begin(print);
+    set_elapsed(Duration::ZERO);
+    let (mut lab, rand) = (DiskLab::new(seed), SeededRand::new(seed, "disk faults"));
+    for fault in PLANS[seed as usize % PLANS.len()] {
+        inject(&mut lab, &rand, fault).map_err(|error| Failure::Simulator(format!("{fault:?}: {error}")))?;
+    }
+    Ok(trace::fingerprint())
+}
+
+fn inject(lab: &mut DiskLab, rand: &SeededRand, fault: Fault) -> Result<(), String> {
+    lab.settle()?;
+    let victim = rand.between(0, MANAGERS as u64 - 1) as usize;
+    let (laggard, intact, disk) = ((victim + 1) % MANAGERS, (victim + 2) % MANAGERS, lab.hosts[victim].disk.clone());
+    event!("world", "{fault:?} on n{victim}");
+    let raft_ids = |lab: &DiskLab| [intact, laggard].map(|host| lab.view(host).map(|view| view.raft_id));
+    let before = raft_ids(lab);
+    match fault {
+        Fault::Lose(loss) => lose_state(lab, rand, victim, loss, None)?,
+        Fault::LoseBesideLaggard(loss) => lose_state(lab, rand, victim, loss, Some([laggard, intact]))?,
+        Fault::UnwitnessedRestore => return restore_unwitnessed(lab, victim, [laggard, intact]),
+        Fault::Clone { of_worker } => clone(lab, rand, if of_worker { WORKER } else { victim }, false)?,
+        Fault::CloneDuringRestart => clone(lab, rand, if rand.chance(500) { WORKER } else { victim }, true)?,
+        Fault::Full => {
+            disk.set_full(true);
+            lab.until("the manager stops", |lab| lab.view(victim).is_none().then_some(()))?;
+            lab.write()?;
+            disk.set_full(false);
+        }
+        // Promise: disk-hung
+        Fault::Hung => {
+            disk.set_hung(true);
+            lab.run_for(rand.millis(1000, 15_000))?;
+            lab.until("another manager leads", |lab| lab.leader().filter(|leader| *leader != victim))?;
+            lab.write()?;
+            disk.set_hung(false);
+        }
+    }
+    lab.settle()?;
+    if raft_ids(lab) == before { Ok(()) } else { Err("a manager with an intact disk was replaced".into()) }
+}
+
+// Promise: raft-new-disk
+fn lose_state(
+    lab: &mut DiskLab,
+    rand: &SeededRand,
+    victim: usize,
+    loss: Loss,
+    others: Option<[usize; 2]>,
+) -> Result<(), String> {
+    let (disk, raft) = (lab.hosts[victim].disk.clone(), Path::new(DATA_DIR).join("raft"));
+    let (old_id, old_disk) = (lab.view(victim).map(|view| view.raft_id), disk.copy());
+    if let Loss::Restored = loss {
+        lab.write()?;
+        lab.run_for(WITNESSED_AFTER)?;
+    }
+    if let Some([laggard, intact]) = others {
+        lab.stop(laggard);
+        lab.write()?;
+        lab.stop(intact);
+    }
+    lab.stop(victim);
+    match loss {
+        Loss::Restored => disk.restore(&old_disk),
+        Loss::Missing => disk.move_dir(&if rand.chance(500) { raft.join("log") } else { raft }, Path::new("/lost")),
+        Loss::Damaged => disk.damage(&raft),
+    }
+    lab.run_for(rand.millis(0, 4000))?;
+    lab.start(victim);
+    if let Some([laggard, intact]) = others {
+        lab.start(laggard);
+        lab.run_for(rand.millis(4000, 8000))?;
+        lab.start(intact);
+    } else if !matches!(loss, Loss::Restored) && rand.chance(500) {
+        // A crash at any point of the healing.
+        lab.run_for(rand.millis(0, 300))?;
+        lab.stop(victim);
+        lab.start(victim);
+    }
+    until_replaced(lab, victim, old_id)
+}
+
+fn until_replaced(lab: &mut DiskLab, host: usize, old_id: Option<u64>) -> Result<(), String> {
+    lab.until("the manager has a new Raft ID, and the swarm reports that", |lab| {
+        let (view, node) = (lab.view(host)?, lab.record(host)?);
+        let is_reported = matches!(node.status.disk_incident, Some((DiskIncident::Healed { .. }, _)));
+        (Some(view.raft_id) != old_id && view.voters.contains(&view.raft_id) && is_reported).then_some(())
+    })
+}
+
+// Promise: disk-comparison
+fn restore_unwitnessed(lab: &mut DiskLab, victim: usize, [laggard, intact]: [usize; 2]) -> Result<(), String> {
+    lab.stop(laggard);
+    let (old_disk, old_id) = (lab.hosts[victim].disk.copy(), lab.view(intact).map(|view| view.raft_id));
+    lab.write()?;
+    lab.write()?;
+    lab.writes.lock().may_be_lost = true;
+    [victim, intact, WORKER].into_iter().for_each(|host| lab.stop(host));
+    lab.hosts[victim].disk.restore(&old_disk);
+    [victim, laggard].into_iter().for_each(|host| lab.start(host));
+    lab.write()?;
+    lab.start(intact);
+    // Either the intact manager is outvoted, or it has the later term and stops the other two, which nothing overwrites.
+    let is_stopped = |lab: &DiskLab| [victim, laggard].into_iter().any(|host| lab.view(host).is_none());
+    if lab.until("the fork is found", |lab| {
+        (is_stopped(lab) || lab.view(intact).is_some_and(|view| Some(view.raft_id) != old_id)).then(|| is_stopped(lab))
+    })? {
+        return Ok(());
+    }
+    until_replaced(lab, intact, old_id)?;
+    lab.forget_history();
+    lab.run_for(Duration::from_secs(5))
+}
+
+// Promise: disk-clone
+fn clone(lab: &mut DiskLab, rand: &SeededRand, original: usize, during_restart: bool) -> Result<(), String> {
+    let (copy, id) = (lab.hosts[original].disk.copy(), lab.view(original).map(|view| view.raft_id));
+    lab.run_for(rand.millis(0, 4000))?;
+    lab.stop(SPARE);
+    lab.hosts[SPARE].disk.restore(&copy);
+    if during_restart {
+        lab.stop(original);
+        lab.start(SPARE);
+        lab.run_for(rand.millis(0, 10_000))?;
+        lab.start(original);
+    } else {
+        lab.start(SPARE);
+    }
+    let is_stopped = |lab: &DiskLab| {
+        lab.hosts[SPARE]
+            .node()
+            .is_some_and(|node| node.member().is_none() && node.local_view().state.as_str() == "error")
+    };
+    lab.until("the clone has stopped itself", |lab| is_stopped(lab).then_some(()))?;
+    // The only other container is the foreign one.
+    if !during_restart
+        && (lab.hosts[SPARE].engine.containers().len() > 1 || lab.view(original).map(|view| view.raft_id) != id)
+    {
+        return Err("disk-clone: the clone started a task, or replaced its original".into());
+    }
+    lab.settle()?;
+    lab.stop(original);
+    lab.stop(SPARE);
+    lab.start(SPARE);
+    lab.run_for(Duration::from_secs(3))?;
+    lab.start(original);
+    if is_stopped(lab) { Ok(()) } else { Err("disk-clone: the clone started while its original was off".into()) }
+}
