@@ -219,11 +219,11 @@ impl Node {
         }
         let identity = Identity::load(&*disk, layout.root()).await?;
         let identity = identity.ok_or_else(|| OpenError::NoIdentity(layout.certificates()))?;
-        let state_loss = match identity.role {
+        let storage = match identity.role {
             Role::Manager => {
                 healing::inspect_storage(layout, &context, &membership).await.map_err(MemberError::from)?
             }
-            Role::Worker => None,
+            Role::Worker => healing::StorageCondition::Intact,
         };
         if self.refresh_addresses(&mut membership, identity.role)
             && let Err(error) = membership.save(layout, &*disk).await
@@ -233,7 +233,7 @@ impl Node {
         self.check_listen_addr_exists(&membership).await?;
         self.warn_about_changed_settings(&membership);
         let parts =
-            MemberParts { waits_for_space: true, state_loss, ..self.member_parts(membership.clone(), identity, keys) };
+            MemberParts { waits_for_space: true, storage, ..self.member_parts(membership.clone(), identity, keys) };
         match Member::start(parts, &self.inner.tasks).await {
             Err(MemberError::Clone(original)) => Err(self.mark_as_clone(&membership, original).await),
             started => Ok(started?),
@@ -274,7 +274,7 @@ impl Node {
             raft: self.inner.config.raft.clone(),
             injected_bugs: self.inner.config.injected_bugs,
             waits_for_space: false,
-            state_loss: None,
+            storage: healing::StorageCondition::Intact,
         }
     }
 

@@ -159,7 +159,7 @@ impl LogStore for MonitoredLog {
         let is_in_log = self.inner.bounds().await?.is_some_and(|(first, _)| first <= range.start);
         match &read {
             Ok(entries) if is_in_log => self.monitor.record_sizes(range.start, entries),
-            Err(error) if is_in_log && error.kind() == io::ErrorKind::InvalidData => {
+            Err(error) if is_in_log && crate::error::is_damage(error) => {
                 tracing::error!("{error}; check this manager's disk");
                 self.monitor.state.lock().is_damaged = true;
             }

@@ -245,3 +245,8 @@ pub enum MembershipError {
     #[error("Raft has stopped: {0}")]
     Stopped(String),
 }
+
+/// Returns whether a read failed because of wrong data or a bad sector.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
+}

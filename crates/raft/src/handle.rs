@@ -4,6 +4,8 @@
 #[cfg(test)]
 mod tests;
 
+mod maintenance;
+
 use crate::adaptive_clock::AdaptiveInstant;
 use crate::check_quorum::CheckQuorum;
 use crate::config::RaftConfig;
@@ -11,7 +13,6 @@ use crate::disk_full::DiskFull;
 use crate::disk_monitor::{DiskMonitor, MonitoredLog};
 use crate::error::{InitializeError, ProposeError, ReadError, StartError, WaitError};
 use crate::log::{LogAdapter, LogStore, MetaKey};
-use crate::maintenance::Maintenance;
 use crate::panics::{describe_fatal, final_metrics};
 use crate::peer::{PeerCall, PeerError, PeerNetwork, PeerTransport, TransportState, decode_header};
 use crate::peer_checks::{MemberHealth, PeerChecks, ReportSender};
@@ -25,6 +26,7 @@ use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
 use crate::wire::{decode_vote_request, encode_append_result};
 use bytes::Bytes;
 use futures::FutureExt as _;
+use maintenance::Maintenance;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::network::RaftNetworkFactory;
 use openraft::raft::AppendEntriesRequest;

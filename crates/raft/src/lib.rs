@@ -39,7 +39,6 @@ mod follower_reads;
 mod grpc;
 mod handle;
 mod log;
-mod maintenance;
 mod membership;
 mod memory_log;
 mod offline;

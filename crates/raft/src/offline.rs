@@ -100,6 +100,9 @@ pub struct OfflineStorage {
 // === impl LogPosition ===
 
 impl LogPosition {
+    fn log_id(self) -> LogId<RT> {
+        LogId::<RT>::new(CommittedLeaderIdOf::<TypeConfig<RT>>::new(self.term), self.index)
+    }
     /// Returns the starting position of a replacement group. `self` is the old group's last known position, and `now`
     /// is the time since the Unix epoch. The result is ahead of any position that the old group or an earlier
     /// replacement can have reached.
@@ -197,24 +200,34 @@ impl OfflineStorage {
         if on_disk.term >= at.term || on_disk.index >= at.index {
             return Err(OfflineError::NotAhead { requested: at, on_disk });
         }
-        let leader = CommittedLeaderIdOf::<TypeConfig<RT>>::new(at.term);
-        let log_id = LogId::<RT>::new(leader, at.index);
-        let nodes = compact::map([(raft_id, me)]);
-        let members = Membership::new(vec![compact::set([raft_id])], nodes);
-        let members = members.map_err(|e| OfflineError::State(e.to_string()))?;
-        let meta = SnapshotMeta::<RT> {
-            last_log_id: Some(log_id),
-            last_membership: StoredMembership::<RT>::new(Some(log_id), members),
-        };
         let mut log = self.log.clone();
         log.save_vote(&Vote::<RT>::new(at.term, raft_id)).await.map_err(OfflineError::Write)?;
-        // Only a running member knows how many old snapshots it is configured to keep, so keep the current number.
-        let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
-        self.files.write::<RT>(&meta, state.clone(), keep_old).await.map_err(OfflineError::Write)?;
-        if let Err(error) = log.purge(log_id).await {
+        self.write_snapshot(raft_id, me, at, state).await?;
+        if let Err(error) = log.purge(at.log_id()).await {
             tracing::warn!(%error, "failed to delete the previous cluster's Raft log; the next start will remove it");
         }
         Ok(())
+    }
+
+    /// Writes the snapshot of a group whose only member is `me`. It reads neither the log nor another snapshot.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub async fn write_snapshot(
+        &self,
+        raft_id: u64,
+        me: Member,
+        at: LogPosition,
+        state: &Bytes,
+    ) -> Result<(), OfflineError> {
+        let members = Membership::new(vec![compact::set([raft_id])], compact::map([(raft_id, me)]));
+        let members = members.map_err(|e| OfflineError::State(e.to_string()))?;
+        let last_log_id = Some(at.log_id());
+        let meta =
+            SnapshotMeta::<RT> { last_log_id, last_membership: StoredMembership::<RT>::new(last_log_id, members) };
+        // Only a running member knows how many old snapshots it is configured to keep, so keep the current number.
+        let keep_old = self.files.old().await.map_err(OfflineError::Write)?.len();
+        self.files.write::<RT>(&meta, state.clone(), keep_old).await.map_err(OfflineError::Write)
     }
 
     /// Returns the last index and the highest term on disk.

@@ -106,6 +106,7 @@ impl SnapshotFiles {
                 Some(seal::DecryptError::Version(_)) => incompatible(e.to_string()),
                 _ => unusable(&path, &files, &format!("is damaged or unusable: {e}")),
             },
+            _ if crate::error::is_damage(&e) => damaged(e.to_string()),
             _ => e,
         });
         let Some(bytes) = read? else { return Ok(None) };

@@ -30,6 +30,8 @@ enum Fault {
     LoseBesideLaggard(Loss),
     /// The same with a disk from the moment at which the other manager stopped, which nobody present can know.
     UnwitnessedRestore,
+    /// Two managers are restored, learn that from the third, and restart without it.
+    RestoreMajority,
     /// A clone of a manager, or of the worker, starts beside its original.
     Clone {
         of_worker: bool,
@@ -40,11 +42,11 @@ enum Fault {
     Hung,
 }
 
-const PLANS: [[Fault; 3]; 4] = [
-    [Fault::Lose(Loss::Restored), Fault::Clone { of_worker: true }, Fault::LoseBesideLaggard(Loss::Missing)],
-    [Fault::Lose(Loss::Damaged), Fault::Hung, Fault::LoseBesideLaggard(Loss::Restored)],
-    [Fault::Lose(Loss::Missing), Fault::CloneDuringRestart, Fault::LoseBesideLaggard(Loss::Damaged)],
-    [Fault::Full, Fault::Clone { of_worker: false }, Fault::UnwitnessedRestore],
+const PLANS: [&[Fault]; 4] = [
+    &[Fault::Lose(Loss::Restored), Fault::Clone { of_worker: true }, Fault::LoseBesideLaggard(Loss::Missing)],
+    &[Fault::Lose(Loss::Damaged), Fault::Hung, Fault::LoseBesideLaggard(Loss::Restored), Fault::RestoreMajority],
+    &[Fault::Lose(Loss::Missing), Fault::CloneDuringRestart, Fault::LoseBesideLaggard(Loss::Damaged)],
+    &[Fault::Full, Fault::Clone { of_worker: false }, Fault::UnwitnessedRestore],
 ];
 
 /// Runs the scenario. Like every run of layer 3, it needs its own process.
@@ -56,7 +58,7 @@ pub fn run_disk_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failure>
     trace::begin(print);
     set_elapsed(Duration::ZERO);
     let (mut lab, rand) = (DiskLab::new(seed), SeededRand::new(seed, "disk faults"));
-    for fault in PLANS[seed as usize % PLANS.len()] {
+    for &fault in PLANS[seed as usize % PLANS.len()] {
         inject(&mut lab, &rand, fault).map_err(|error| Failure::Simulator(format!("{fault:?}: {error}")))?;
     }
     Ok(trace::fingerprint())
@@ -73,6 +75,7 @@ fn inject(lab: &mut DiskLab, rand: &SeededRand, fault: Fault) -> Result<(), Stri
         Fault::Lose(loss) => lose_state(lab, rand, victim, loss, None)?,
         Fault::LoseBesideLaggard(loss) => lose_state(lab, rand, victim, loss, Some([laggard, intact]))?,
         Fault::UnwitnessedRestore => return restore_unwitnessed(lab, victim, [laggard, intact]),
+        Fault::RestoreMajority => return restore_majority(lab, [victim, laggard], intact),
         Fault::Clone { of_worker } => clone(lab, rand, if of_worker { WORKER } else { victim }, false)?,
         Fault::CloneDuringRestart => clone(lab, rand, if rand.chance(500) { WORKER } else { victim }, true)?,
         Fault::Full => {
@@ -140,6 +143,22 @@ fn until_replaced(lab: &mut DiskLab, host: usize, old_id: Option<u64>) -> Result
         let is_reported = matches!(node.status.disk_incident, Some((DiskIncident::Healed { .. }, _)));
         (Some(view.raft_id) != old_id && view.voters.contains(&view.raft_id) && is_reported).then_some(())
     })
+}
+
+fn restore_majority(lab: &mut DiskLab, victims: [usize; 2], intact: usize) -> Result<(), String> {
+    let old_disks = victims.map(|host| lab.hosts[host].disk.copy());
+    lab.write()?;
+    lab.run_for(WITNESSED_AFTER)?;
+    victims.into_iter().for_each(|host| lab.stop(host));
+    for (host, old_disk) in victims.into_iter().zip(&old_disks) {
+        lab.hosts[host].disk.restore(old_disk);
+        lab.start(host);
+    }
+    lab.run_for(Duration::from_secs(5))?;
+    victims.into_iter().chain([intact]).for_each(|host| lab.stop(host));
+    victims.into_iter().for_each(|host| lab.start(host));
+    lab.run_for(Duration::from_secs(3))?;
+    lab.leader().map_or(Ok(()), |_| Err("disk-no-lost-write: restored managers have elected a leader".into()))
 }
 
 // Promise: disk-comparison

@@ -105,7 +105,10 @@ impl ClusterService {
             if node.spec.role != Role::Manager {
                 return Err(format!("this node ({}) is a worker, and only managers can join the Raft group", node.id));
             }
-            if !lost_state.is_empty() && node.manager.as_ref().is_some_and(|known| known.raft_id != raft_id) {
+            // A manager that was interrupted while it joined has no log either, but has lost nothing.
+            let has_voted =
+                |old: &ManagerStatus| old.raft_id != raft_id && self.raft.view().voters.contains(&old.raft_id);
+            if !lost_state.is_empty() && node.manager.as_ref().is_some_and(has_voted) {
                 let healed = DiskIncident::Healed { cause: one_line(lost_state) };
                 node.status.disk_incident = Some((healed, Timestamp::from_unix(self.clock.unix_now())));
             }

@@ -181,8 +181,13 @@ impl Member {
         unlock_key: Option<UnlockKey>,
         state: &mut RenewalState,
     ) -> Result<(), String> {
-        identity.save(&*self.context.env.disk, self.layout.root()).await.map_err(|e| e.to_string())?;
         let before = self.identity().role;
+        if (before, identity.role) == (Role::Worker, Role::Manager) {
+            // A disk that was restored from before a promotion has an ID that has already voted.
+            self.membership.send_modify(|membership| membership.raft_id = new_raft_id(&*self.context.env.rand));
+            self.membership().save(&self.layout, &*self.context.env.disk).await.map_err(|e| e.to_string())?;
+        }
+        identity.save(&*self.context.env.disk, self.layout.root()).await.map_err(|e| e.to_string())?;
         let (now, identity) = (identity.role, Arc::new(identity));
         match (before, now) {
             (Role::Worker, Role::Manager) => {
@@ -235,10 +240,12 @@ impl Member {
     }
 
     async fn try_start_manager(self: &Arc<Self>) -> bool {
-        if !self.try_heal().await {
-            return false;
-        }
-        let started = self.start_manager_if_space().await;
+        let started = async {
+            Ok::<_, crate::manager::ManagerError>(
+                self.inspect_after_full_disk().await? && self.try_heal().await && self.start_manager_if_space().await?,
+            )
+        };
+        let started = started.await;
         if let Err(e) = &started {
             tracing::error!(error = %e, "failed to start the manager on this node; retrying");
         }

@@ -33,7 +33,7 @@ impl Member {
         Ok(is_started)
     }
 
-    fn set_waiting_for_space(&self, is_waiting: bool) {
+    pub(super) fn set_waiting_for_space(&self, is_waiting: bool) {
         match (self.waiting_for_space.swap(is_waiting, Ordering::Relaxed), is_waiting) {
             (false, true) => tracing::error!(data_dir = %self.layout.root().display(), "{}", NotManager::DiskFull),
             (true, false) => tracing::info!("this manager has disk space again and has restarted"),

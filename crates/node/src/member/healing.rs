@@ -10,10 +10,11 @@ use crate::manager::{Manager, ManagerError};
 use crate::recovery::force_new::open_offline;
 use crate::storage::state::{KnownManager, Layout, Membership};
 use futures::future::select_ok;
-use raft::{LogPosition, OpenLogError, StartError, StateLoss};
-use rpc::proto::cluster::{ReadIndexRequest, read_index_response::Outcome};
+use raft::{LogPosition, MemoryLog, OfflineStorage, OpenLogError, StartError, StateLoss};
+use rpc::proto::cluster::{FindLocalInstancesRequest, ReadIndexRequest, read_index_response::Outcome};
 use std::error::Error;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use store::{Store, StoreClient as _};
 
@@ -34,7 +35,16 @@ pub(super) enum Healing {
     Replaced(StateLoss),
 }
 
-/// Verifies a manager's Raft files without changing them, and returns the loss that it must heal from.
+/// The result of [`inspect_storage`].
+pub(crate) enum StorageCondition {
+    Intact,
+    /// The manager must heal before it starts.
+    Lost(StateLoss),
+    /// There is no space for the copy of the log that is verified.
+    DiskFull,
+}
+
+/// Verifies a manager's Raft files without changing them.
 ///
 /// # Errors
 /// Fails if they are unusable, and `membership` lists no other manager that could replace them.
@@ -42,16 +52,22 @@ pub(crate) async fn inspect_storage(
     layout: &Layout,
     context: &NodeContext,
     membership: &Membership,
-) -> Result<Option<StateLoss>, ManagerError> {
+) -> Result<StorageCondition, ManagerError> {
+    let recorded = context.env.disk.read(&layout.state_loss()).await.ok().flatten();
+    if let Some((raft_id, loss)) = recorded.and_then(|json| serde_json::from_slice::<(u64, StateLoss)>(&json).ok())
+        && raft_id == membership.raft_id
+    {
+        return Ok(StorageCondition::Lost(loss));
+    }
     let has_peers = membership.other_managers().next().is_some();
     let stored = async {
         let log = context.raft_logs.inspect(&layout.raft()).await?;
         Ok(raft::verify_storage(log, context.env.disk.clone(), layout.snapshots()).await?)
     };
     match stored.await {
-        Ok(stored) if stored.has_log => Ok(None),
+        Ok(stored) if stored.has_log => Ok(StorageCondition::Intact),
         // With a snapshot, the administrator can force a new cluster.
-        Ok(stored) if has_peers || stored.last_index.is_some() => Ok(Some(StateLoss::Missing)),
+        Ok(stored) if has_peers || stored.last_index.is_some() => Ok(StorageCondition::Lost(StateLoss::Missing)),
         Ok(_) => Err(ManagerError::LastCopy(format!("the Raft log in {} is missing", layout.raft().display()))),
         Err(
             damage @ (ManagerError::Log(OpenLogError::Damaged { .. })
@@ -61,8 +77,9 @@ pub(crate) async fn inspect_storage(
                 return Err(ManagerError::LastCopy(damage.to_string()));
             }
             tracing::error!("{damage}");
-            Ok(Some(StateLoss::Damaged))
+            Ok(StorageCondition::Lost(StateLoss::Damaged))
         }
+        Err(ManagerError::Log(OpenLogError::DiskFull { .. })) => Ok(StorageCondition::DiskFull),
         Err(error) => Err(error),
     }
 }
@@ -92,6 +109,10 @@ impl Member {
                 "It rejoins as soon as the other managers have a quorum without it. If they cannot, run `swarmlite \
                  init --force-new-cluster` on the manager with the newest state"
             }
+            None if loss == StateLoss::Damaged => {
+                "It is writing the state from its memory to new files. Do not restart the daemon; its log says if \
+                 that fails"
+            }
             None => {
                 "It is the only manager. Put the log back and restart the daemon, or run `swarmlite init \
                  --force-new-cluster` to continue from the last snapshot, without the later changes"
@@ -100,44 +121,102 @@ impl Member {
         Some(format!("this manager has stopped, because {loss}; its containers keep running. {remedy}"))
     }
 
-    pub(super) fn begin_healing(&self, loss: StateLoss) {
+    /// Returns whether the manager may start. Otherwise, records why not.
+    pub(super) fn accept_storage(&self, storage: StorageCondition) -> bool {
+        match storage {
+            StorageCondition::Intact => return true,
+            StorageCondition::Lost(loss) => self.begin_healing(loss),
+            StorageCondition::DiskFull => self.set_waiting_for_space(true),
+        }
+        false
+    }
+
+    /// Returns whether a manager that waits for space may continue. Someone may have deleted its files to free some.
+    pub(super) async fn inspect_after_full_disk(&self) -> Result<bool, ManagerError> {
+        if !self.is_waiting_for_space() {
+            return Ok(true);
+        }
+        Ok(self.accept_storage(inspect_storage(&self.layout, &self.context, &self.membership()).await?))
+    }
+
+    /// Checks that a new cluster from this manager's incomplete state would replace no better one.
+    pub(crate) async fn check_is_last_manager(&self, loss: &StateLoss) -> Result<(), String> {
+        let membership = self.membership();
+        if *loss == StateLoss::Damaged && membership.other_managers().next().is_none()
+            || self.others_have_quorum().await
+        {
+            return Err(self.state_error().unwrap_or_else(|| "this manager has just rejoined its swarm".into()));
+        }
+        for KnownManager { addr, .. } in membership.other_managers() {
+            let mut client = rpc::cluster_client(self.channels.manager(&addr.to_string()).map_err(|e| e.to_string())?);
+            // Only a running manager serves this call, and it needs no leader.
+            let call =
+                client.find_local_instances(FindLocalInstancesRequest { node_id: membership.node_id.to_string() });
+            if matches!(tokio::time::timeout(REQUEST_TIMEOUT, call).await, Ok(Ok(_))) {
+                return Err(format!(
+                    "cannot create a new cluster from this manager, because {loss}: run the command on the manager at \
+                     {addr}, or stop that one first to give up its state"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_healing(&self, loss: StateLoss) {
         self.add_witness(&loss);
         *self.healing.lock() = Healing::Waiting(loss);
+        self.waiting_for_space.store(false, std::sync::atomic::Ordering::Relaxed);
         tracing::error!("{}", self.state_error().unwrap_or_default());
     }
 
     /// Stops a running manager that has lost state.
     pub(super) async fn stop_after_loss(&self, manager: &Manager, loss: StateLoss) {
         let view = manager.raft.view();
-        if loss != StateLoss::Damaged || view.voters != compact::set([view.raft_id]) {
-            self.begin_healing(loss);
-            return self.stop_manager().await;
-        }
+        self.begin_healing(loss.clone());
         self.stop_manager().await;
-        let mut is_set_aside = false;
-        while let Err(error) = self.rewrite_from_memory(manager, &mut is_set_aside).await {
-            tracing::error!(%error, "failed to replace the damaged Raft log; retrying. A restart would lose the swarm's state");
-            tokio::time::sleep(START_RETRY_DELAY).await;
+        if loss == StateLoss::Damaged && view.voters == compact::set([view.raft_id]) {
+            while let Err(error) = self.rewrite_from_memory(manager).await {
+                tracing::error!(%error, "failed to replace the damaged Raft log; retrying. A restart may lose the swarm's state");
+                tokio::time::sleep(START_RETRY_DELAY).await;
+            }
+            *self.healing.lock() = Healing::Unneeded;
+            tracing::warn!("replaced the damaged Raft log with the state in this manager's memory");
+        } else if let Err(error) = self.record_loss(manager, &loss).await {
+            tracing::error!(%error, "failed to record that this manager has lost state; do not restart it until it has rejoined");
         }
-        tracing::warn!("replaced the damaged Raft log with the state in this manager's memory");
+    }
+
+    /// Keeps the manager stopped after a restart, when the manager that noticed the loss may be down.
+    async fn record_loss(&self, manager: &Manager, loss: &StateLoss) -> Result<(), HealError> {
+        let json = serde_json::to_vec(&(manager.raft.raft_id(), loss))?;
+        self.context.env.disk.write_atomic(&self.layout.state_loss(), json.into(), 0o600).await?;
+        if *loss == StateLoss::Damaged && !self.others_have_quorum().await {
+            self.save_memory(manager).await?;
+        }
+        Ok(())
+    }
+
+    /// Saves the state in memory, which may be the last copy, and then sets the damaged log aside. A new cluster can be
+    /// forced from the result.
+    async fn save_memory(&self, manager: &Manager) -> Result<(raft::Member, LogPosition), HealError> {
+        let (view, state) = (manager.raft.view(), manager.client.local());
+        let me = view.nodes.get(&view.raft_id).ok_or("this manager is not in its Raft group")?;
+        let at = LogPosition { term: view.term + 1, index: view.last_log.unwrap_or_default().max(state.index()) };
+        let files =
+            OfflineStorage::new(Arc::new(MemoryLog::new()), self.context.env.disk.clone(), self.layout.snapshots());
+        files.write_snapshot(view.raft_id, me.clone(), at, &Store::encode(&state).into()).await?;
+        self.set_aside(&[self.layout.raft_log()]).await?;
+        Ok((me.clone(), at))
     }
 
     /// Replaces the files of the only voter, which has applied everything that it has acknowledged.
-    async fn rewrite_from_memory(&self, manager: &Manager, is_set_aside: &mut bool) -> Result<(), HealError> {
-        let (view, store) = (manager.raft.view(), Arc::<Store>::from(manager.client.local()));
-        let me = view.nodes.get(&view.raft_id).ok_or("this manager is not in its Raft group")?;
-        let last = LogPosition { term: view.term, index: view.last_log.unwrap_or_default() };
-        let at = last.of_next_group(self.context.env.clock.unix_now());
+    async fn rewrite_from_memory(&self, manager: &Manager) -> Result<(), HealError> {
+        let (me, last) = self.save_memory(manager).await?;
+        let (at, store) =
+            (last.of_next_group(self.context.env.clock.unix_now()), Arc::<Store>::from(manager.client.local()));
         store.advance(at.index);
-        let state = Store::encode(&store.snapshot()).into();
-        if !*is_set_aside {
-            self.set_files_aside().await?;
-            *is_set_aside = true;
-        }
-        Ok(open_offline(&self.layout, &self.context)
-            .await?
-            .force_new_group(view.raft_id, me.clone(), at, &state)
-            .await?)
+        let storage = open_offline(&self.layout, &self.context).await?;
+        Ok(storage.force_new_group(manager.raft.raft_id(), me, at, &Store::encode(&store.snapshot()).into()).await?)
     }
 
     /// Prepares the manager to start after a loss. Returns false if it must wait.
@@ -187,15 +266,16 @@ impl Member {
     async fn replace_raft_id(&self) -> Result<(), HealError> {
         let disk = &*self.context.env.disk;
         self.membership().save(&self.layout, disk).await?;
-        self.set_files_aside().await?;
+        self.set_aside(&[self.layout.raft_log(), self.layout.snapshots()]).await?;
+        disk.remove(&self.layout.state_loss()).await?;
         self.membership.send_modify(|membership| membership.raft_id = new_raft_id(&*self.context.env.rand));
         Ok(self.membership().save(&self.layout, disk).await?)
     }
 
-    /// Moves the log and the snapshots into a numbered directory, with copies of the files that are needed to open them.
-    async fn set_files_aside(&self) -> io::Result<()> {
+    /// Moves Raft directories into a numbered one, with copies of the files that are needed to open them.
+    async fn set_aside(&self, dirs: &[PathBuf]) -> io::Result<()> {
         let (layout, disk) = (&self.layout, self.keys.plain_disk());
-        let (dirs, present) = ([layout.raft_log(), layout.snapshots()], disk.list(&layout.raft()).await?);
+        let present = disk.list(&layout.raft()).await?;
         if !dirs.iter().any(|dir| present.contains(dir)) {
             return Ok(());
         }
@@ -208,11 +288,43 @@ impl Member {
             disk.write_atomic(&target.join(file.file_name().unwrap_or_default()), content, 0o600).await?;
         }
         for dir in dirs {
-            self.context.raft_logs.move_dir(&dir, &target.join(dir.file_name().unwrap_or_default())).await?;
+            self.context.raft_logs.move_dir(dir, &target.join(dir.file_name().unwrap_or_default())).await?;
         }
         for number in numbers.into_iter().rev().skip(SET_ASIDE_MAX - 1) {
             disk.remove_dir(&numbered(number)).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::test_context;
+    use crate::{Node, NodeConfig};
+    use api::{InitOptions, Swarm as _};
+    use std::time::Duration;
+
+    // Promise: disk-last-copy
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_manager_replaces_its_damaged_log_from_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = NodeConfig { listen_addr: "127.65.1.1:2377".into(), ..NodeConfig::new(dir.path()) };
+        let node = Node::open(config, test_context()).await.unwrap();
+        let id = node.init(InitOptions::default()).await.unwrap();
+        let member = node.member().unwrap();
+        member.manager().unwrap().raft.record_state_loss(StateLoss::Damaged);
+        let restarted = async {
+            loop {
+                match member.manager().filter(|manager| manager.raft.state_loss().is_none()) {
+                    Some(manager) => return manager.client.current().await.unwrap(),
+                    None => tokio::time::sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        let state = tokio::time::timeout(Duration::from_secs(60), restarted).await.unwrap();
+        assert!(state.node(&id).is_some() && state.cluster().is_some());
+        assert!(dir.path().join("raft/set-aside/0001/log").is_dir());
+        node.shutdown().await;
     }
 }

@@ -82,8 +82,8 @@ pub(crate) struct MemberParts {
     pub(crate) waits_for_space: bool,
     /// The random number of this start, and that of the previous start in this process.
     pub(crate) runs: (u64, Option<u64>),
-    /// The loss from which a manager must heal before it starts.
-    pub(crate) state_loss: Option<raft::StateLoss>,
+    /// The condition of a manager's Raft files.
+    pub(crate) storage: healing::StorageCondition,
 }
 
 /// A running member.
@@ -160,7 +160,7 @@ impl Member {
             raft,
             injected_bugs,
             waits_for_space,
-            state_loss,
+            storage,
             runs: (run, previous_run),
         } = parts;
         let is_manager = identity.role == Role::Manager;
@@ -228,11 +228,12 @@ impl Member {
             missing_since: Mutex::default(),
             tasks: tasks.clone(),
         });
-        match state_loss {
-            _ if !is_manager => {}
-            Some(loss) => member.begin_healing(loss),
-            None if waits_for_space => _ = member.start_manager_if_space().await?,
-            None => member.start_manager().await?,
+        if is_manager && member.accept_storage(storage) {
+            if waits_for_space {
+                member.start_manager_if_space().await?;
+            } else {
+                member.start_manager().await?;
+            }
         }
         tasks.spawn("session updates", member.clone().follow_session());
         tasks.spawn("moved managers", member.clone().follow_moved_managers());

@@ -130,9 +130,8 @@ fn left_disk_unchanged(error: &OpenError) -> bool {
 /// Fails on a worker, which has no state to recover from. Also fails if a majority of the managers is alive, because no
 /// new cluster is needed then, unless their state is outdated.
 async fn ensure_only_manager(member: &Member) -> Result<(), SwarmError> {
-    // A manager that has lost state would have healed if the others had a quorum.
-    if member.state_loss().is_some() {
-        return Ok(());
+    if let Some(loss) = member.state_loss() {
+        return member.check_is_last_manager(&loss).await.map_err(SwarmError::Invalid);
     }
     let Some(manager) = member.manager() else {
         return Err(SwarmError::Invalid(

@@ -268,6 +268,8 @@ impl ForceNewIntent {
             membership.raft_ticks = cluster.spec.raft.ticks;
         }
         membership.save(layout, &*context.env.disk).await?;
+        let path = layout.state_loss();
+        context.env.disk.remove(&path).await.map_err(|source| StateError::Io { verb: "remove", path, source })?;
         ForceNewIntent::remove(layout, &*context.env.disk).await?;
         Ok(membership)
     }

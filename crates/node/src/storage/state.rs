@@ -157,6 +157,10 @@ impl Layout {
     pub(crate) fn snapshots(&self) -> PathBuf {
         self.raft().join("snapshots")
     }
+    /// The file that records which Raft ID has lost state, until the manager has healed.
+    pub(crate) fn state_loss(&self) -> PathBuf {
+        self.raft().join("state-loss")
+    }
     /// The directory for the logs and snapshots that a manager has given up.
     pub(crate) fn set_aside(&self) -> PathBuf {
         self.raft().join("set-aside")

@@ -4,10 +4,10 @@
 use super::SledLog;
 use super::reserve::SPARE_FILE;
 use crate::disk_full::is_out_of_space;
-use crate::error::OpenLogError;
+use crate::error::{OpenLogError, is_damage};
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -51,6 +51,7 @@ async fn open_in(place: &Path, dir: &Path) -> Result<SledLog, OpenLogError> {
     let scratch = match copy_to(place, &dir) {
         Ok(scratch) => scratch,
         Err(error) if is_out_of_space(&error) => return Err(OpenLogError::DiskFull { dir }),
+        Err(error) if is_damage(&error) => return Err(OpenLogError::Damaged { dir, reason: error.to_string() }),
         Err(source) => return Err(OpenLogError::Io { dir, source }),
     };
     let mut log = SledLog::open(scratch.path()).await.map_err(|error| match error {
@@ -62,12 +63,17 @@ async fn open_in(place: &Path, dir: &Path) -> Result<SledLog, OpenLogError> {
 }
 
 fn copy_to(place: &Path, dir: &Path) -> io::Result<TempDir> {
-    // A crash can leave a copy behind.
-    for entry in fs::read_dir(dir)?.flatten().filter(is_copy) {
-        fs::remove_dir_all(entry.path())?;
+    // A crash can leave a copy behind. Other daemons use the memory directory too.
+    let prefix = fs::metadata(dir).map(|own| format!("{PREFIX}{}-{}-", own.dev(), own.ino()))?;
+    let in_memory = fs::read_dir(MEMORY_DIR).into_iter().flatten().flatten();
+    let in_memory = in_memory.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+    for entry in fs::read_dir(dir)?.flatten().filter(is_copy).chain(in_memory) {
+        if let Err(error) = fs::remove_dir_all(entry.path()) {
+            tracing::warn!(%error, "failed to delete {}, a temporary copy of the Raft log", entry.path().display());
+        }
     }
     let scratch =
-        tempfile::Builder::new().prefix(PREFIX).permissions(fs::Permissions::from_mode(0o700)).tempdir_in(place)?;
+        tempfile::Builder::new().prefix(&prefix).permissions(fs::Permissions::from_mode(0o700)).tempdir_in(place)?;
     copy_files(dir, scratch.path())?;
     Ok(scratch)
 }
