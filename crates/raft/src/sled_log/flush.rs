@@ -16,6 +16,10 @@ use std::time::{Duration, Instant};
 /// The fence is normally updated while the thread is idle. Under load, it is updated once the log is this many entries
 /// ahead of it.
 const FLOOR_STEP: u64 = 1024;
+/// Under load, the fence is also updated once it has lagged for this long, or for [`FENCE_LAG_SYNCS`] syncs of a slow
+/// disk. After a crash, damage to the entries beyond the fence looks like a torn write.
+const FENCE_LAG_MAX: Duration = Duration::from_secs(1);
+const FENCE_LAG_SYNCS: u32 = 20;
 /// How long the thread must be idle before it updates the fence to match the durable state. An election writes several
 /// votes in quick succession. Without this delay, each vote would start a fence write, and the next vote would have to
 /// wait for that write. On a slow disk, the votes are further apart, and the delay grows with the time of a sync.
@@ -40,9 +44,10 @@ pub(super) struct Flusher {
     writer: Writer,
     fence_file: FenceFile,
     fence: Fence,
-    /// The vote count and log index as of the last sync. When idle, the thread writes them to the fence file. A fence
-    /// that lags behind is harmless: it only makes the check at startup less strict.
+    /// The vote count and log index as of the last sync. When idle, the thread writes them to the fence file.
     durable: Fence,
+    /// The last time at which the fence was up to date.
+    fenced_at: Instant,
     /// Whether the fence file exists. It must be created before the first acknowledgment.
     fence_exists: bool,
     /// The entries through this index await removal.
@@ -71,6 +76,7 @@ impl Flusher {
             fence_file,
             fence,
             durable: fence,
+            fenced_at: Instant::now(),
             fence_exists,
             remove_up_to,
             failed: None,
@@ -134,6 +140,9 @@ impl Flusher {
     }
 
     fn commit(&mut self, batch: Vec<WriteOp>) {
+        if self.fence == self.durable {
+            self.fenced_at = Instant::now();
+        }
         let result = match &self.failed {
             Some(reason) => Err(io::Error::other(reason.clone())),
             None => self.make_durable(&batch).inspect_err(|e| self.fail(e)),
@@ -145,7 +154,8 @@ impl Flusher {
             });
         }
         // Runs after the acknowledgments, so that it does not delay them.
-        if result.is_ok() && self.durable.floor >= self.fence.floor + FLOOR_STEP {
+        let is_overdue = self.fenced_at.elapsed() >= FENCE_LAG_MAX.max(self.sync_time * FENCE_LAG_SYNCS);
+        if result.is_ok() && (is_overdue || self.durable.floor >= self.fence.floor + FLOOR_STEP) {
             self.raise_fence();
         }
     }

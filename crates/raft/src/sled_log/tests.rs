@@ -276,3 +276,19 @@ async fn page_table_left_unfinished_by_a_full_disk_is_not_damage() {
     std::fs::write(dir.path().join("log/snap.0000000000FFFFFF.generating"), "").unwrap();
     assert_eq!(all(&SledLog::open(dir.path()).await.unwrap()).await, [Bytes::from("entry")]);
 }
+
+// Promise: raft-damage
+#[tokio::test]
+async fn fence_follows_a_log_that_is_never_idle() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = SledLog::open(dir.path()).await.unwrap();
+    let mut writes = tokio::time::interval(std::time::Duration::from_millis(50));
+    for index in 0..1000 {
+        writes.tick().await;
+        append(&log, index, &[b"entry"]).await;
+        if FenceFile::new(dir.path()).read().unwrap().is_some_and(|fence| fence.floor >= 10) {
+            return;
+        }
+    }
+    panic!("the fence was never raised");
+}
