@@ -15,7 +15,7 @@ use tempfile::TempDir;
 const MEMORY_DIR: &str = "/dev/shm";
 /// A larger database is copied to memory only if the disk has no space.
 const MEMORY_BYTES_MAX: u64 = 128 << 20;
-const PREFIX: &str = "swarmlite-log-check-";
+pub(super) const PREFIX: &str = "swarmlite-log-check-";
 
 impl SledLog {
     /// Opens a copy of the log in `dir`, which must exist. The copy is removed when it is dropped.

@@ -56,6 +56,7 @@ mod flush;
 mod open;
 mod reserve;
 mod rows;
+mod shrink;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -213,15 +214,16 @@ impl SledLog {
     /// [`OpenLogError::Damaged`] if data is missing or damaged; the member must then rejoin with a new ID.
     /// [`OpenLogError::InUse`] if the log is already open elsewhere.
     pub async fn open(dir: &Path) -> Result<SledLog, OpenLogError> {
-        SledLog::open_with_reserve(dir, 0).await
+        open::open(dir, 0).await
     }
 
-    /// Like [`SledLog::open`], but reserves `reserve_bytes` of disk space that only this log can use.
+    /// Like [`SledLog::open`], but reserves `reserve_bytes` of disk space that only this log can use. It also returns
+    /// the space of purged entries to the file system.
     ///
     /// # Errors
     /// As for [`SledLog::open`], and [`OpenLogError::DiskFull`] if the disk is full and the reserve is used up.
     pub async fn open_with_reserve(dir: &Path, reserve_bytes: u64) -> Result<SledLog, OpenLogError> {
-        open::open(dir, reserve_bytes).await
+        shrink::open(dir, reserve_bytes, shrink::FILE_BYTES_MIN).await
     }
 
     /// Queues the deferred writes, and then `op`.

@@ -64,6 +64,18 @@ pub(super) async fn open(dir: &Path, reserve_bytes: u64) -> Result<SledLog, Open
     paths.finish(Arc::new(db), reserve)
 }
 
+/// Syncs a directory and everything in it.
+pub(super) fn sync_tree(dir: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        match path.is_dir() {
+            true => sync_tree(&path)?,
+            false => File::open(&path)?.sync_all()?,
+        }
+    }
+    File::open(dir)?.sync_all()
+}
+
 // === impl LogPaths ===
 
 impl LogPaths {
@@ -131,17 +143,7 @@ impl LogPaths {
 
     /// Syncs all files that sled has created, and the directories that lead to them.
     fn sync_files(&self) -> io::Result<()> {
-        let mut dirs = vec![self.sled.clone()];
-        while let Some(dir) = dirs.pop() {
-            for entry in std::fs::read_dir(&dir)? {
-                let path = entry?.path();
-                match path.is_dir() {
-                    true => dirs.push(path),
-                    false => File::open(&path)?.sync_all()?,
-                }
-            }
-            File::open(&dir)?.sync_all()?;
-        }
+        sync_tree(&self.sled)?;
         File::open(&self.dir)?.sync_all()?;
         self.dir.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
     }
