@@ -55,13 +55,19 @@ fn expired_certificates(case: &Case<'_>) -> Option<Finding> {
 /// Returns the findings of a manager that has no leader. Its state may be outdated, so the alert rules do not run.
 pub(super) fn without_leader(case: &Case<'_>) -> Vec<Finding> {
     let managers = &case.evidence.alerts.managers;
-    let lost = managers.voters.difference(&managers.reachable).map(|id| node_name(case.snapshot, id).to_owned());
+    // Gossip also reaches a node whose manager has stopped. If it misses nobody, name those that answer no check.
+    let is_lost = |id: &&model::NodeId| match managers.voters.is_subset(&managers.reachable) {
+        true => !managers.health.contains_key(*id),
+        false => !managers.reachable.contains(*id),
+    };
+    let lost = managers.voters.iter().filter(is_lost).map(|id| node_name(case.snapshot, id).to_owned());
     let message = format!(
         "the swarm has no leader, so running tasks continue, but nothing can change; unreachable managers: {}",
         join_list(&lost.collect::<Vec<_>>(), "and", NAMED_MAX)
     );
     let remedy = "More than half of the managers must run and reach each other on the control port (2377/tcp). Start \
-                  or unlock them, and give them back any address that has changed. If they are lost for good, run \
+                  or unlock them, and give them back any address that has changed; `swarmlite info` on a running one \
+                  says why it takes no part. If they are lost for good, run \
                   `swarmlite init --force-new-cluster` on a survivor.";
     let skipped = "without a leader, only this manager's host was checked";
     let effects = [
