@@ -22,6 +22,8 @@ const QUEUE_CAPACITY: usize = 1024;
 pub(crate) enum WorkerMessage {
     /// A message from the assignment stream. The worker replies once it is on disk.
     Update(AssignmentUpdate, oneshot::Sender<ApplyOutcome>),
+    /// The assignments may be from a history that the swarm does not have, so any complete set replaces them.
+    ForgetPosition,
     /// A task has a new status.
     Status(TaskId, TaskStatus),
     /// A task was stopped and its container removed, so its record can be deleted.

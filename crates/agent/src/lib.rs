@@ -269,6 +269,12 @@ impl Agent {
         })
     }
 
+    /// Makes the agent accept the next complete set of assignments, even if it seems older than the current one.
+    pub fn forget_position(&self) -> impl Future<Output = ()> + use<> {
+        let handle = self.handle.clone();
+        async move { handle.send(handle::WorkerMessage::ForgetPosition).await }
+    }
+
     /// Subscribes to the cluster information from the manager session.
     pub fn session(&self) -> watch::Receiver<SessionInfo> {
         self.info.clone()

@@ -146,6 +146,7 @@ impl Worker {
                 }
                 effects.replies.push((reply, outcome));
             }
+            WorkerMessage::ForgetPosition => (self.set.position, effects.dirty) = (None, true),
             WorkerMessage::Status(id, status) => {
                 if let Some(runner_handle) = self.runners.get_mut(&id) {
                     runner_handle.status = status.clone();

@@ -99,6 +99,11 @@ pub trait RaftLogOpener: Send + Sync + 'static {
     /// Opens the log for reading, without changing or creating any file.
     async fn inspect(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError>;
 
+    /// Returns whether the file of the open log in `dir` has been deleted. Writes to it would still succeed.
+    fn is_deleted(&self, _dir: &Path) -> bool {
+        false
+    }
+
     /// Durably moves the directory of a closed log, or of its snapshots. Succeeds if it does not exist.
     async fn move_dir(&self, from: &Path, to: &Path) -> io::Result<()>;
 }
@@ -108,6 +113,9 @@ pub struct SledLogOpener;
 
 #[async_trait::async_trait]
 impl RaftLogOpener for SledLogOpener {
+    fn is_deleted(&self, dir: &Path) -> bool {
+        matches!(dir.join("log/log/db").try_exists(), Ok(false))
+    }
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
         ReservingLogOpener { reserve_bytes: 0 }.open(dir).await
     }
@@ -143,6 +151,9 @@ pub struct ReservingLogOpener {
 
 #[async_trait::async_trait]
 impl RaftLogOpener for ReservingLogOpener {
+    fn is_deleted(&self, dir: &Path) -> bool {
+        SledLogOpener.is_deleted(dir)
+    }
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
         Ok(Arc::new(SledLog::open_with_reserve(&dir.join("log"), self.reserve_bytes).await?))
     }

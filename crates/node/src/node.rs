@@ -37,7 +37,7 @@ pub enum OpenError {
     /// The membership file is missing.
     #[error(
         "{0} is missing: this node cannot tell which swarm it belongs to. Restore the file, or reset this host and \
-         join again as a new node (see \"Starting over\" in the manual)"
+         join again as a new node (see \"Starting over\" in the manual). An only manager then needs `swarmlite restore`"
     )]
     NoMembership(PathBuf),
     /// The certificates are unusable.
@@ -57,7 +57,7 @@ pub enum OpenError {
     #[error(
         "this node is in a swarm, but its data encryption keys are missing ({0}), and the data directory cannot be \
          read without them. Restore the file, or reset this host and join again as a new node (see \"Starting over\" \
-         in the manual)"
+         in the manual). An only manager then needs `swarmlite restore`"
     )]
     NoKeys(PathBuf),
     /// The host does not have the address on which the node listens.
@@ -68,9 +68,9 @@ pub enum OpenError {
     NoListenAddr(IpAddr),
     /// Another host is this node.
     #[error(
-        "this node is a clone of the one at {original}, so it starts nothing; its data is kept. To add it as a new \
-         node, run `swarmlite leave --force` here, and then `swarmlite join`. To use it instead of the original, keep \
-         that switched off, and delete {marker}"
+        "this node is a clone of the one at {original}, so it starts nothing; its data is kept. If it has newer \
+         changes than the original, keep that switched off, and delete {marker} to use this one instead. Otherwise, \
+         add it as a new node: run `swarmlite leave --force` here, and then `swarmlite join`"
     )]
     Clone {
         /// The original's address.

@@ -180,3 +180,60 @@ async fn new_cluster_is_forced_only_from_the_intact_manager() {
         host.halt().await;
     }
 }
+
+// Promise: disk-last-copy
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_manager_replaces_deleted_files() {
+    let mut host = cluster(1, 0).await.remove(0);
+    let (web, dir) = (create(&host, "web", 0).await, host.dir.path().to_owned());
+    for stops_at_once in [true, false] {
+        let (trash, before) = (tempfile::tempdir().unwrap(), state(&host).await.index());
+        fs::rename(dir.join("raft"), trash.path().join("raft")).unwrap();
+        fs::remove_file(dir.join("data-keys")).unwrap();
+        if !stops_at_once {
+            let is_new = |index: &u64| *index > before + 1000;
+            until("a new log", async || host.node().watch_manager()?.raft.borrow().last_applied.filter(is_new)).await;
+        }
+        host.halt().await;
+        host.boot().await;
+        assert!(state(&host).await.service(&web).is_some());
+    }
+    host.halt().await;
+}
+
+// Promise: disk-one-state
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn manager_restored_to_its_time_alone_does_not_pause_the_swarm() {
+    let mut hosts = cluster(1, 2).await;
+    hosts[0].halt().await;
+    let alone = read_files(hosts[0].dir.path());
+    hosts[0].boot().await;
+    until("the promotions", async || {
+        let mut tx = Transaction::new(now(&hosts[0]));
+        for node in state(&hosts[0]).await.nodes() {
+            let mut node = model::Node::clone(node);
+            node.spec.role = model::Role::Manager;
+            tx.update(node);
+        }
+        hosts[0].store().propose(tx).await.ok()
+    })
+    .await;
+    let voters =
+        |host: &Host| Some(host.node().watch_manager()?.raft.borrow().voters.clone()).filter(|all| all.len() == 3);
+    let before = until("three voters", async || voters(&hosts[1]).and(voters(&hosts[2]))).await;
+    // The next leader learns how far the first manager's log reaches.
+    hosts[0].halt().await;
+    hosts[0].boot().await;
+    let web = create(&hosts[0], "web", 0).await;
+    assert!(state(&hosts[0]).await.service(&web).is_some());
+    hosts[0].halt().await;
+    write_files(hosts[0].dir.path(), &alone);
+    hosts[0].boot().await;
+    until("a new Raft ID", async || voters(&hosts[0]).filter(|now| *now != before)).await;
+    all_ready(&hosts[1], 3).await;
+    until_running(&hosts[1], &create(&hosts[1], "later", 3).await, 3).await;
+    assert!(!outdated_state::is_reported(&state(&hosts[1]).await));
+    for host in &mut hosts {
+        host.halt().await;
+    }
+}

@@ -106,8 +106,8 @@ impl Member {
         };
         let remedy = match self.membership.borrow().other_managers().next() {
             Some(_) => {
-                "It rejoins as soon as the other managers have a quorum without it. If they cannot, run `swarmlite \
-                 init --force-new-cluster` on the manager with the newest state"
+                "It rejoins as soon as its disk accepts writes and the other managers have a quorum without it. If they \
+                 cannot, run `swarmlite init --force-new-cluster` on the manager with the newest state"
             }
             None if loss == StateLoss::Damaged => {
                 "It is writing the state from its memory to new files. Do not restart the daemon; its log says if \
@@ -173,6 +173,7 @@ impl Member {
     pub(super) async fn stop_after_loss(&self, manager: &Manager, loss: StateLoss) {
         let view = manager.raft.view();
         self.begin_healing(loss.clone());
+        self.forget_forked_assignments(&loss).await;
         self.stop_manager().await;
         if loss == StateLoss::Damaged && view.voters == compact::set([view.raft_id]) {
             while let Err(error) = self.rewrite_from_memory(manager).await {
@@ -210,7 +211,7 @@ impl Member {
     }
 
     /// Replaces the files of the only voter, which has applied everything that it has acknowledged.
-    async fn rewrite_from_memory(&self, manager: &Manager) -> Result<(), HealError> {
+    pub(super) async fn rewrite_from_memory(&self, manager: &Manager) -> Result<(), HealError> {
         let (me, last) = self.save_memory(manager).await?;
         let (at, store) =
             (last.of_next_group(self.context.env.clock.unix_now()), Arc::<Store>::from(manager.client.local()));
@@ -227,6 +228,7 @@ impl Member {
         if !self.others_have_quorum().await || self.clone_guard.search().await.is_some() {
             return false;
         }
+        self.forget_forked_assignments(&loss).await;
         if let Err(error) = self.replace_raft_id().await {
             tracing::error!(%error, "failed to set this manager's Raft files aside; retrying");
             return false;
@@ -235,6 +237,20 @@ impl Member {
         tracing::warn!(old_files = %old_files.display(), "this manager is rejoining under a new Raft ID, because {loss}");
         *self.healing.lock() = Healing::Replaced(loss);
         true
+    }
+
+    /// A manager that was restored to a time when it was the only one leads until the others reach it. Its agent would
+    /// then present assignments that the swarm has never issued, as if the swarm had gone back in time.
+    async fn forget_forked_assignments(&self, loss: &StateLoss) {
+        let forget = self
+            .agent
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner)
+            .as_ref()
+            .map(agent::Agent::forget_position);
+        if let (Some(forget), StateLoss::Outdated { .. } | StateLoss::Diverged) = (forget, loss) {
+            forget.await;
+        }
     }
 
     /// Adds the manager that reported the loss to the known ones. It may have joined after this disk was copied.

@@ -5,6 +5,7 @@ mod certificate;
 mod clock;
 mod clone_guard;
 mod data_keys;
+mod deleted_files;
 mod full_disk;
 pub(crate) mod healing;
 pub(crate) mod host_facts;
@@ -412,6 +413,7 @@ impl Member {
         *self.manager.write().unwrap_or_else(PoisonError::into_inner) = Some(manager.clone());
         self.link.set_own_store(Arc::downgrade(&manager.client) as _);
         manager.tasks().spawn_graceful("autolock", self.clone().follow_autolock(manager.clone()));
+        manager.tasks().spawn_graceful("deleted files", self.clone().watch_for_deleted_files(manager.clone()));
         manager.tasks().spawn("missing managers", self.clone().track_missing_managers(manager.clone()));
         let member = self.clone();
         manager.tasks().spawn("join Raft group", member.stay_in_group(manager.clone()));
@@ -540,7 +542,11 @@ impl Member {
             let recorded = views.wait_for(|view| view.leader.is_none() || !is_ready());
             drop(tokio::time::timeout(GOODBYE_TIMEOUT, recorded).await);
         }
+        let manager = self.manager();
         self.stop_manager().await;
+        if let Some(manager) = manager {
+            self.replace_deleted_files(&manager).await;
+        }
         self.stop_agent().await;
         self.gossip.stop().await;
         if !self.tasks.shutdown(STOP_TIMEOUT).await {

@@ -228,6 +228,10 @@ impl RaftLogOpener for EncryptedLogs {
         Ok(Arc::new(EncryptedLog::open(self.inner.inspect(dir).await?, self.keyring.clone(), dir).await?))
     }
 
+    fn is_deleted(&self, dir: &Path) -> bool {
+        self.inner.is_deleted(dir)
+    }
+
     async fn move_dir(&self, from: &Path, to: &Path) -> std::io::Result<()> {
         self.inner.move_dir(from, to).await
     }
