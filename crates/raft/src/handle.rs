@@ -26,6 +26,7 @@ use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
 use crate::wire::{decode_vote_request, encode_append_result};
 use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::{Either, select};
 use maintenance::Maintenance;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::network::RaftNetworkFactory;
@@ -38,11 +39,17 @@ use rand::Rng as _;
 use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// While only log positions change, [`Raft::watch`] publishes at most one view per interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval at which a pending read checks for a membership change.
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// openraft's error for a read that it cannot confirm.
+type ReadIndexError<RT> = RaftError<TypeConfig<RT>, LinearizableReadError<TypeConfig<RT>>>;
 
 /// A handle to a Raft member in this process. Clones refer to the same member.
 pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
@@ -351,8 +358,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
         // A majority must acknowledge heartbeats sent from now on. Make one attempt that lasts for the whole `limit`.
         // With several shorter attempts, each would have to ignore late acknowledgments from the previous attempt.
         let majority = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(limit);
-        match self.adaptive_timeout(limit, self.inner.get_read_linearizer(majority)).await {
-            Some(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
+        match self.adaptive_timeout(limit, self.confirm_read_index(majority)).await {
+            Some(Ok(index)) => Ok(index),
             Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
                 Err(ReadError::NotLeader { leader: self.leader_hint(&to) })
             }
@@ -360,6 +367,25 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 Err(ReadError::NoQuorum { waited: limit })
             }
             Some(Err(RaftError::Fatal(e))) => Err(ReadError::Stopped(e.to_string())),
+        }
+    }
+
+    /// Returns the read index once a majority confirms it. openraft checks for a majority only when a response arrives,
+    /// and none arrives if the other members have left the group. The request is therefore repeated after each
+    /// membership change.
+    async fn confirm_read_index(&self, majority: LinearizerOption) -> Result<u64, ReadIndexError<RT>> {
+        let membership_id = || *self.inner.metrics().borrow_watched().membership_config.log_id();
+        loop {
+            let membership_at_start = membership_id();
+            let response = pin!(self.inner.get_read_linearizer(majority.clone()));
+            let changed = pin!(async {
+                while membership_id() == membership_at_start {
+                    RT::sleep(MEMBERSHIP_POLL_INTERVAL).await;
+                }
+            });
+            if let Either::Left((response, _)) = select(response, changed).await {
+                return response.map(|linearizer| linearizer.read_log_id().index());
+            }
         }
     }
 
