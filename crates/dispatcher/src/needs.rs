@@ -360,12 +360,16 @@ mod tests {
 
     #[test]
     fn provisional_stop_reaches_the_node_if_a_manager_runs_an_earlier_release() {
-        for (format, expected) in
-            [(Some(3), TaskState::Shutdown), (Some(4), TaskState::Running), (None, TaskState::Running)]
-        {
+        for (admitted, format, expected) in [
+            (0, Some(3), TaskState::Shutdown),
+            (0, Some(4), TaskState::Running),
+            (4, None, TaskState::Running),
+            (0, None, TaskState::Shutdown),
+        ] {
             let failover = model::Failover { lost_at: Some(Timestamp(1)), ..model::Failover::default() };
             let mut manager = testing::node("manager");
             manager.spec.role = model::Role::Manager;
+            manager.status.admitted_format = admitted;
             manager.description =
                 format.map(|reads_format| model::NodeDescription { reads_format, ..Default::default() });
             let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));

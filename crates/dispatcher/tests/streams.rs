@@ -167,7 +167,12 @@ async fn stale_manager_waits_then_rejects_the_stream() {
     let session = Session::open(&mut client).await.unwrap();
     session.keep_alive(&manager.tasks);
     let index = manager.store.local().index();
-    let ahead = Position { term: 1, index: index + 10, ..Default::default() };
+    // The leader confirms that the log has no such index.
+    let lost = Position { term: 1, index: index + 10, ..Default::default() };
+    let status = assignments(&mut client, &session, Some(lost)).await.message().await.unwrap_err();
+    assert_eq!(status.code(), Code::OutOfRange);
+    assert!(status.message().contains("restored from an older copy"), "{status}");
+    let ahead = Position { term: 7, index, ..Default::default() };
     let mut stream = assignments(&mut client, &session, Some(ahead)).await;
     let status = stream.message().await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);

@@ -348,7 +348,7 @@ async fn next_start_completes_an_interrupted_demotion() {
         std::fs::write(left, "all secrets").expect("a file");
     }
     worker.boot().await;
-    assert!(!raft.exists(), "the group's log is still there");
+    until("the log to be removed once a manager has answered", async || (!raft.exists()).then_some(())).await;
     assert_eq!(worker.local(), LocalState::Worker);
 }
 

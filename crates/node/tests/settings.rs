@@ -216,7 +216,7 @@ async fn old_snapshot_is_used_only_manually() {
     disk.remove(&newest).await.expect("removed");
     let error = manager.try_boot().await.expect_err("the newest snapshot is missing").to_string();
     assert!(error.contains("a snapshot is missing"), "{error}");
-    assert!(error.contains("If it is the only manager, restore the swarm"), "{error}");
+    assert!(error.contains("run `swarmlite restore` with a backup"), "{error}");
 
     // Recovers from the older snapshot as the manual describes: removes the log, starts, and forces a new cluster.
     disk.remove_dir(&Layout::new(manager.dir.path()).raft().join("log")).await.expect("removed");

@@ -305,7 +305,7 @@ mod tests {
         inner.write_meta(MetaKey::Committed, vote).await.unwrap();
         let message = open(&inner, &keys).await.err().unwrap().to_string();
         assert!(
-            message.contains("the record Committed: it failed authentication") && message.contains("join again"),
+            message.contains("is damaged or unusable: the record Committed: it failed authentication"),
             "{message}"
         );
 

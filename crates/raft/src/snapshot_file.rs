@@ -246,7 +246,7 @@ mod tests {
         let path = |index| dir.path().join(file_name::<TokioRuntime>(&meta(index)));
         FileDisk.write_atomic(&path(3), Bytes::from("noise"), 0o600).await.unwrap();
         let error = files.newest::<TokioRuntime>().await.unwrap_err().to_string();
-        let old = format!("older snapshots: 2, the latest is {};", path(2).display());
+        let old = format!("older snapshots: 2, the latest is {})", path(2).display());
         assert!(error.contains("is damaged: it is truncated") && error.contains(&old), "{error}");
     }
 

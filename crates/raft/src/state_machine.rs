@@ -250,7 +250,8 @@ mod tests {
         let files = SnapshotFiles::new(Arc::new(MemoryDisk::default()), "/snapshots".into());
         let inner = Arc::new(ThreadNameMachine(DedicatedRuntime::new("snapshots", 1)));
         let mut machine = StateMachineAdapter::<TokioRuntime>::new(inner, files, PeerAddresses::default());
-        let made = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let made = machine.get_current_snapshot().await.unwrap().unwrap();
         assert_eq!(made.snapshot, "snapshots");
         machine.install_snapshot(&made.meta, made.snapshot.clone()).await.unwrap();
     }

@@ -508,7 +508,7 @@ async fn watched_view_tracks_the_member() {
 
 // Promise: daemon-errors
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_snapshot_error_explains_recovery() {
+async fn damaged_snapshot_is_reported_as_damage() {
     let config = RaftConfig { snapshot_every: 20, keep_behind_snapshot: 5, ..RaftConfig::default() };
     let mut cluster = Cluster::new(1, config.clone()).await;
     for i in 0..60 {
@@ -532,6 +532,9 @@ async fn damaged_snapshot_error_explains_recovery() {
         disk: Arc::new(seams::real::FileDisk),
         snapshot_dir: dir.join("snapshots"),
     };
-    let error = Raft::start(parts, Arc::new(PlainDialer)).await.unwrap_err().to_string();
-    assert!(error.contains("checksum of its state is wrong") && error.contains("join again"), "{error}");
+    let error = Raft::start(parts, Arc::new(PlainDialer)).await.unwrap_err();
+    assert!(
+        matches!(&error, swarmlite_raft::StartError::Damaged(text) if text.contains("checksum of its state is wrong")),
+        "{error}"
+    );
 }

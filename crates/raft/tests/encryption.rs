@@ -80,7 +80,7 @@ async fn attack_20_tampered_snapshot_is_rejected() {
         corrupted[at] ^= 1;
         std::fs::write(&snapshot, corrupted).unwrap();
         let message = member(&dir, &stores).await.unwrap_err();
-        assert!(message.contains("it failed authentication") && message.contains("join again"), "{message}");
+        assert!(message.contains("is damaged or unusable: it failed authentication"), "{message}");
     }
     // A snapshot's file name contains its log position. A renamed snapshot would be loaded at the wrong position, so it
     // must be rejected even if its content is intact.

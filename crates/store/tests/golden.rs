@@ -174,7 +174,7 @@ fn digest_of(snapshot: &[u8]) -> u64 {
 // Promise: disk-comparison
 #[test]
 fn digest_is_the_same_in_every_release() {
-    assert_eq!(digest_of(&files("snapshot-5.")[0].1), 0);
+    assert_eq!(digest_of(&files("snapshot-5.")[0].1), 3_505_289_307_550_992_379);
     assert_eq!(digest_of(&files("snapshot-6.")[0].1), digest_of(&files("snapshot-5.")[0].1));
 }
 
@@ -207,9 +207,9 @@ fn invalid_snapshot_is_rejected_without_changes() {
     let mut newer_format = snapshot();
     // `{"format": 1, ...}`: a map with three entries, a six-byte string, and the integer 1.
     assert_eq!(&newer_format[..9], b"\x83\xa6format\x01");
-    newer_format[8] = 6;
-    let error = store.restore(&newer_format).expect_err("format 6 is unknown");
-    assert!(matches!(error, RestoreError::Format { found: 6 }), "{error}");
+    newer_format[8] = 7;
+    let error = store.restore(&newer_format).expect_err("format 7 is unknown");
+    assert!(matches!(error, RestoreError::Format { found: 7 }), "{error}");
     assert!(error.to_string().contains("upgrade this manager"));
     for cut in [0, 1, 20, before.len() / 2, before.len() - 1] {
         assert!(matches!(store.restore(&before[..cut]), Err(RestoreError::Decode(_))), "cut at {cut}");

@@ -406,7 +406,7 @@ mod tests {
         let moved = |known: &Membership, role| known.with_current_addrs(role, "", &after).with_interface(&after);
         let local = at("10.0.0.5:2377").with_interface(&before);
         let replaced = moved(&local, Role::Manager);
-        let expected = Membership { former_addr: "10.0.0.5".parse().ok(), ..at("10.0.0.6:2377") };
+        let expected = Membership { former_addr: "10.0.0.5".parse().ok(), host: local.host, ..at("10.0.0.6:2377") };
         assert_eq!(replaced, expected.with_interface(&after));
         let both = Eth0("10.0.0.6 10.0.0.5");
         assert_eq!(replaced.with_current_addrs(Role::Manager, "", &both).with_interface(&both), local, "it is back");

@@ -164,7 +164,7 @@ async fn open_rejects_an_emptied_store() {
     std::fs::remove_dir_all(dir.path().join("log")).unwrap();
     assert!(damage(dir.path()).await.contains("empty"));
     let text = SledLog::open(dir.path()).await.err().unwrap().to_string();
-    assert!(text.contains("join again") && text.contains("node rm"), "{text}");
+    assert!(text.contains(&format!("the Raft log in {} is damaged", dir.path().display())), "{text}");
 }
 
 // Promise: raft-damage

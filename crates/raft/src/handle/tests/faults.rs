@@ -125,6 +125,5 @@ async fn members_with_slow_disks_elect_a_leader() {
             assert!(started.elapsed() < sync_time * 25, "no commit with syncs of {sync_time:?}");
             sleep(LIMIT / 10).await;
         }
-        eprintln!("ELECT {sync_time:?} {:?}", started.elapsed());
     }
 }
