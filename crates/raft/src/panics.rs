@@ -10,7 +10,9 @@ use openraft::errors::Fatal;
 use openraft_rt::AsyncRuntime;
 use std::any::Any;
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Once;
 
 /// Returns the metrics to report after openraft's metrics channel has closed with `last` as its final value. If `last`
 /// shows no error, openraft has panicked.
@@ -46,6 +48,25 @@ pub(crate) fn describe_fatal<RT: AsyncRuntime>(fatal: &Fatal<TypeConfig<RT>>) ->
 /// Calls `call` and converts a panic into an error with the panic message.
 pub(crate) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| panic_message(&*panic).to_owned())
+}
+
+/// Like [`catch_panic`], for a library that panics on damaged data. The process's panic hook does not run, because it
+/// would report an internal error.
+pub(crate) fn catch_expected_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    thread_local!(static IS_EXPECTED: Cell<bool> = const { Cell::new(false) });
+    static WRAP_HOOK: Once = Once::new();
+    WRAP_HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if !IS_EXPECTED.get() {
+                report(panic);
+            }
+        }));
+    });
+    let was_expected = IS_EXPECTED.replace(true);
+    let result = catch_panic(call);
+    IS_EXPECTED.set(was_expected);
+    result
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {

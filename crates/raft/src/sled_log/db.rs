@@ -3,7 +3,7 @@
 
 use super::rows::{self, EntryAssembler, RowError};
 use crate::log::MetaKey;
-use crate::panics::catch_panic;
+use crate::panics::catch_expected_panic;
 use bytes::Bytes;
 use std::io;
 use std::ops::Range;
@@ -165,7 +165,7 @@ fn record_key(key: MetaKey) -> &'static [u8] {
 /// Calls sled and catches its panics, which occur on some kinds of damage and on unexpected system errors.
 fn call_sled<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     let damaged = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-    match catch_panic(call) {
+    match catch_expected_panic(call) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Io(e))) => Err(e),
         Ok(Err(e)) => damaged(e.to_string()),
