@@ -33,7 +33,7 @@ impl Member {
     /// Replaces a deleted key file, and returns whether the log was deleted.
     async fn check_files(&self) -> bool {
         let files = self.context.env.disk.list(self.layout.root()).await.unwrap_or_default();
-        // Whoever deletes the whole directory wants to reset the node.
+        // Without the membership file, assume that the administrator is resetting the node.
         if !files.contains(&self.layout.membership()) {
             return false;
         }
