@@ -28,6 +28,7 @@ pub mod change;
 pub mod eligibility;
 pub mod encryption;
 pub mod http_routes;
+pub mod inactivity;
 mod keys;
 pub mod load;
 mod managers;

@@ -8,6 +8,7 @@
 use compact::Collect;
 use control::autoscale::can_sleep;
 use control::change::{Rejection, service};
+use control::inactivity::Inactivity;
 use control::orchestrator::one_off::LEASE;
 use control::volume_location::{Evidence, observe};
 use model::{
@@ -157,9 +158,12 @@ pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
 /// Removes the mounts of data that a task writes to, or may at any moment, and describes each.
 fn omit_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<String> {
     let runs = |service: &Service| {
-        let is_live =
-            |task: &Arc<Task>| !(task.status.state.is_terminal() || service.is_stopped() && task.is_held_back());
-        can_sleep(&service.spec) && !service.is_stopped() || state.tasks_of_service(&service.id).any(is_live)
+        let mut live = state.tasks_of_service(&service.id).filter(|task| !task.status.state.is_terminal());
+        match Inactivity::of(state, service) {
+            Some(reason) => reason.may_write_at_any_moment() || live.any(|task| !task.is_held_back()),
+            // A service that has just woken may have no task yet.
+            None => can_sleep(&service.spec) || live.next().is_some(),
+        }
     };
     let written = state.services().filter(|s| runs(s)).flat_map(|service| written_sources(service)).collect_set();
     let describe = |Mount { source, target, .. }: Mount| {

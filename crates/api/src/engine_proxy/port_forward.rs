@@ -11,6 +11,7 @@ use crate::swarm::exec::{ExecCall, ExecInput, ExecResponse, ExecTunnel};
 use crate::transport::reply::{Reply, empty};
 use crate::transport::request::Request;
 use compact::Sort;
+use control::inactivity::Inactivity;
 use convert::lookup;
 use docker_api::Failure;
 use docker_api::port_forward::{HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, PortForwardRequest};
@@ -51,8 +52,8 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     let (name, stack, candidates) = {
         let state = api.local_view(Purpose::Listing).await?;
         let service = lookup::service(&state, target)?;
-        if service.is_stopped() || service.spec.replicas() == Some(0) {
-            return Err(runs_no_task(service));
+        if let Some(failure) = runs_no_task(&state, service) {
+            return Err(failure);
         }
         let stack = service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default();
         (service.spec.name.to_string(), stack, candidates(&state, service, &slot))
@@ -97,19 +98,27 @@ pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Re
     Err(Failure::new(503, unavailable))
 }
 
-fn runs_no_task(service: &Service) -> Failure {
+/// Returns the error for a service that starts no task unless a user acts.
+fn runs_no_task(state: &Snapshot, service: &Service) -> Option<Failure> {
     let name = &service.spec.name;
-    let message = if service.is_stopped() {
-        format!("service {name} is stopped; run `swarmlite service start {name}` first")
-    } else if control::autoscale::can_sleep(&service.spec) {
-        format!(
+    let message = match Inactivity::of(state, service)? {
+        Inactivity::Stopped => format!("service {name} is stopped; run `swarmlite service start {name}` first"),
+        Inactivity::Asleep => format!(
             "service {name} is asleep, and a forwarded connection does not wake it; send a request to its route, or \
              raise its autoscaling `min` to 1"
-        )
-    } else {
-        format!("service {name} is scaled to 0; run `swarmlite service scale {name}=1` to start a task")
+        ),
+        Inactivity::ScaledToZero => {
+            format!("service {name} is scaled to 0; run `swarmlite service scale {name}=1` to start a task")
+        }
+        Inactivity::StartingAfterDependencies
+        | Inactivity::WaitingForDependencies
+        | Inactivity::BetweenRuns
+        | Inactivity::VolumeOperation
+        | Inactivity::CopyWithoutData
+        | Inactivity::Preempted
+        | Inactivity::CommandWithoutClient => return None,
     };
-    Failure::new(409, message)
+    Some(Failure::new(409, message))
 }
 
 /// Returns the tasks to try, in order. `slot` is empty, a slot number, or for a global service a node ID prefix.

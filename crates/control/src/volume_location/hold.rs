@@ -34,7 +34,7 @@ pub(crate) fn hold_reason(snapshot: &Snapshot, task: &Task) -> Option<String> {
 }
 
 /// Returns the status of a task of a stack copy, if its data or the other services may be missing.
-fn missing_data(snapshot: &Snapshot, task: &Task) -> Option<String> {
+pub(crate) fn missing_data(snapshot: &Snapshot, task: &Task) -> Option<String> {
     let copies = snapshot.cluster().map(|cluster| &cluster.stack_copies).filter(|copies| !copies.is_empty())?;
     let stack = snapshot.service(&task.service_id)?.spec.labels.get(STACK_LABEL)?;
     let copy = copies.get(stack)?;

@@ -10,8 +10,8 @@ mod hold;
 mod locator;
 mod observe;
 
-pub(crate) use hold::hold_reason;
 pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
+pub(crate) use hold::{hold_reason, missing_data};
 pub use locator::{
     PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle, unpinned_use,
 };

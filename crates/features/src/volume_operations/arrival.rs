@@ -9,6 +9,7 @@ use super::revert::stale_nodes;
 use super::start::new_operation;
 use compact::Collect;
 use control::eligibility::is_down;
+use control::inactivity::Inactivity;
 use control::volume_location::node_name;
 use control::volume_moves::group::{Group, locate, unfinished_tasks};
 use control::volume_moves::require_reachable;
@@ -112,7 +113,8 @@ fn judge_service(snapshot: &Snapshot, operation: &VolumeOperation, service: &Ser
     let active: Vec<&Task> = tasks_of(snapshot, operation, &service.id).filter(|task| task.is_active()).collect();
     let ended: Vec<&Task> = ended_on_target(snapshot, operation, &service.id).collect();
     let (since, end) = (operation.phase_since, operation.phase_since.plus(WAIT_MAX));
-    if service.holds_back_tasks() || service.spec.replicas() == Some(0) || active.is_empty() && ended.is_empty() {
+    let may_start = Inactivity::of(snapshot, service).is_none_or(Inactivity::lets_tasks_start);
+    if !may_start || active.is_empty() && ended.is_empty() {
         return Arrival::Confirmed;
     }
     if let Some(task) = active.iter().find(|task| is_running(task) || task.awaits_health_check()) {
