@@ -1,7 +1,8 @@
 //! Explanations, checks, predictions and alerts, derived from a snapshot and from the rules of the control loops.
 //!
 //! [`why`] explains a state, [`doctor`] checks a swarm, [`dry_run`] predicts the effects of a change, and [`alerts`]
-//! decides which problems to report. The control loops do not depend on any of them.
+//! decides which problems to report. [`service_health`] says whether a service works. The control loops do not depend
+//! on any of them.
 //!
 //! This crate must never do I/O, read a clock, or change a service or task.
 
@@ -12,4 +13,5 @@ pub mod certificate_health;
 pub mod doctor;
 pub mod dry_run;
 pub mod route_dns;
+pub mod service_health;
 pub mod why;

@@ -9,7 +9,7 @@ use store::Snapshot;
 
 /// How long a task may take to pull its image, wait for its dependencies and become healthy. A task that replaces a
 /// failed task gets no such grace period.
-pub(super) const STARTUP_GRACE: Duration = Duration::from_secs(600);
+pub(crate) const STARTUP_GRACE: Duration = Duration::from_secs(600);
 
 /// A problem that exists now. It becomes an alert if it persists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Condition {
     }
 
     /// Returns true if the problem has lasted long enough to be reported. If its start time is unknown, it has.
-    pub(super) fn is_due(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_due(&self, now: Timestamp) -> bool {
         self.since.map_or(self.wait < Duration::MAX, |since| now.since(since) >= self.wait)
     }
 

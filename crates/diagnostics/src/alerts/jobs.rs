@@ -14,7 +14,7 @@ use store::Snapshot;
 const FAILURES_MAX: usize = 3;
 
 /// Returns the problems of a job, and none for another service.
-pub(super) fn conditions(snapshot: &Snapshot, service: &Service, delay: Duration) -> Vec<Condition> {
+pub(crate) fn conditions(snapshot: &Snapshot, service: &Service, delay: Duration) -> Vec<Condition> {
     if !service.spec.mode.is_job() {
         return Vec::new();
     }

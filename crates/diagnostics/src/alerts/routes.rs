@@ -3,8 +3,8 @@
 use super::condition::{AlertKind, Condition};
 use crate::why::RouteHealth;
 use compact::Collect;
-use control::autoscale::can_sleep;
 use control::certificate_use::{CertificateScope, HttpsHosts, ParseCertificate, ordered_from};
+use control::inactivity::Inactivity;
 use control::load::{Load, SharedLoad};
 use control::plural::pluralize;
 use control::routing;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use store::{Kind, Snapshot};
 
 /// A route's errors are critical from this share of its requests.
-const CRITICAL_SHARE: f64 = 0.9;
+pub(crate) const CRITICAL_SHARE: f64 = 0.9;
 /// A certificate that the swarm does not renew is reported this long before it expires.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);
 /// An expiring certificate is critical within this time of its expiry.
@@ -25,7 +25,8 @@ const EXPIRY_CRITICAL: Duration = Duration::from_hours(7 * 24);
 /// Returns the problems of all routes.
 pub(super) fn conditions(snapshot: &Snapshot, load: &SharedLoad, delay: Duration, now: Timestamp) -> Vec<Condition> {
     let (mut all, health) = (Vec::new(), RouteHealth::new(snapshot, now));
-    for service in snapshot.services().filter(|s| s.spec.replicas() != Some(0) || can_sleep(&s.spec)) {
+    for service in snapshot.services().filter(|s| Inactivity::of(snapshot, s).is_none_or(Inactivity::expects_requests))
+    {
         // A provisional fault starts no alert, but keeps one from resolving while a task restarts.
         all.extend(health.faults(service).into_iter().map(|fault| {
             let summary = format!("requests for service {} fail: {}", service.spec.name, fault.message);

@@ -32,27 +32,41 @@ struct SlotOutage<'a> {
     wait: Duration,
 }
 
+/// Returns true if the task runs on a live node, and is not merely between two crashes of a crash loop.
+pub(crate) fn is_serving(snapshot: &Snapshot, service: &Service, task: &Task, now: Timestamp) -> bool {
+    task.should_run()
+        && task.status.state == TaskState::Running
+        && !is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
+        && (task.failures < CRASH_LOOP_FAILURES || has_passed_probation(service, task, now))
+}
+
+/// Returns true if a running task has lasted so long that the earlier failures of its slot no longer count.
+pub(crate) fn has_passed_probation(service: &Service, task: &Task, now: Timestamp) -> bool {
+    let probation = limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
+    now.since(task.status.running_at.unwrap_or(task.status.at)) >= probation
+}
+
+/// Returns true if the slot should get a task when it has none.
+pub(crate) fn is_expected(snapshot: &Snapshot, service: &Service, slot: &Slot) -> bool {
+    slot.is_occupied()
+        && slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible)
+}
+
+/// Returns true if the service has a route or a published port. Clients expect such a service to keep running.
+pub(crate) fn is_server(service: &Service) -> bool {
+    service.spec.has_routes() || service.spec.endpoint.as_ref().is_some_and(|e| !e.ports.is_empty())
+}
+
 /// Returns the condition of a service that runs fewer replicas than desired, or is crash-looping.
-pub(super) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
-    let is_stable = |task: &Task| {
-        let probation = || limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
-        task.should_run()
-            && !service.is_canary(task)
-            && task.status.state == TaskState::Running
-            && !is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
-            && (task.failures < CRASH_LOOP_FAILURES
-                || now.since(task.status.running_at.unwrap_or(task.status.at)) >= probation())
-    };
+pub(crate) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
+    let is_stable = |task: &Task| !service.is_canary(task) && is_serving(snapshot, service, task, now);
     let running = snapshot.tasks_of_service(&service.id).filter(|task| is_stable(task)).count() as u64;
     if service.spec.mode.is_job() || service.spec.replicas().is_some_and(|replicas| running >= replicas) {
         return None;
     }
-    let is_expected = |slot: &Slot| {
-        slot.is_occupied()
-            && slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible)
-    };
     let slots = slot::load(snapshot, &service.id);
-    let empty = slots.values().filter(|slot| !slot.present().any(|item| is_stable(&item.task)) && is_expected(slot));
+    let empty = slots.values().filter(|slot| !slot.present().any(|item| is_stable(&item.task)));
+    let empty = empty.filter(|slot| is_expected(snapshot, service, slot));
     let outages: Vec<_> = empty.filter_map(|slot| outage(snapshot, service, slot, delay)).collect();
     let first = outages.iter().min_by_key(|outage| outage.since.plus(outage.wait))?;
     let (name, desired) = (&service.spec.name, service.spec.replicas().unwrap_or(running + outages.len() as u64));
@@ -69,7 +83,7 @@ pub(super) fn degraded(snapshot: &Snapshot, service: &Service, delay: Duration, 
 
 /// Returns the condition of a service whose tasks keep crashing, but only after running for a while, as with a memory
 /// leak. [`degraded`] misses this case, because each long run resets the count of consecutive failures.
-pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Option<Condition> {
+pub(crate) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Option<Condition> {
     if service.spec.mode.is_job() {
         return None;
     }
@@ -99,7 +113,7 @@ pub(super) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Times
 
 /// Returns the condition of a service whose tasks keep exiting with status 0 as soon as they start. A typical cause is
 /// a server that forks into the background.
-pub(super) fn exit_loop(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
+pub(crate) fn exit_loop(snapshot: &Snapshot, service: &Service, delay: Duration, now: Timestamp) -> Option<Condition> {
     let is_brief = |task: &Task, until: Timestamp| task.status.running_at.is_none_or(|at| until.since(at) < QUICK_EXIT);
     let is_quick_exit = |task: &Task| task.status.state == TaskState::Complete && is_brief(task, task.status.at);
     let tasks = || snapshot.tasks_of_service(&service.id);
@@ -140,9 +154,7 @@ fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Dur
     let hold = hold_on(snapshot, task).map(|(_, operation)| &operation.kind);
     let is_done =
         task.status.state == TaskState::Complete || (follows_success && task.is_active() && task.node_id.is_some());
-    // Clients expect a service with a route or a published port to keep running.
-    let is_server = service.spec.has_routes() || service.spec.endpoint.as_ref().is_some_and(|e| !e.ports.is_empty());
-    if (is_done && !is_server) || matches!(hold, Some(OperationKind::Backup(_))) {
+    if (is_done && !is_server(service)) || matches!(hold, Some(OperationKind::Backup(_))) {
         return None;
     }
     let is_starting = task.node_id.is_some() || hold.is_some() || service.progress.waits.is_some();

@@ -15,6 +15,7 @@ use crate::why::connectivity::{self, ConnectivityReport, FaultKind, ProbePlan, P
 use crate::why::format::format_duration;
 use crate::why::route_list::{self, RouteStatus};
 use compact::{Collect, Sort};
+use control::inactivity::Inactivity;
 use control::plural::pluralize;
 use control::routing;
 use control::volume_location::node_name;
@@ -131,10 +132,8 @@ fn expected_routes(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> 
         && !snapshot.services().any(|s| routing::WEB_PORTS.into_iter().any(|port| routing::publishes(s, port)));
     let mut routes = route_list::list(snapshot, evidence.alerts.parse_certificate, now);
     routes.retain(|route| {
-        let spec = &route.service.spec;
-        (serves_labels || !spec.routes.is_empty())
-            && !route.service.is_stopped()
-            && (spec.replicas() != Some(0) || control::autoscale::can_sleep(spec))
+        (serves_labels || !route.service.spec.routes.is_empty())
+            && Inactivity::of(snapshot, &route.service).is_none_or(Inactivity::expects_requests)
     });
     routes
 }

@@ -6,13 +6,15 @@ use super::hosts::FREE_SPACE;
 use super::{Case, FINDINGS_MAX, NAMED_MAX};
 use crate::alerts::{self, AlertKind, AlertSettings, Condition};
 use crate::route_dns;
+use crate::service_health::{Health, ServiceHealth};
+use crate::why::RouteHealth;
 use crate::why::format::join_list;
 use compact::{Collect, Sort};
 use control::plural::pluralize;
 use control::volume_location::node_name;
 use features::backup_health;
 use model::{Availability, NodeState};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The root CA's expiry gets advice this long in advance.
@@ -80,7 +82,10 @@ pub(super) fn without_leader(case: &Case<'_>) -> Vec<Finding> {
 pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     let settings = AlertSettings::of(case.snapshot);
     let conditions = alerts::problems(case.snapshot, &case.evidence.alerts, settings.delay, case.now);
-    let mut ranked: Vec<_> = conditions.iter().map(|own| (severity(case, own, &settings), own)).collect();
+    let mut down = down_services(case);
+    let is_outage = |key: &model::AlertKey| reports_outage(&key.kind) && down.contains_key(key.subject.as_str());
+    let mut ranked: Vec<_> =
+        conditions.iter().map(|own| (severity(case, own, &settings, is_outage(&own.key)), own)).collect();
     ranked.sort_compact_by_key(|(severity, condition)| (*severity, AlertKind::parse(&condition.key.kind)));
     // A message can be expensive. One finding beyond the limit is enough for the report to say that it is incomplete.
     ranked.truncate(FINDINGS_MAX + 1);
@@ -90,6 +95,14 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     };
     let mut all: Vec<Finding> = ranked.into_iter().map(describe).collect();
     all.extend(routes(case, &conditions, &settings));
+    for finding in all.iter().filter(|finding| reports_outage(&finding.check)) {
+        down.remove(finding.subject.as_str());
+    }
+    all.extend(down.into_iter().map(|(name, problem)| {
+        let (key, remedy) = (AlertKind::ServiceDegraded.key(name), remedy(Some(AlertKind::ServiceDegraded), name));
+        let message = format!("service {name} is down: {}", problem.as_deref().unwrap_or("no task runs"));
+        Severity::problem_if(!settings.mutes(&key)).finding(&key.kind, name, &message, &remedy)
+    }));
     let remedy = "Check this before you continue from the restored state.";
     all.extend(
         control::outdated_state::describe(case.snapshot)
@@ -102,13 +115,29 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     all
 }
 
+/// Returns the problem of each service that is down, by name. As with alerts, stack copies and commands may break.
+fn down_services<'a>(case: &Case<'a>) -> BTreeMap<&'a str, Option<String>> {
+    let (snapshot, routes) = (case.snapshot, RouteHealth::new(case.snapshot, case.now));
+    let services = snapshot.services().filter(|s| !snapshot.is_of_stack_copy(s) && s.progress.one_off.is_none());
+    let down = services.filter_map(|service| {
+        let found = ServiceHealth::of(snapshot, service, &routes, &case.evidence.alerts.load, case.now);
+        (found.health == Health::Down).then_some((service.spec.name.as_str(), found.problem))
+    });
+    down.take(FINDINGS_MAX + 1).collect_map()
+}
+
+/// Returns true if this kind of alert describes why a service is down.
+fn reports_outage(kind: &str) -> bool {
+    matches!(AlertKind::parse(kind), Some(AlertKind::ServiceDegraded | AlertKind::RouteFailing | AlertKind::JobStuck))
+}
+
 /// A condition is a problem at once, without the delay of alerts. It is only advice if the user has muted it, or while
-/// it is within a longer grace period, as a starting task is.
-fn severity(case: &Case<'_>, condition: &Condition, settings: &AlertSettings) -> Severity {
+/// it is within a longer grace period, as a starting task is. An outage has no grace period.
+fn severity(case: &Case<'_>, condition: &Condition, settings: &AlertSettings, is_outage: bool) -> Severity {
     let is_choice = settings.mutes(&condition.key)
         || matches!(AlertKind::parse(&condition.key.kind), Some(AlertKind::CanaryWaiting | AlertKind::AutoscaleAtMax));
     let has_lasted = condition.since.is_some_and(|since| case.now.since(since) >= condition.wait);
-    Severity::problem_if(!is_choice && (condition.wait <= settings.delay || has_lasted))
+    Severity::problem_if(!is_choice && (is_outage || condition.wait <= settings.delay || has_lasted))
 }
 
 fn remedy(kind: Option<AlertKind>, subject: &str) -> String {

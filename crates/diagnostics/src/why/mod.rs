@@ -11,6 +11,7 @@ mod network_path;
 mod resolve;
 mod route_health;
 pub mod route_list;
+mod route_outage;
 mod routes;
 mod task;
 pub mod traefik_check;
@@ -21,10 +22,12 @@ pub use control::scheduler::NodeRejection;
 pub use failure::{FailureOutput, last_failure};
 pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, trace_to_container, trace_to_service};
 pub use route_health::{RouteFault, RouteHealth};
+pub(crate) use route_outage::route_outage;
 
 use compact::{Collect, Sort};
 use control::allocator::endpoint::missing_ports;
 use control::eligibility::{Eligibility, eligibility, is_down};
+use control::inactivity::Inactivity;
 use control::node_fault::start_fault;
 use control::orchestrator::job;
 use control::orchestrator::rebalance;
@@ -307,15 +310,16 @@ impl<'a> Explainer<'a> {
     /// Summarizes how many tasks are running or complete.
     fn summary(&self, slots: &Slots) -> String {
         let (running, open) = (running(slots), self.eligible_nodes());
+        let inactivity = Inactivity::of(self.snapshot, self.service);
         match self.service.spec.mode {
-            _ if self.service.is_stopped() => format!(
+            _ if inactivity == Some(Inactivity::Stopped) => format!(
                 "it is stopped until `swarmlite stack start` or `swarmlite service start {}`",
                 self.service.spec.name
             ),
-            Mode::Replicated { replicas: 0 } if control::autoscale::can_sleep(&self.service.spec) => {
-                "it is asleep until the next request".into()
+            _ if inactivity == Some(Inactivity::Asleep) => format!("it is {}", Inactivity::Asleep),
+            _ if inactivity == Some(Inactivity::ScaledToZero) && running == 0 => {
+                format!("it is {}", Inactivity::ScaledToZero)
             }
-            Mode::Replicated { replicas: 0 } if running == 0 => "it is scaled to 0".into(),
             Mode::Replicated { replicas: 1 } if running == 1 => "its task runs".into(),
             Mode::Replicated { replicas } if running as u64 == replicas => format!("all {replicas} tasks run"),
             Mode::Replicated { replicas } => {

@@ -4,6 +4,7 @@ use super::route_health::{RouteHealth, default_port, forwards, runs_traefik};
 use crate::certificate_health;
 use compact::Sort;
 use control::certificate_use::{CertificateScope, ParseCertificate};
+use control::inactivity::Inactivity;
 use control::routing;
 use control::wildcard::order_for;
 use model::{Cluster, Service, Task, TaskState, Timestamp};
@@ -276,10 +277,10 @@ impl RouteLister<'_> {
         }
         (status.port, status.backends) = (Some(number), slots.len());
         status.healthy_backends = slots.values().filter(|is_healthy| **is_healthy).count();
-        let is_asleep = slots.is_empty() && control::autoscale::can_sleep(&service.spec);
-        if service.is_stopped() {
+        let inactivity = Inactivity::of(self.snapshot, service);
+        if inactivity == Some(Inactivity::Stopped) {
             status.problems.push(format!("service {} is stopped", service.spec.name));
-        } else if needs_tasks && !is_asleep {
+        } else if needs_tasks && inactivity != Some(Inactivity::Asleep) {
             let fault = self.health.port_fault(service, port).map(|fault| fault.message);
             let none =
                 || format!("no task is ready on port {number}: see `swarmlite service why {}`", service.spec.name);
