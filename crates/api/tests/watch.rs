@@ -40,7 +40,8 @@ async fn watch_sends_each_change_once() {
 
     world.add_task("web", 1, TaskState::Running, TaskState::Running).await;
     let second = next_update(&mut lines).await;
-    assert_eq!((names(&second, "Services"), &second["All"]), (vec![], &Value::Null));
+    assert_eq!((names(&second, "Services"), &second["All"]), (vec!["web".into()], &Value::Null));
+    assert_eq!([&first["Services"][0]["Health"], &second["Services"][0]["Health"]], ["starting", "degraded"]);
     assert_eq!((&second["Tasks"][0]["Service"], &second["Tasks"][0]["State"]), (&json!(web), &json!("running")));
     assert_eq!(names(&second, "Nodes"), ["host1"], "the node's free resources changed");
 
@@ -55,6 +56,23 @@ async fn watch_sends_each_change_once() {
 
     let quiet = next_update(&mut lines).await;
     assert!(quiet["Nodes"].is_null() && quiet["Now"].is_u64(), "expected a keepalive: {quiet}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_reports_health_only_when_it_changes() {
+    let world = manager().await;
+    world.service("web", 1).await;
+    world.add_task("web", 1, TaskState::Running, TaskState::Running).await;
+    let mut lines = watch(&world).await;
+    assert_eq!(next_update(&mut lines).await["Services"][0]["Health"], "healthy");
+    assert_eq!(next_update(&mut lines).await["Services"], Value::Null);
+
+    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("a node"));
+    node.status.state = model::NodeState::Down;
+    let mut tx = Transaction::new(Timestamp(1));
+    tx.update(node);
+    world.store.propose(tx).await.expect("an update");
+    assert_eq!(next_update(&mut lines).await["Services"][0]["Health"], "down");
 }
 
 #[tokio::test]

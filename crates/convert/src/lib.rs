@@ -67,7 +67,7 @@ pub use volume::{
     CopySizes, drill_summary, newest_first, node_with_hostname, operation_node, outcome, recorded_nodes, swarm_volume,
     volume_backup, volume_operation,
 };
-pub use watch::{ChangeSet, watch_update};
+pub use watch::{ChangeSet, ReportedHealth, watch_update};
 
 use docker_api::{GoTime, ObjectVersion};
 use model::Timestamp;

@@ -1,6 +1,8 @@
 //! Builds the summaries that `GET /swarmlite/watch` streams.
 
 use crate::raft_view::{RaftView, Reachability};
+use control::load::SharedLoad;
+use diagnostics::service_health::ServiceHealth;
 use diagnostics::why::RouteHealth;
 use docker_api::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 use model::{Mode, NodeId, PortConfig, STACK_LABEL, ServiceId, TaskId, TaskState, Timestamp};
@@ -9,6 +11,8 @@ use store::{Kind, ObjectId, Snapshot};
 
 /// The maximum length of a task's error in a summary. Inspecting the task shows the full text.
 const ERROR_CHARS_MAX: usize = 200;
+/// The number of services that one call of [`ReportedHealth::next_batch`] returns.
+const BATCH_SERVICES_MAX: usize = 500;
 
 /// The objects that have changed since the last update.
 #[derive(Debug, Default)]
@@ -21,14 +25,33 @@ pub struct ChangeSet {
     pub nodes: BTreeSet<NodeId>,
     /// The services that have changed.
     pub services: BTreeSet<ServiceId>,
+    /// The services whose health may have changed. The update includes them only if it has.
+    pub health: BTreeSet<ServiceId>,
+    /// The nodes that went down or came back, which affects the health of their tasks' services.
+    pub node_states: BTreeSet<NodeId>,
     /// The tasks that have changed.
     pub tasks: BTreeSet<TaskId>,
     /// The other kinds of object that have changed.
     pub kinds: BTreeSet<Kind>,
 }
 
+/// The health of each service, as one client last received it.
+#[derive(Debug, Default)]
+pub struct ReportedHealth {
+    services: BTreeMap<ServiceId, ServiceHealth>,
+    /// The position of the next batch in `services`.
+    position: usize,
+}
+
 /// Builds an update with the current state of the changed objects.
-pub fn watch_update(state: &Snapshot, changed: &ChangeSet, raft: &RaftView, now: Timestamp) -> WatchUpdate {
+pub fn watch_update(
+    state: &Snapshot,
+    changed: &ChangeSet,
+    reported: &mut ReportedHealth,
+    raft: &RaftView,
+    load: &SharedLoad,
+    now: Timestamp,
+) -> WatchUpdate {
     let lost = raft.managers.iter().filter(|(_, manager)| manager.reachability == Reachability::Unreachable);
     let mut update = WatchUpdate {
         all: changed.all,
@@ -39,32 +62,51 @@ pub fn watch_update(state: &Snapshot, changed: &ChangeSet, raft: &RaftView, now:
         kinds: changed.kinds.iter().map(ToString::to_string).collect(),
         ..WatchUpdate::default()
     };
-    let routes = RouteHealth::new(state, now);
+    update.services = services(state, changed, reported, load, now);
     if changed.all {
         update.nodes = state.nodes().map(|n| node(state, n)).collect();
-        update.services = state.services().map(|s| service(state, s, &routes)).collect();
         update.tasks = state.tasks().filter(|t| is_shown(t)).map(|t| task(state, t)).collect();
         return update;
-    }
-    if changed.routes {
-        let routed = state.services().filter(|s| s.spec.has_routes() && !changed.services.contains(&s.id));
-        update.services = routed.map(|s| service(state, s, &routes)).collect();
     }
     let gone = &mut update.gone;
     let mut mark_removed = |id: &dyn ToString| gone.push(id.to_string());
     for id in &changed.nodes {
         state.node(id).map_or_else(|| mark_removed(id), |found| update.nodes.push(node(state, found)));
     }
-    for id in &changed.services {
-        state
-            .service(id)
-            .map_or_else(|| mark_removed(id), |found| update.services.push(service(state, found, &routes)));
-    }
+    changed.services.iter().filter(|id| state.service(id).is_none()).for_each(|id| mark_removed(id));
     for id in &changed.tasks {
         let found = state.task(id).filter(|found| is_shown(found));
         found.map_or_else(|| mark_removed(id), |found| update.tasks.push(task(state, found)));
     }
     update
+}
+
+/// Returns the summaries of the services that have changed, or whose health has.
+fn services(
+    state: &Snapshot,
+    changed: &ChangeSet,
+    reported: &mut ReportedHealth,
+    load: &SharedLoad,
+    now: Timestamp,
+) -> Vec<ServiceSummary> {
+    let is_affected = |s: &model::Service| changed.all || changed.routes && s.spec.has_routes();
+    let mut ids: BTreeSet<&ServiceId> = BTreeSet::new();
+    ids.extend(changed.services.iter().chain(&changed.health));
+    ids.extend(changed.node_states.iter().flat_map(|id| state.tasks_on_node(id)).map(|task| &task.service_id));
+    if changed.all || changed.routes {
+        ids.extend(state.services().filter(|s| is_affected(s)).map(|s| &s.id));
+    }
+    let (routes, mut summaries) = (RouteHealth::new(state, now), Vec::new());
+    for id in ids {
+        let before = reported.services.remove(id);
+        let Some(found) = state.service(id) else { continue };
+        let health = ServiceHealth::of(state, found, &routes, load, now);
+        if before.as_ref() != Some(&health) || changed.services.contains(id) || is_affected(found) {
+            summaries.push(service(state, found, &routes, &health));
+        }
+        reported.services.insert(id.clone(), health);
+    }
+    summaries
 }
 
 /// Returns whether a task is running or should run. Finished tasks are omitted.
@@ -124,7 +166,7 @@ fn image(spec: &model::TaskSpec) -> &str {
     spec.container().map_or("", |container| &container.image)
 }
 
-fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> ServiceSummary {
+fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>, health: &ServiceHealth) -> ServiceSummary {
     let progress = job_progress(state, s);
     let port = |p: &PortConfig| format!("{}:{}/{}", p.published_port, p.target_port, p.protocol.as_str());
     ServiceSummary {
@@ -133,6 +175,12 @@ fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> Se
         mode: s.spec.mode.as_str().into(),
         replicas: s.spec.replicas(),
         is_stopped: s.is_stopped(),
+        health: health.health.as_str().into(),
+        inactivity: health.inactivity.map(|reason| reason.as_str().to_owned()).unwrap_or_default(),
+        reason: health.inactivity.map(|reason| reason.to_string()).unwrap_or_default(),
+        serving: health.serving,
+        desired: health.desired,
+        problem: health.problem.clone().unwrap_or_default(),
         completions: progress.map(|(total, ..)| total),
         completed: progress.map_or(0, |(_, completed, _)| completed),
         failed: progress.map_or(0, |(.., failed)| failed),
@@ -166,6 +214,19 @@ fn task(state: &Snapshot, t: &model::Task) -> TaskSummary {
 fn millis(at: Timestamp) -> u64 {
     at.0 / 1_000_000
 }
+
+// === impl ReportedHealth ===
+
+impl ReportedHealth {
+    /// Returns the next services to judge again, in turn. Time and traffic change their health without a commit.
+    pub fn next_batch(&mut self) -> impl Iterator<Item = ServiceId> {
+        let start = if self.position < self.services.len() { self.position } else { 0 };
+        self.position = start + BATCH_SERVICES_MAX;
+        self.services.keys().skip(start).take(BATCH_SERVICES_MAX).cloned()
+    }
+}
+
+// === impl ChangeSet ===
 
 impl ChangeSet {
     /// Marks an object as changed.

@@ -17,12 +17,21 @@ const DENSE_TASKS = 600;
 const UNASSIGNED = { ID: "", Name: "", Role: "", State: "", Availability: "", NanoCPUs: 0, MemoryBytes: 0, FreeNanoCPUs: 0, FreeMemoryBytes: 0 };
 
 /**
+ * Returns a task's state. A running task of a service that is down must not look healthy.
+ * @param {swarm.Task} task
+ */
+function shownState(task) {
+  const state = swarm.taskState(task);
+  return state === "running" && swarm.isDown(task.Service) ? "running, but the service is down" : state;
+}
+
+/**
  * Renders a task as a small block. In the dense layout, its name appears only in the tooltip.
  * @param {swarm.Task} task
  * @param {boolean} dense
  */
 function taskBlock(task, dense) {
-  const [name, state] = [swarm.taskName(task), swarm.taskState(task)];
+  const [name, state] = [swarm.taskName(task), shownState(task)];
   const toneClass = taskTone(state);
   const title = `${name}: ${state}${task.Error ? ` (${withCode(task.Error).textContent})` : ""}`;
   const service = swarm.services.get(task.Service)?.Name ?? "";
@@ -72,7 +81,7 @@ const pendingCard = (tasks) =>
   element("li.card.bad", {}, element("h3", {}, "Pending tasks"), element("p.quiet", {}, `${plural(tasks.length, "task")} waiting for a node`),
     element("div.tasks", {}, tasks.slice(0, 200).map((task) => taskBlock(task, false))));
 
-/** Renders the summary line: quorum, running tasks and down nodes. */
+/** Renders the summary line: quorum, running tasks, unhealthy services and down nodes. */
 function healthSummary() {
   if (!swarm.status.lastUpdate) return [element("span.quiet", {}, withCode(swarm.status.error || "Waiting for the manager…"))];
   const nodes = [...swarm.nodes.values()];
@@ -86,6 +95,7 @@ function healthSummary() {
       : element(`span${tolerance ? "" : ".busy"}`, {},
         `${managers}: ${tolerance || "none"} can fail without losing quorum.`);
   return [quorum, element(`span${running < desired ? ".busy" : ""}`, {}, ` ${running} of ${plural(desired, "task")} running.`),
+    ...swarm.unhealthyCounts([...swarm.services.values()]).map(({ label, tone }) => element(`span.${tone}`, {}, ` ${label}.`)),
     down > 0 && element("span.bad", {}, ` ${plural(down, "node is", "nodes are")} down.`)];
 }
 
@@ -146,14 +156,14 @@ export function board(main) {
     const dense = visible.length > DENSE_NODES || swarm.tasks.size > DENSE_TASKS;
     cards.classList.toggle("dense", dense);
     for (const { tasks } of visible) tasks.sort((a, b) => Number(a.Service > b.Service) - Number(a.Service < b.Service) || (a.Slot ?? 0) - (b.Slot ?? 0));
-    const unassigned = (tasksByNode.get("") ?? []).filter((task) => !swarm.isStopped(task.Service) && matches(task));
+    const unassigned = (tasksByNode.get("") ?? []).filter((task) => !swarm.isInactive(task.Service) && matches(task));
     /** @param {swarm.SwarmNode} node */
     const usage = (node) => (dense ? undefined : stats.nodes.get(node.ID)?.Usage);
     list(
       cards,
       unassigned.length ? [{ node: UNASSIGNED, tasks: unassigned, all: true }, ...visible] : visible,
       ({ node }) => node.ID,
-      ({ node, tasks }) => JSON.stringify([dense, node, usage(node), nodeState(node), tasks.map((task) => [task.ID, swarm.taskState(task), task.Error])]),
+      ({ node, tasks }) => JSON.stringify([dense, node, usage(node), nodeState(node), tasks.map((task) => [task.ID, shownState(task), task.Error])]),
       ({ node, tasks }) => (node.ID ? nodeCard(node, tasks, dense, usage(node)) : pendingCard(tasks)),
       "No matching nodes or services.",
     );

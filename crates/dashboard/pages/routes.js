@@ -28,7 +28,8 @@ const certificateCell = (certificates) => certificates.map(({ Host: host, Expire
 
 /** @param {Route} route */
 function backendCell({ ServiceID: service, Backends: desired, HealthyBackends: healthy }) {
-  if (swarm.isStopped(service)) return element("span.badge.quiet", {}, "stopped");
+  if (swarm.isInactive(service)) return element("span.badge.quiet", {}, swarm.services.get(service)?.Reason ?? "stopped");
+  if (swarm.isDown(service)) return element("span.badge.bad", {}, "down");
   const tone = !desired ? "quiet" : healthy >= desired ? "good" : healthy ? "busy" : "bad";
   return element(`span.badge.${tone}`, {}, `${healthy} of ${desired} healthy`);
 }
@@ -91,7 +92,7 @@ export function routes(main) {
     const traffic = (route) => stats.services.get(route.ServiceID)?.Routes.find(({ Name }) => Name === route.Name)?.Traffic;
     // Redraw each row every minute, to update the time until its certificates expire.
     const minute = Math.floor(Date.now() / 60_000);
-    list(body, found.entries(), ([at]) => String(at), ([, route]) => JSON.stringify([route, traffic(route), swarm.isStopped(route.ServiceID), minute]), ([, route]) =>
+    list(body, found.entries(), ([at]) => String(at), ([, route]) => JSON.stringify([route, traffic(route), swarm.services.get(route.ServiceID), minute]), ([, route]) =>
       row(
         [element("strong", {}, route.Name), route.Rule !== route.Name && element("div.mono.quiet", {}, route.Rule),
           ...route.Problems.map((problem) => element("div.bad", {}, withCode(problem)))],

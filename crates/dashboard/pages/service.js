@@ -148,8 +148,10 @@ export function service(main, id) {
     const tasks = [...groups.values()].slice(0, isUpdating ? 3 : 12);
     // The first line is the overall status, which is worth showing only if some task has a problem.
     const lines = reasons.Lines.slice(tasks.length ? 0 : 1);
+    const { Problem: problem, Health: health } = swarm.services.get(id) ?? {};
+    if (problem && !tasks.length && !lines.includes(problem)) lines.unshift(problem);
     if (!lines.length && !tasks.length) return fill(page.notice);
-    const hasProblems = !swarm.isStopped(id) && (tasks.length > 0 || Boolean(reasons.RouteFaults));
+    const hasProblems = !swarm.isInactive(id) && (tasks.length > 0 || Boolean(reasons.RouteFaults || (problem && health !== "healthy")));
     const title = isUpdating ? "Update in progress" : hasProblems ? "Problems" : "Notes";
     const notice = element(`div.notice${hasProblems && !isUpdating ? "" : ".mild"}`, {}, element("strong", {}, title), element("ul", {},
       lines.map((/** @type {string} */ line) => element("li", {}, withCode(line))),

@@ -31,7 +31,7 @@ export function serviceTable(withStacks) {
       return row(
         [element("a", { href: `#/service/${service.ID}` }, service.Name), element("div.mono.quiet", {}, withoutDigest(service.Image))],
         ...(withStacks ? [stack] : []),
-        element(`span.badge.${tone}`, {}, label),
+        element(`span.badge.${tone}`, { title: service.Problem ?? "" }, label),
         ...usageCells(load?.Usage),
         trafficCell(load?.Traffic),
         [...(service.Routes ?? []), ...(service.Ports ?? [])].map((endpoint) => element("div", {}, endpoint)),

@@ -32,9 +32,13 @@ function describeCopy({ DataFrom: source, Drill: isDrill, Phase: phase, ExpiresA
 function stackStatus(services, tasksByService) {
   const stopped = services.filter((service) => service.Stopped).length;
   if (stopped && stopped === services.length) return { label: "stopped", tone: "quiet" };
+  const isInactive = services.length > 0 && services.every((service) => swarm.isInactive(service.ID));
+  if (isInactive) return { label: [...new Set(services.map((service) => service.Reason ?? "inactive"))].join(", "), tone: "quiet" };
+  const unhealthy = swarm.unhealthyCounts(services);
   const { running, desired } = swarm.taskCounts(services, tasksByService);
   const label = `${running} of ${plural(desired, "task")} running${stopped ? `, ${plural(stopped, "service")} stopped` : ""}`;
-  return { label, tone: running < desired ? "bad" : "good" };
+  if (unhealthy.length) return { label: [...unhealthy.map((count) => count.label), label].join(", "), tone: unhealthy[0].tone };
+  return { label, tone: running < desired && !services[0].Health ? "bad" : "good" };
 }
 
 /** @param {HTMLElement} main */

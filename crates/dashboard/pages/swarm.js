@@ -2,13 +2,17 @@
 // The swarm's current state, kept up to date by the manager's watch stream instead of by polling.
 
 import * as api from "./api.js";
+import { plural } from "./words.js";
 
 /** @typedef {{ID: string, Name: string, Role: string, State: string, Availability: string, Message?: string, NanoCPUs: number, MemoryBytes: number, FreeNanoCPUs: number, FreeMemoryBytes: number, CertificateEnds?: number, CertificateIsOld?: number}} SwarmNode */
-/** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string, Stopped?: boolean}} Service */
+/** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string, Stopped?: boolean, Health?: string, Inactivity?: string, Reason?: string, Serving?: number, Desired?: number, Problem?: string}} Service */
 /** @typedef {{ID: string, Service: string, Slot?: number, Node?: string, State: string, Desired: string, Since: number, Error?: string, Failures?: number, Image?: string}} Task */
 
 /** A healthy manager sends an update at least this often (docs/reference/api.md). */
 const STALE_AFTER_MS = 10_000;
+
+/** @type {Record<string, string>} the CSS class for each health of a service */
+const HEALTH_TONES = { healthy: "good", completed: "good", degraded: "busy", starting: "busy", down: "bad", failed: "bad", inactive: "quiet" };
 
 /** @type {Map<string, SwarmNode>} */
 export const nodes = new Map();
@@ -68,6 +72,34 @@ export function tasksBy(key) {
  * @returns {{running: number, desired: number, label: string, tone: string}}
  */
 export function serviceStatus(service, serviceTasks) {
+  const { Health: health, Reason: reason, Serving: running = 0, Desired: desired = 0 } = service;
+  if (!health) return countedStatus(service, serviceTasks);
+  const isJob = service.Completions !== undefined;
+  const tone = HEALTH_TONES[health] ?? "quiet";
+  let detail = desired ? `${running} of ${desired} running` : health === "completed" ? health : "no eligible nodes";
+  if (service.Completions && (health !== "completed" || service.Completed)) detail = countedStatus(service, serviceTasks).label;
+  const isNamed = tone === "bad" || health === "degraded" || (health === "starting" && !reason);
+  const label = `${isNamed ? `${health}: ` : ""}${reason ?? detail}`;
+  return isJob ? { running: 0, desired: 0, label, tone } : { running, desired, label, tone };
+}
+
+/**
+ * Counts the services that do not work fully, by health, most serious first.
+ * @param {Service[]} all
+ * @returns {{label: string, tone: string}[]}
+ */
+export const unhealthyCounts = (all) => ["down", "failed", "degraded", "starting"].flatMap((health) => {
+  const count = all.filter((service) => service.Health === health).length;
+  return count ? [{ label: `${plural(count, "service")} ${health}`, tone: HEALTH_TONES[health] }] : [];
+});
+
+/**
+ * Derives a status from task counts alone. A manager of an earlier release reports no health.
+ * @param {Service} service
+ * @param {Task[]} serviceTasks
+ * @returns {{running: number, desired: number, label: string, tone: string}}
+ */
+function countedStatus(service, serviceTasks) {
   if (service.Stopped) return { running: 0, desired: 0, label: "stopped", tone: "quiet" };
   const { Completions: completions, Completed: completed = 0, Failed: failed = 0 } = service;
   if (completions !== undefined) {
@@ -103,6 +135,12 @@ export function taskCounts(all, tasksByService = tasksBy("Service")) {
 
 /** @param {string} id a service's ID */
 export const isStopped = (id) => Boolean(services.get(id)?.Stopped);
+
+/** @param {string} id a service's ID */
+export const isDown = (id) => services.get(id)?.Health === "down";
+
+/** @param {string} id a service's ID */
+export const isInactive = (id) => isStopped(id) || services.get(id)?.Health === "inactive";
 
 /**
  * Returns `stopped` for the waiting tasks of a stopped service, and otherwise `state`.

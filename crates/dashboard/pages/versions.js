@@ -7,10 +7,16 @@ import { element, fill, list, withCode } from "./dom.js";
 import { confirmPlan, showCustomForm } from "./plan.js";
 import { formatTime, plural } from "./words.js";
 
-/** @typedef {{Version: number, CreatedAt: string | null, User: string, Summary: string, Previous: number | null, Changes: string[]}} StackVersion */
+/** @typedef {{Version: number, CreatedAt: string | null, User: string, Summary: string, Previous: number | null, Changes: string[], Outcome?: string, Cause?: string, Commit?: string}} StackVersion */
 
 /** The watch stream omits a stack's history. */
 const INTERVAL_MS = 5000;
+
+/** @type {Record<string, string>} the CSS class for each outcome of a deployment */
+const OUTCOME_TONES = { "in-progress": "busy", succeeded: "good", failed: "bad", "rolling-back": "busy", "rolled-back": "bad", superseded: "quiet" };
+
+/** @param {string} commit a Git hash, which may end with `-dirty` */
+const shortCommit = (commit) => commit.replace(/^([0-9a-f]{12})[0-9a-f]+/, "$1");
 
 /**
  * @param {string} stack
@@ -43,14 +49,16 @@ export function versionsSection(stack) {
    * @param {StackVersion} version
    * @param {boolean} isLatest
    */
-  function render({ Version: number, CreatedAt: time, User: user, Summary: summary, Previous: previous, Changes: changes }, isLatest) {
+  function render({ Version: number, CreatedAt: time, User: user, Summary: summary, Previous: previous, Changes: changes, Outcome: outcome, Cause: cause, Commit: commit }, isLatest) {
     const caption = previous === null ? plural(changes.length, "object") : `${plural(changes.length, "difference")} from version ${previous}`;
     return element("article.panel", {},
       element("div.top", {},
         element("div", {},
-          element("h3", {}, `Version ${number} `, isLatest && element("span.badge.good", {}, "latest")),
+          element("h3", {}, `Version ${number} `, isLatest && element("span.badge.quiet", {}, "latest"),
+            outcome && element(`span.badge.${OUTCOME_TONES[outcome] ?? "quiet"}`, {}, outcome.replace("-", " "))),
           element("div", {}, summary),
-          element("div.quiet", {}, [time && formatTime(time), user].filter(Boolean).join(" · "))),
+          cause && element("div", {}, withCode(cause)),
+          element("div.quiet", {}, [time && formatTime(time), user, commit && `commit ${shortCommit(commit)}`].filter(Boolean).join(" · "))),
         element("button", { click: () => rollBack(stack, number, refresh) }, `${isLatest ? "Restore" : "Roll back to"} version ${number}`)),
       changes.length > 0 && element("details", { open: isLatest }, element("summary", {}, caption),
         element("div.changes.mono", {}, changes.map((line) => element("p", {}, line)))));

@@ -70,6 +70,18 @@ bodies! {
         "Replicas" replicas: Option<u64>;
         /// Whether a user has stopped the service.
         "Stopped" is_stopped: bool, "omit";
+        /// `healthy`, `degraded`, `starting`, `down`, `inactive`, `completed` or `failed`.
+        "Health" health: String, "omit";
+        /// Why the service does not run, such as `asleep`. Empty if it runs or has failed.
+        "Inactivity" inactivity: String, "omit";
+        /// The same reason as a phrase.
+        "Reason" reason: String, "omit";
+        /// The number of replicas that serve.
+        "Serving" serving: u64, "omit";
+        /// The number of replicas that should run now.
+        "Desired" desired: u64, "omit";
+        /// The most serious problem, or empty.
+        "Problem" problem: String, "omit";
         /// For a job, the number of tasks that must complete in the current iteration. Otherwise `null`.
         "Completions" completions: Option<u64>, "omit";
         /// For a job, the number of completed tasks.

@@ -289,3 +289,30 @@ async fn pages_and_dialogs_fit_a_phone_and_keep_text_as_text() -> Outcome<()> {
     browser.wait_for_text(&["Creating service shop_db", "port 80 is in use"]).await?;
     browser.close().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires chromedriver"]
+async fn stack_page_shows_the_verdicts_of_the_manager() -> Outcome<()> {
+    let services = json!([
+        {
+            "ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": "x", "Stack": "shop",
+            "Health": "down", "Serving": 1, "Desired": 1,
+        },
+        {
+            "ID": id('s', 2), "Name": "wiki", "Mode": "replicated", "Replicas": 0, "Image": "x", "Stack": "shop",
+            "Health": "inactive", "Inactivity": "asleep", "Reason": "asleep until the next request",
+        },
+    ]);
+    let manager = MockManager::new(json!({"All": true, "Services": services}), |request| {
+        let versions = json!([{
+            "Version": 1, "Summary": "deployed", "Previous": null, "Changes": [],
+            "Outcome": "rolled-back", "Cause": "web.1 exited", "Commit": "0123456789abcdef-dirty",
+        }]);
+        request.contains("/stacks/shop/history").then(|| MockResponse::json(200, &versions))
+    });
+    let browser = manager.open("stack/shop").await?;
+    browser.wait_for_text(&["1 service down", "down: 1 of 1 running", "asleep until the next request"]).await?;
+    browser.wait_for_text(&["rolled back", "web.1 exited", "commit 0123456789ab-dirty"]).await?;
+    assert_eq!(browser.run_script("return document.querySelectorAll('main .good').length").await?, json!(0));
+    browser.close().await
+}

@@ -5,7 +5,7 @@ use crate::Api;
 use crate::transport::reply::{Reply, lines};
 use crate::transport::request::Request;
 use bytes::Bytes;
-use convert::ChangeSet;
+use convert::{ChangeSet, ReportedHealth};
 use docker_api::Failure;
 use features::access::Purpose;
 use std::time::Duration;
@@ -51,6 +51,7 @@ impl WatchSubscription {
     async fn run(mut self, state: Snapshot) -> Option<()> {
         let mut changed = ChangeSet { all: true, ..ChangeSet::default() };
         let (mut state, mut last_view) = (Some(state), None::<Snapshot>);
+        let (mut reported, mut judged_at) = (ReportedHealth::default(), Instant::now());
         loop {
             // Do not keep a reference to the store. It would prevent the change stream from closing when this node
             // stops being a manager.
@@ -64,7 +65,13 @@ impl WatchSubscription {
                 changed.tasks.retain(|id| now.task(id).or(last.task(id)).is_some());
             }
             let (raft, at) = (self.api.deps().swarm.raft().unwrap_or_default(), self.api.now());
-            let mut line = serde_json::to_vec(&convert::watch_update(&now, &changed, &raft, at)).ok()?;
+            if judged_at.elapsed() >= KEEPALIVE_INTERVAL {
+                changed.health.extend(reported.next_batch());
+                judged_at = Instant::now();
+            }
+            let load = self.api.deps().swarm.load().unwrap_or_default();
+            let mut line =
+                serde_json::to_vec(&convert::watch_update(&now, &changed, &mut reported, &raft, &load, at)).ok()?;
             drop(now);
             line.push(b'\n');
             self.lines.send(line.into()).await.ok()?;
@@ -103,11 +110,17 @@ fn record_event(changed: &mut ChangeSet, event: &Event) -> Option<()> {
                 for object in [&delta.before, &delta.after].into_iter().flatten() {
                     if let Object::Task(task) = object {
                         changed.nodes.extend(task.node_id.clone());
+                        changed.health.insert(task.service_id.clone());
                         // Mark the service too if its summary depends on this task. A job's progress comes from task
                         // states, and route problems come from the ports that tasks listen on.
                         changed.services.extend(task.job_iteration.map(|_| task.service_id.clone()));
                         changed.services.extend(task.status.listeners.as_ref().map(|_| task.service_id.clone()));
                     }
+                }
+                if let (Some(Object::Node(old)), Some(Object::Node(new))) = (&delta.before, &delta.after)
+                    && old.status.state != new.status.state
+                {
+                    changed.node_states.insert(new.id.clone());
                 }
                 changed.routes |= affects_routes(delta);
                 changed.add(delta.id());
