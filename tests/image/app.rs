@@ -2,7 +2,10 @@
 //! static binary. `app health` is its health check, and `app say TEXT` prints a line. As `/bin/sh`, it succeeds.
 //! `app once` is a one-off command, which prints the responses to `/sent` and `/` and the number of rows.
 //!
-//! The variable `BEHAVIOR` has any of the words `slow`, `stubborn`, `odd`, `broken` and `job`.
+//! The variable `BEHAVIOR` has any of the words `slow`, `stubborn`, `odd`, `broken` and `job`. The tests of
+//! `swarmlite deploy` also use `worker` (does not listen), `large` (needs 64 MiB), `strict` (needs `API_KEY`) and
+//! `records` (adds its release as a row at each start), and the variables `LISTEN` (an address), `LOAD_SECONDS` and
+//! `DATABASE` (a server that must respond at the start).
 //!
 //! | Path | Response |
 //! |---|---|
@@ -53,16 +56,35 @@ fn run() -> io::Result<()> {
     if behaves("slow") {
         std::thread::sleep(Duration::from_secs(2));
     }
+    load()?;
     if behaves("broken") {
         crash();
     }
     if behaves("job") {
         return Ok(());
     }
-    for stream in TcpListener::bind("0.0.0.0:80")?.incoming().flatten() {
+    while behaves("worker") {
+        std::thread::park();
+    }
+    for stream in TcpListener::bind(std::env::var("LISTEN").unwrap_or("0.0.0.0:80".into()))?.incoming().flatten() {
         std::thread::spawn(move || answer(stream));
     }
     Ok(())
+}
+
+fn load() -> io::Result<()> {
+    if behaves("strict") && variable("API_KEY").is_empty() {
+        print("the application needs API_KEY");
+        crash();
+    }
+    if behaves("large") {
+        std::hint::black_box(vec![1_u8; 64 << 20]);
+    }
+    std::thread::sleep(Duration::from_secs(variable("LOAD_SECONDS").parse().unwrap_or(0)));
+    if behaves("records") {
+        add(&variable("RELEASE"))?;
+    }
+    std::env::var("DATABASE").map_or(Ok(()), |name| ask(&name).map(drop))
 }
 
 /// Takes a second, so that other steps can happen meanwhile.

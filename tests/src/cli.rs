@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-/// The timeout for one command. It allows for commands that wait until a service converges.
+/// The default timeout for one command. It allows for commands that wait until a service converges.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A command-line client.
@@ -18,6 +18,8 @@ pub struct Cli {
     config: PathBuf,
     /// Additional environment variables.
     env: Vec<(String, String)>,
+    working_dir: PathBuf,
+    timeout: Duration,
 }
 
 /// The result of a command.
@@ -48,7 +50,18 @@ impl Cli {
 
     /// Returns a Docker-compatible CLI at a path.
     pub fn at(program: PathBuf) -> Self {
-        Self { program, config: std::env::temp_dir().join("swarmlite-test-docker-config"), env: Vec::new() }
+        let config = std::env::temp_dir().join("swarmlite-test-docker-config");
+        Self { program, config, env: Vec::new(), working_dir: ".".into(), timeout: COMMAND_TIMEOUT }
+    }
+
+    /// Sets the working directory.
+    pub fn in_dir(self, working_dir: PathBuf) -> Self {
+        Self { working_dir, ..self }
+    }
+
+    /// Sets the timeout for each command.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// Adds an environment variable.
@@ -79,7 +92,7 @@ impl Cli {
         all.extend(args.iter().map(OsString::from));
         let mut command = tokio::process::Command::new(&self.program);
         command.args(&all).env_remove("DOCKER_HOST").env_remove("DOCKER_CONTEXT").env("DOCKER_CONFIG", &self.config);
-        command.envs(self.env.iter().map(|(name, value)| (name, value)));
+        command.envs(self.env.iter().map(|(name, value)| (name, value))).current_dir(&self.working_dir);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let command_line = format!("{} {}", self.name(), args.join(" "));
         let mut child = command.spawn().map_err(|error| format!("failed to start {command_line}: {error}"))?;
@@ -87,9 +100,9 @@ impl Cli {
             // Ignore the error: a command that does not read its input may close the pipe.
             let _ = pipe.write_all(stdin.as_bytes()).await;
         }
-        let output = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await;
+        let output = tokio::time::timeout(self.timeout, child.wait_with_output()).await;
         let output = output
-            .map_err(|_| format!("`{command_line}` took longer than {COMMAND_TIMEOUT:?}"))?
+            .map_err(|_| format!("`{command_line}` took longer than {:?}", self.timeout))?
             .map_err(|error| error.to_string())?;
         Ok(CommandOutput {
             command: command_line,

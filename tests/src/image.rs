@@ -17,6 +17,8 @@ pub const LOAD: &str = "localhost/swarmlite-load:1";
 pub const APP: &str = "localhost/swarmlite-app:1";
 /// The same application, in an image that declares `/data` as a volume.
 pub const APP_WITH_VOLUME: &str = "localhost/swarmlite-app:volume";
+/// The same application, with a binary for another architecture.
+pub const FOREIGN_APP: &str = "localhost/swarmlite-app:foreign";
 
 const WEB_SOURCE: &str = include_str!("../image/web.rs");
 /// The image label that holds the hash of `WEB_SOURCE`. An image is rebuilt if the source no longer matches this hash.
@@ -52,6 +54,16 @@ pub async fn import_app(engine: &ApiClient) -> Outcome<()> {
     let changes = ["ENTRYPOINT [\"/app\"]", "VOLUME /data"].map(String::from);
     import(engine, APP, &changes[..1], APP_LAYER.clone()?).await?;
     import(engine, APP_WITH_VOLUME, &changes, APP_LAYER.clone()?).await
+}
+
+/// Builds and imports [`FOREIGN_APP`]. Its ELF header names Itanium, because a host may have an emulator for ARM.
+pub async fn import_foreign_app(engine: &ApiClient) -> Outcome<()> {
+    const MACHINE_OFFSET: usize = 18;
+    const ITANIUM: u8 = 50;
+    let mut layer = APP_LAYER.clone()?;
+    let header = layer.windows(4).position(|bytes| bytes == b"\x7fELF").ok_or("the application is not an ELF file")?;
+    layer[header + MACHINE_OFFSET] = ITANIUM;
+    import(engine, FOREIGN_APP, &["ENTRYPOINT [\"/app\"]".to_string()], layer).await
 }
 
 /// Imports the load generator's image. `program` is the result of [`compile_load_program`].

@@ -1,4 +1,4 @@
-//! Operations tests: usage metrics, autoscaling, canary deployments and alerts, on hosts with their own engines.
+//! Operations tests: usage metrics, autoscaling, deployments, canaries and alerts, on hosts with their own engines.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
@@ -8,6 +8,8 @@ mod alerts;
 mod autoscale;
 #[path = "operations/canary.rs"]
 mod canary;
+#[path = "operations/deploy.rs"]
+mod deploy;
 #[path = "operations/support.rs"]
 mod support;
 #[path = "operations/usage.rs"]

@@ -96,7 +96,10 @@ pub(crate) const EXTENDED: &[Step] = &[
     }),
     step("postgres-ha", "the replicated PostgreSQL example loses each machine", Foreground, 30, postgres_ha),
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
-        on_hosts(c, "operations", &[])
+        on_hosts(c, "operations", &skip(DEPLOY_TESTS))
+    }),
+    step("deploy", "`swarmlite deploy` with bad releases under traffic", Foreground, 25, |c| {
+        on_hosts(c, "operations", DEPLOY_TESTS)
     }),
     step("internet", "DNS failover, encryption of all traffic, and NAT", Foreground, 25, internet),
     step("newer-engine", "the newest Docker Engine in Debian, with both image stores", Foreground, 10, newer_engine),
@@ -124,6 +127,8 @@ const SLOW_CHAOS_TESTS: &[&str] = &["disks::", "networks::", "routes::", "key_ro
 const BASIC_VOLUME_TESTS: &[&str] = &["basic::"];
 /// The volume tests of the `copies` step. The `volumes` step skips them.
 const COPY_TESTS: &[&str] = &["copies::", "debugging::", "drills::", "restores::"];
+/// The tests of the `deploy` step. The `operations` step skips them.
+const DEPLOY_TESTS: &[&str] = &["deploy::"];
 /// The volume tests of the `postgres-ha` step. The `volumes` step skips them.
 const POSTGRES_HA_TESTS: &[&str] = &["postgres_ha::"];
 /// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.
