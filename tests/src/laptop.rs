@@ -17,6 +17,7 @@ use tokio::process::Command;
 use tokio::sync::watch;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_LINE_END: &[u8] = b" HTTP/1.1\r\n";
 
 /// A host that is on the test cluster's network but is not a swarm node. Commands run in the project directory. The
 /// methods that run commands split `args` at whitespace.
@@ -28,6 +29,13 @@ pub struct Laptop {
     /// The time limit for each command.
     pub timeout: Duration,
     dir: TempDir,
+}
+
+/// What a command has sent through a relay.
+#[derive(Clone, Copy, Default)]
+struct Sent {
+    bytes: u64,
+    requests: usize,
 }
 
 /// Downloads a statically linked busybox, and returns its path.
@@ -85,27 +93,40 @@ impl Laptop {
     /// Runs a `swarmlite` command that must succeed. Also returns the number of bytes that the command sent to the
     /// node, including HTTP headers.
     pub async fn count_sent(&self, node: &Node, args: &str) -> Outcome<(CommandOutput, u64)> {
-        let sent = watch::channel(0).0;
-        let output = self.run_through_relay(node, args, &sent).await?;
-        let bytes = *sent.borrow();
+        let sent = watch::channel(Sent::default()).0;
+        let output = self.run_through_relay(node::binary(), node.socket(), args, &sent).await?;
+        let bytes = sent.borrow().bytes;
         Ok((output, bytes))
+    }
+
+    /// Runs a command that must succeed against a socket, and returns the number of its HTTP requests.
+    pub async fn count_requests(&self, program: PathBuf, socket: PathBuf, args: &str) -> Outcome<usize> {
+        let sent = watch::channel(Sent::default()).0;
+        self.run_through_relay(program, socket, args, &sent).await?;
+        Ok(sent.borrow().requests)
     }
 
     /// Runs a `swarmlite` command, and kills it once it has sent `bytes`.
     pub async fn kill_after_sending(&self, node: &Node, args: &str, bytes: u64) -> Outcome<()> {
-        let (sent, mut progress) = watch::channel(0);
+        let (sent, mut progress) = watch::channel(Sent::default());
         tokio::select! {
             biased;
-            _ = progress.wait_for(|total| *total >= bytes) => Ok(()),
-            output = self.run_through_relay(node, args, &sent) => Err(output?.report("it ended before it was killed")),
+            _ = progress.wait_for(|total| total.bytes >= bytes) => Ok(()),
+            output = self.run_through_relay(node::binary(), node.socket(), args, &sent) => Err(output?.report("it ended before it was killed")),
         }
     }
 
-    async fn run_through_relay(&self, node: &Node, args: &str, sent: &watch::Sender<u64>) -> Outcome<CommandOutput> {
+    async fn run_through_relay(
+        &self,
+        program: PathBuf,
+        server: PathBuf,
+        args: &str,
+        sent: &watch::Sender<Sent>,
+    ) -> Outcome<CommandOutput> {
         let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
         let socket = dir.path().join("relay.sock");
         let listener = UnixListener::bind(&socket).map_err(|error| error.to_string())?;
-        let (program, args) = (node::binary(), format!("-H unix://{} {args}", socket.display()));
+        let args = format!("-H unix://{} {args}", socket.display());
         let mut command = std::pin::pin!(self.run(&program, &args, 0));
         let mut connections = FuturesUnordered::new();
         loop {
@@ -113,7 +134,7 @@ impl Laptop {
                 biased;
                 output = &mut command => return output,
                 accepted = listener.accept() => {
-                    connections.push(relay(accepted.map_err(|error| error.to_string())?.0, node.socket(), sent));
+                    connections.push(relay(accepted.map_err(|error| error.to_string())?.0, server.clone(), sent));
                 }
                 // The command itself reports a broken connection.
                 Some(_) = connections.next() => {}
@@ -122,12 +143,16 @@ impl Laptop {
     }
 
     async fn run(&self, program: &Path, args: &str, code: i32) -> Outcome<CommandOutput> {
-        let line = format!("{} {args}", program.display());
+        self.run_command(self.command(program, args), format!("{} {args}", program.display()), code).await
+    }
+
+    /// Returns a command that runs on the laptop.
+    pub fn command(&self, program: &Path, args: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.namespace.display())).arg("--").arg(program).args(args.split_whitespace());
         command.env("DOCKER_HOST", self.engine.address()).env("DOCKER_CONFIG", self.dir.path().join(".docker"));
         command.env_remove("DOCKER_CONTEXT").current_dir(self.dir.path());
-        self.run_command(command, line, code).await
+        command
     }
 
     /// Runs a prepared command that must exit with `code`. Errors name it as `line`.
@@ -147,15 +172,33 @@ impl Laptop {
     }
 }
 
-/// Forwards a connection until either side closes it, and adds the client's bytes to `sent`.
-async fn relay(client: UnixStream, socket: PathBuf, sent: &watch::Sender<u64>) -> io::Result<()> {
+/// Uses `skip_until`, which scans an uploaded image quickly, even in a debug build.
+fn count_request_lines(mut bytes: &[u8]) -> usize {
+    let mut count = 0;
+    loop {
+        let rest = bytes;
+        let Ok(length @ 1..) = io::BufRead::skip_until(&mut bytes, b'\n') else { return count };
+        count += usize::from(rest[..length].ends_with(REQUEST_LINE_END));
+    }
+}
+
+/// Forwards a connection until either side closes it, and adds the client's bytes and requests to `sent`.
+async fn relay(client: UnixStream, socket: PathBuf, sent: &watch::Sender<Sent>) -> io::Result<()> {
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_node, mut to_node) = UnixStream::connect(socket).await?.into_split();
     let requests = async {
         let mut buffer = vec![0_u8; 64 << 10];
+        // A request line can span two reads.
+        let mut unscanned: Vec<u8> = Vec::new();
         while let length @ 1.. = from_client.read(&mut buffer).await? {
             to_node.write_all(&buffer[..length]).await?;
-            sent.send_modify(|total| *total += length as u64);
+            unscanned.extend(&buffer[..length]);
+            let requests = count_request_lines(&unscanned);
+            unscanned.drain(..unscanned.len().saturating_sub(REQUEST_LINE_END.len() - 1));
+            sent.send_modify(|total| {
+                total.bytes += length as u64;
+                total.requests += requests;
+            });
             // Yield, so that `kill_after_sending` sees the new total before more data is forwarded.
             tokio::task::yield_now().await;
         }

@@ -26,6 +26,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     30 a stack copy compared with restic     31 port forwarding compared with ssh -L
                     32 requests while a worker loses power   33 CPU time of 20 parallel stack copies
                     34 a one-line change compared with Docker Compose
+                    35 unchanged and crashing deployments compared with Docker Compose
 --quick            run fewer rounds, in one pass
 --passes N         let the products take turns N times, each time on a new cluster (default: 3)
 --no-swarm         skip Docker Swarm
@@ -36,7 +37,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
 --binary PATH      measure this binary instead of building one
 --baseline PATH    in row 29, let root use this earlier build; without it, both users are audited
 
-Docker Swarm, Nomad, and rows 3 to 5, 9, 12, 13, 15, 16, 18 to 27 and 29 to 34, require root: they start temporary
+Docker Swarm, Nomad, and rows 3 to 5, 9, 12, 13, 15, 16, 18 to 27 and 29 to 35, require root: they start temporary
 engines in network namespaces. All products then use the Docker Engine of Debian unstable, which is downloaded into the
 target directory. Without root, rows 3 to 5, 9, 12 and 13 use the engine of DOCKER_HOST or /var/run/docker.sock.
 ";
@@ -216,7 +217,7 @@ impl Options {
                     options.schedule &= rows.contains(&"8");
                     options.fleet &= rows.contains(&"14");
                     options.migration &= rows.contains(&"24");
-                    options.compose &= rows.contains(&"34");
+                    options.compose &= rows.contains(&"34") || rows.contains(&"35");
                     options.unsealed &= rows.contains(&"11");
                     options.volumes = rows.iter().any(|row| ["18", "19", "20", "21", "30", "31", "33"].contains(row));
                     options.engines = rows.iter().any(|row| !["8", "11", "14", "29"].contains(row));

@@ -224,9 +224,19 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(34, "shop-replaced-ratio", "until the old page is gone: Swarmlite ÷ Compose", Unit::Times, Target::None),
     line(34, "shop-returned", "one-line change, until the command returns", Unit::Seconds, Target::None),
     line(34, "shop-returned-compose", "Docker Compose, until the command returns", Unit::Seconds, Target::None),
-    line(34, "shop-returned-ratio", "until the command returns: Swarmlite ÷ Compose", Unit::Times, Target::None),
+    at_most(34, "shop-returned-ratio", "until the command returns: Swarmlite ÷ Compose", Unit::Times, 1.0),
     at_most(34, "shop-failed", "one-line change: failed requests", Unit::Count, 0.0),
     line(34, "shop-failed-compose", "Docker Compose: failed requests", Unit::Count, Target::None),
+    line(35, "unchanged", "`deploy` of 10 unchanged services", Unit::Seconds, Target::None),
+    line(35, "unchanged-compose", "Docker Compose, 10 unchanged services", Unit::Seconds, Target::None),
+    at_most(35, "unchanged-ratio", "10 unchanged services: Swarmlite ÷ Compose", Unit::Times, 1.0),
+    at_most(35, "requests-10", "requests of `deploy --detach`, 10 unchanged services", Unit::Count, 6.0),
+    line(35, "requests-10-compose", "requests of Docker Compose, 10 unchanged services", Unit::Count, Target::None),
+    at_most(35, "requests-40", "requests of `deploy --detach`, 40 unchanged services", Unit::Count, 6.0),
+    line(35, "requests-40-compose", "requests of Docker Compose, 40 unchanged services", Unit::Count, Target::None),
+    at_most(35, "crash-log", "first deployment, from its first crash until the log is shown", Unit::Seconds, 3.0),
+    at_most(35, "crash-exit", "first deployment that crashes, until exit code 1", Unit::Seconds, 60.0),
+    line(35, "crash-exit-compose", "Docker Compose with that crash, until it returns", Unit::Seconds, Target::None),
 ];
 
 // === impl Unit ===
@@ -324,7 +334,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=34).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=35).collect::<Vec<_>>());
     }
 
     #[test]

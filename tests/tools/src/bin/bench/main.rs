@@ -15,6 +15,7 @@ mod autoscale;
 mod containers;
 mod copies;
 mod cpu;
+mod deploy;
 mod encryption;
 mod external;
 mod failover;
@@ -175,6 +176,9 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.lite && plan.rows.contains(&shop::ROW) {
         shop::measure(&plan.lite_rounds(), table).await;
+    }
+    if plan.lite && plan.rows.contains(&deploy::ROW) {
+        deploy::measure(&plan.lite_rounds(), table).await;
     }
 }
 

@@ -34,7 +34,7 @@ const VISIT_INTERVAL: Duration = Duration::from_millis(200);
 const CONFIRMATIONS: usize = 5;
 
 #[derive(Debug, Clone, Copy)]
-enum Tool {
+pub(crate) enum Tool {
     Swarmlite,
     Compose,
 }
@@ -63,17 +63,26 @@ pub(crate) async fn measure(rounds: &Rounds, table: &mut ResultTable) {
     }
 }
 
-async fn start_and_compare(rounds: usize, table: &mut ResultTable) -> Outcome<()> {
+/// Starts a laptop that has Docker Compose and buildx.
+pub(crate) async fn start_laptop(cluster: &Cluster) -> Outcome<Laptop> {
     let plugins = std::env::var(ENV_PLUGINS).map_err(|_| "no Docker Compose: run `cargo xtask bench` as root")?;
+    let mut laptop = Laptop::start(cluster, &[]).await?;
+    laptop.timeout = COMMAND_TIMEOUT;
+    for plugin in ["docker-buildx", "docker-compose"] {
+        laptop.copy(&Path::new(&plugins).join(plugin), &format!(".docker/cli-plugins/{plugin}"))?;
+    }
+    Ok(laptop)
+}
+
+async fn start_and_compare(rounds: usize, table: &mut ResultTable) -> Outcome<()> {
     let (layers, dir) = (base_layers()?, tempfile::tempdir().map_err(|error| error.to_string())?);
     // Each test host has its own `/run`. A node that could see the project would mount its files instead.
     let hidden = tempfile::tempdir_in("/run").map_err(|error| error.to_string())?;
     let options = ClusterOptions { managers: 1, workers: 0, private_engines: true, ..ClusterOptions::default() };
     let scenario = async |cluster: &mut Cluster| {
-        let mut laptop = Laptop::start(cluster, &[]).await?;
-        laptop.timeout = COMMAND_TIMEOUT;
+        let laptop = start_laptop(cluster).await?;
         let bench = ShopBench { cluster, laptop, projects: [hidden.path(), dir.path()] };
-        bench.prepare_hosts(Path::new(&plugins), &layers).await?;
+        bench.prepare_hosts(&layers).await?;
         compare(&bench, rounds, table).await
     };
     Cluster::start(options).await?.run_scenario(scenario).await
@@ -107,10 +116,7 @@ async fn compare(bench: &ShopBench<'_>, rounds: usize, table: &mut ResultTable) 
 // === impl ShopBench ===
 
 impl ShopBench<'_> {
-    async fn prepare_hosts(&self, plugins: &Path, layers: &Path) -> Outcome<()> {
-        for plugin in ["docker-buildx", "docker-compose"] {
-            self.laptop.copy(&plugins.join(plugin), &format!(".docker/cli-plugins/{plugin}"))?;
-        }
+    async fn prepare_hosts(&self, layers: &Path) -> Outcome<()> {
         let import = |host: &str, args: &[&str]| {
             programs::run(Command::new("docker").args(["-H", host, "import"]).args(args).current_dir(layers))
         };
@@ -146,7 +152,7 @@ impl ShopBench<'_> {
         match tool {
             Tool::Swarmlite => {
                 // Compose does not ask a registry about the database's image either.
-                let args = format!("stack deploy --build --wait --resolve-image never -c {project}/compose.yml shop");
+                let args = format!("deploy --resolve-image never -c {project}/compose.yml shop");
                 self.laptop.swarmlite(&self.cluster.nodes[0], &args, 0).await.map(drop)
             }
             Tool::Compose => {
