@@ -77,8 +77,8 @@ fn basics(service: &Service, swarm: &Swarm) -> Value {
     let image = match (swarm.is_embedded, service) {
         (false, _) if service.has(AnonymousVolume) => image::APP_WITH_VOLUME,
         (false, _) => image::APP,
-        (true, _) if service.is_broken => "localhost/exit:3:100",
-        (true, _) if service.is_job() => "localhost/exit:0:100",
+        (true, _) if service.is_broken => "localhost/exit:3",
+        (true, _) if service.is_job() => "localhost/exit:0",
         (true, _) if service.has(IgnoresSignals) => "localhost/stubborn:1",
         (true, _) => "localhost/app:1",
     };
@@ -95,8 +95,10 @@ fn basics(service: &Service, swarm: &Swarm) -> Value {
         definition["deploy"]["restart_policy"]["max_attempts"] = 1.into();
     }
     if !service.is_job() {
-        definition["deploy"]["update_config"] = json!({ "monitor": "1s" });
-        definition["deploy"]["rollback_config"] = json!({ "monitor": "1s" });
+        // A simulated container exits after a second.
+        let monitor = if swarm.is_embedded && service.is_broken { "2s" } else { "1s" };
+        definition["deploy"]["update_config"] = json!({ "monitor": monitor });
+        definition["deploy"]["rollback_config"] = json!({ "monitor": monitor });
     }
     definition
 }
