@@ -4,10 +4,11 @@ use crate::checks::data::{Ledger, Warning};
 use crate::checks::progress::is_complete;
 use crate::checks::status::{proxy_nodes, routes, visit};
 use crate::commands::Context;
-use crate::faults;
+use crate::faults::{self, Fault};
 use crate::features::Feature::*;
 use crate::features::Scope;
 use crate::finding::{Checked, fail_finally};
+use crate::rivals;
 use crate::scenario::Action;
 use crate::shell::{Client, Shell};
 use crate::snapshot::{Service, Snapshot, items, text};
@@ -27,16 +28,14 @@ pub(crate) async fn perform(
     match action.kind {
         kind if kind.scope() == Scope::Fault => {
             let Some(fault) = faults::choose(swarm, kind, action.node) else { return Ok(false) };
-            // This is how an operator learns what the loss of a node would cost.
-            for node in faults::lost_nodes(swarm, fault) {
-                let simulate = format!("simulate --kill {}", swarm.name(node));
-                let simulation = shell.query(Client::Administrator, swarm.manager(0), &simulate).await?;
-                ledger.read_warnings(&simulation.text, Warning::OnAnotherNode);
-            }
+            simulate(fault, swarm, shell, ledger).await?;
             faults::inject(swarm, shell, fault, action.variant).await?;
         }
         Heal if swarm.fault.is_some() => faults::heal(swarm, shell).await?,
         StalledClient => faults::stall_clients(swarm, shell, &action.stack).await?,
+        RivalDeployments if swarm.fault.is_none() && now.nodes.iter().any(|node| node.is_available()) => {
+            rivals::run(action.variant as u64, swarm, shell, ledger).await?;
+        }
         Crash | Hang => return disturb(Context { action, now, swarm }, shell).await,
         Visit => return wake(&action.stack, now, swarm, shell).await,
         Idle => return idle(now, swarm, shell).await,
@@ -53,6 +52,16 @@ pub(crate) async fn perform(
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// Reads what the loss of a node would cost, as an operator does.
+pub(crate) async fn simulate(fault: Fault, swarm: &Swarm, shell: &mut Shell, ledger: &mut Ledger) -> Checked {
+    for node in faults::lost_nodes(swarm, fault) {
+        let simulate = format!("simulate --kill {}", swarm.name(node));
+        let simulation = shell.query(Client::Administrator, swarm.manager(0), &simulate).await?;
+        ledger.read_warnings(&simulation.text, Warning::OnAnotherNode);
+    }
+    Ok(())
 }
 
 /// Makes an application crash or hang. Only a health check can reveal a hang.

@@ -52,7 +52,8 @@ features! {
         Scale, ScaleToZero, ForceUpdate, UpdateSecret, RollBackService, RollBackStack, RemoveStack, RemoveWithVolumes,
         Copy, CopyWithData, ExpiringCopy, Backup, Restore, Move, Drill, DeleteVolume,
         Stop, Start, OneOff, Read, Exec, Visit, Idle, Crash, Hang;
-    NodeStep: Drain, Pause, Activate, Rebalance, ChangeRole, RotateCa, Diagnose, PruneEngine, StalledClient, Heal;
+    NodeStep: Drain, Pause, Activate, Rebalance, ChangeRole, RotateCa, Diagnose, PruneEngine, StalledClient, Heal,
+        RivalDeployments;
     Fault: PowerCut, Reboot, DaemonCrash, DaemonRestart, HelperCrash, StoppedDaemon, StoppedEngine,
         Partition, OneWayLink, BlockedDataPath, BlockedGossip, FullDisk, Rejoin;
     Timing: Twice, Interrupted, Concurrent;

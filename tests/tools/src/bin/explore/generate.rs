@@ -11,11 +11,13 @@ pub(crate) const SERVICES: [&str; 3] = ["db", "web", "worker"];
 const SIZES: [(usize, usize); 6] = [(1, 0), (1, 1), (1, 1), (1, 2), (3, 0), (3, 0)];
 /// The number of steps after the first deployments.
 const STEPS: usize = 12;
+/// The variant of [`RivalDeployments`] is the seed of its releases and kills.
+const RIVAL_VARIANTS: usize = 1 << 30;
 /// Steps that are always enabled, because other steps need them.
 const BASIC_STEPS: [Feature; 5] = [Deploy, Scale, Activate, Start, Idle];
 
 /// The generator SplitMix64. Unlike a library's generator, it gives the same scenario after an update of dependencies.
-struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 struct Generator {
     random: Random,
@@ -43,11 +45,22 @@ pub(crate) fn scenario(seed: u64, is_embedded: bool, soak_size: Option<SwarmSize
         enabled.extend(feature.with_prerequisites());
     }
     enabled.retain(|feature| !(is_embedded && feature.needs_real_engine()));
+    // The leader may be the first manager.
+    enabled.retain(|feature| !(soak_size.is_some() && *feature == RivalDeployments));
     let mut generator = Generator { random, enabled, size, first_target: usize::from(soak_size.is_some()) };
     let settings = generator.enabled_in(&[Scope::Swarm]).into_iter().collect();
     let stacks = generator.stacks();
     let steps = generator.steps(&stacks);
     Scenario { size, settings, stacks, steps }
+}
+
+/// Returns a scenario whose only step is [`RivalDeployments`].
+pub(crate) fn rivals(seed: u64) -> Scenario {
+    let mut random = Random(seed);
+    let size = SwarmSize { managers: *random.pick(&[1, 3, 3]), workers: 0 };
+    let (stack, service, variant) = (String::new(), String::new(), random.below(RIVAL_VARIANTS));
+    let action = Action { kind: RivalDeployments, stack, service, node: 0, variant, toggled: None };
+    Scenario { size, settings: Features::new(), stacks: Vec::new(), steps: vec![Step { action, timing: None }] }
 }
 
 // === impl Generator ===
@@ -141,7 +154,7 @@ impl Generator {
             stack: name.into(),
             service: self.random.pick(&stack.services).name.clone(),
             node: self.first_target + self.random.below(self.size.nodes() - self.first_target),
-            variant: self.random.below(60),
+            variant: self.random.below(if kind == RivalDeployments { RIVAL_VARIANTS } else { 60 }),
             toggled: (kind == Reconfigure && !options.is_empty()).then(|| *self.random.pick(&options)),
         }
     }
@@ -189,18 +202,18 @@ fn is_allowed(stack: &Stack, feature: Feature) -> bool {
 // === impl Random ===
 
 impl Random {
-    fn below(&mut self, limit: usize) -> usize {
+    pub(crate) fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((mixed ^ (mixed >> 31)) % limit as u64) as usize
     }
 
-    fn chance(&mut self, percent: usize) -> bool {
+    pub(crate) fn chance(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
-    fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+    pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len())]
     }
 }

@@ -20,6 +20,7 @@ mod generate;
 mod histories;
 mod options;
 mod reduce;
+mod rivals;
 mod run;
 mod saved;
 mod scenario;
@@ -123,7 +124,12 @@ async fn run_job(options: &Options, totals: &Mutex<Totals>, deadline: Instant) -
             totals.scenarios += 1;
             options.seed.wrapping_add(totals.scenarios - 1)
         };
-        let (mut scenario, started) = (generate::scenario(seed, options.engine.is_embedded, None), Instant::now());
+        let started = Instant::now();
+        let mut scenario = if options.only_rivals {
+            generate::rivals(seed)
+        } else {
+            generate::scenario(seed, options.engine.is_embedded, None)
+        };
         let (report, logs) = run_on_new_swarm(&scenario, options).await?;
         let verdict = report.finding.as_ref().map_or("nothing found", |finding| finding.check);
         println!("seed {seed}: {verdict}, after {} steps and {} s", report.steps, started.elapsed().as_secs());

@@ -15,6 +15,7 @@ pub(crate) const USAGE: &str = "cargo xtask explore [OPTION…]
   --reduce-minutes N  time for reducing the first finding of each check (default: 10)
   --replay FILE       run a saved scenario instead of generating any
   --output DIR        where findings are saved (default: target/explore)
+  --rivals            generate only concurrent runs of `swarmlite deploy` that lose a client or the leader
   --soak              run all scenarios on one swarm of five nodes, and check its memory too";
 
 pub(crate) struct Options {
@@ -25,6 +26,7 @@ pub(crate) struct Options {
     pub(crate) reduce_time: Duration,
     pub(crate) replay: Option<PathBuf>,
     pub(crate) is_soak: bool,
+    pub(crate) only_rivals: bool,
     /// The directory for the findings and the coverage report.
     pub(crate) output: PathBuf,
 }
@@ -45,6 +47,7 @@ impl Options {
             reduce_time: minutes(10),
             replay: None,
             is_soak: false,
+            only_rivals: false,
             output: "explore".into(),
         };
         while let Some(flag) = args.next() {
@@ -61,6 +64,7 @@ impl Options {
                 },
                 "--reduce-minutes" => options.reduce_time = minutes(number(value()?)?),
                 "--replay" => options.replay = Some(value()?.into()),
+                "--rivals" => options.only_rivals = true,
                 "--soak" => options.is_soak = true,
                 "--output" => options.output = value()?.into(),
                 _ => return Err(format!("unknown option `{flag}`\n{USAGE}")),

@@ -331,7 +331,7 @@ impl Run<'_> {
                 match self.prepare(action, before)? {
                     Some(rival) => Some((action, self.start(action, &rival, "10s").await?)),
                     // These would judge the swarm by a state that the command has changed.
-                    None if [Idle, Visit, DeleteVolume, PruneEngine].contains(&action.kind) => None,
+                    None if [Idle, Visit, DeleteVolume, PruneEngine, RivalDeployments].contains(&action.kind) => None,
                     None => self.perform(action, before).await.map(|_| None)?,
                 }
             }
