@@ -30,7 +30,7 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::TokioIo;
-use routes::{Cors, Protocol, Redirect, RouteRequest, TlsOptions};
+use routes::{Cors, Protocol, Redirect, Route, RouteRequest, TlsOptions};
 use rustls::server::ClientHello;
 use seams::{Clock, Tasks};
 use sources::ConnectionSlot;
@@ -316,10 +316,10 @@ impl Forwarder {
             let sending = pin!(self.send_to_backend(request, delivery, record, |snapshot, request| {
                 snapshot.backends_if_unchanged(found).or_else(|| {
                     // Fail if the request now matches a different route, because it has passed only the original
-                    // route's access checks.
+                    // route's access checks. Only the port may differ, because an update can move it.
                     let headers = MatchedHeaders { headers: request.headers(), client };
                     let found = snapshot.find_for(client, &request_target.for_rules(request.method(), &headers))?;
-                    (found.route == route).then_some(found.backends)
+                    (*found.route == Route { port: found.route.port, ..route.clone() }).then_some(found.backends)
                 })
             }));
             match progress.as_ref().zip(limits.timeout) {

@@ -16,9 +16,14 @@ use tokio::time::Instant;
 /// How long a request waits for a task that is ready and accepts connections. The service's only task may be in the
 /// middle of a replacement, and many applications need seconds until they listen.
 const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Replaces `BACKEND_WAIT_TIMEOUT` if the service's last task is still stopping. By default it may finish the requests
-/// of any proxy for 10 s, and its replacement starts only afterward.
+/// The least time that a request waits if the service's last task is still stopping.
 const DRAIN_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long requests wait for the container of a service's last task to exit. It covers the task's open requests and a
+/// stop grace period of one minute. It counts from when the task stopped being ready, because such a task may also keep
+/// running. The replacement then gets `BACKEND_WAIT_TIMEOUT`, so no request waits longer than 90 s.
+const EXIT_WAIT_TIMEOUT: Duration = Duration::from_secs(80);
+/// How often a waiting request checks whether that container has exited. An exit does not create a routing snapshot.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Replaces `BACKEND_WAIT_TIMEOUT` for a service that scales to zero. Such a service may need to create a task first.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of requests that may wait for one service that scales to zero.
@@ -28,8 +33,14 @@ const MAX_WAKING_REQUESTS: u64 = 1000;
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The addresses of a service's most recent ready tasks. Each is removed when its container exits.
-pub(crate) type LastTasks = Arc<Mutex<Vec<IpAddr>>>;
+/// A service's most recent ready tasks.
+#[derive(Clone, Default)]
+pub(crate) struct LastTasks {
+    /// Their addresses. Each is removed when its container exits.
+    pub(crate) addresses: Arc<Mutex<Vec<IpAddr>>>,
+    /// Since when the service has had no ready task.
+    pub(crate) unready_since: Option<Instant>,
+}
 
 /// The backends to which a route sends its requests.
 #[derive(Clone, Default)]
@@ -78,7 +89,9 @@ pub(crate) struct Candidates<'a> {
 /// The state of a request that no backend has accepted yet.
 pub(crate) struct BackendWait<'a> {
     since: Instant,
-    limit: Duration,
+    deadline: Instant,
+    /// Whether the pool was draining at the previous attempt.
+    was_draining: bool,
     waiting: Option<WaitingRequest<'a>>,
 }
 
@@ -159,7 +172,7 @@ impl BackendPool {
 
     /// Returns true if the service has no ready task, but the container of a former one is still running.
     pub(crate) fn is_draining(&self) -> bool {
-        self.members.is_empty() && !self.last_tasks.lock().is_empty()
+        self.members.is_empty() && !self.last_tasks.addresses.lock().is_empty()
     }
 
     /// Adds the backends of a service that shares the route. The new `canary_percent` is the average of the two pools'
@@ -224,7 +237,8 @@ impl<'a> Iterator for Candidates<'a> {
 
 impl<'a> BackendWait<'a> {
     pub(crate) fn begin() -> BackendWait<'a> {
-        BackendWait { since: Instant::now(), limit: BACKEND_WAIT_TIMEOUT, waiting: None }
+        let since = Instant::now();
+        BackendWait { since, deadline: since + BACKEND_WAIT_TIMEOUT, was_draining: false, waiting: None }
     }
 
     /// Returns true if a failed connection counts as an error of the task. Only a request's first attempt on each task
@@ -237,15 +251,23 @@ impl<'a> BackendWait<'a> {
     /// waited too long, or if too many requests are already waiting for a service that scales to zero.
     pub(crate) fn next_attempt(&mut self, pool: &BackendPool, metrics: &'a Metrics) -> Option<Instant> {
         let waiting = self.waiting.get_or_insert_with(|| metrics.wait(pool.service_id.clone()));
-        if pool.is_draining() {
-            self.limit = DRAIN_WAIT_TIMEOUT;
+        let (now, is_draining) = (Instant::now(), pool.is_draining());
+        if is_draining || self.was_draining {
+            let end = if is_draining {
+                pool.last_tasks.unready_since.unwrap_or(self.since) + EXIT_WAIT_TIMEOUT
+            } else {
+                now + BACKEND_WAIT_TIMEOUT
+            };
+            let latest = self.since + EXIT_WAIT_TIMEOUT + BACKEND_WAIT_TIMEOUT;
+            self.deadline = end.clamp(self.since + DRAIN_WAIT_TIMEOUT, latest);
         }
-        let (now, limit) = (Instant::now(), if pool.can_sleep { WAKE_TIMEOUT } else { self.limit });
-        if now >= self.since + limit || (pool.can_sleep && waiting.position >= MAX_WAKING_REQUESTS) {
+        self.was_draining = is_draining;
+        let deadline = if pool.can_sleep { self.deadline.max(self.since + WAKE_TIMEOUT) } else { self.deadline };
+        if now >= deadline || (pool.can_sleep && waiting.position >= MAX_WAKING_REQUESTS) {
             return None;
         }
         if pool.members.is_empty() && !pool.can_sleep {
-            return Some(self.since + limit);
+            return Some(if is_draining { deadline.min(now + EXIT_POLL_INTERVAL) } else { deadline });
         }
         Some(now + Duration::from_millis(waiting.position).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY))
     }
@@ -273,15 +295,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn request_outwaits_a_draining_task() {
-        let (metrics, mut wait) = (Metrics::new(), BackendWait::begin());
-        let draining = BackendPool::default();
-        draining.last_tasks.lock().push(IpAddr::from([10, 0, 0, 2]));
-        assert!(wait.next_attempt(&draining, &metrics).is_some());
-        advance(Duration::from_secs(19)).await;
-        assert!(wait.next_attempt(&BackendPool::default(), &metrics).is_some());
-        advance(Duration::from_secs(1)).await;
-        assert_eq!(wait.next_attempt(&draining, &metrics), None);
+    async fn wait_for_the_replacement_counts_from_the_exit() {
+        // All times are seconds since the last task stopped being ready.
+        for (arrival, exit, expected) in
+            [(0, 1, 20), (0, 20, 30), (5, 70, 80), (0, 80, 90), (0, 999, 80), (200, 999, 220), (200, 215, 225)]
+        {
+            let (metrics, mut pool, began) = (Metrics::new(), BackendPool::default(), Instant::now());
+            pool.last_tasks.addresses.lock().push(IpAddr::from([10, 0, 0, 2]));
+            pool.last_tasks.unready_since = Some(began);
+            advance(Duration::from_secs(arrival)).await;
+            let mut wait = BackendWait::begin();
+            while let Some(retry_at) = wait.next_attempt(&pool, &metrics) {
+                advance(retry_at - Instant::now()).await;
+                pool.last_tasks.addresses.lock().retain(|_| began.elapsed().as_secs() < exit);
+            }
+            assert_eq!(began.elapsed().as_secs(), expected, "arrival {arrival}, exit {exit}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

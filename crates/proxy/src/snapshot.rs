@@ -334,7 +334,7 @@ impl RoutingSnapshot {
         for task in self.backends.values().cloned().chain(draining) {
             task.set_container_exists(containers.is_none_or(|present| present.contains(&task.address.ip())));
         }
-        for addresses in self.last_tasks.values() {
+        for LastTasks { addresses, .. } in self.last_tasks.values() {
             addresses.lock().retain(|address| containers.is_some_and(|present| present.contains(address)));
         }
     }
@@ -342,9 +342,12 @@ impl RoutingSnapshot {
     /// Returns the ready tasks of `service`, or those that this snapshot remembers if it has none.
     fn last_tasks_of(&self, service: &Service) -> LastTasks {
         if service.tasks.is_empty() {
-            return self.last_tasks.get(&service.name).cloned().unwrap_or_default();
+            let mut last = self.last_tasks.get(&service.name).cloned().unwrap_or_default();
+            last.unready_since.get_or_insert_with(tokio::time::Instant::now);
+            return last;
         }
-        Arc::new(Mutex::new(service.tasks.iter().map(|task| task.address).collect()))
+        let addresses = Arc::new(Mutex::new(service.tasks.iter().map(|task| task.address).collect()));
+        LastTasks { addresses, unready_since: None }
     }
 
     /// Returns the route, service and backends for a request, or `None` if no route matches.

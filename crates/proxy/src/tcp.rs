@@ -66,8 +66,9 @@ impl Forwarder {
         loop {
             let current = Arc::clone(&snapshot.borrow_and_update());
             // Give up if a configuration update has changed the matching route, because the client has passed only the
-            // original route's access checks.
-            let found = current.find_tcp(server_name, client.ip()).filter(|found| found.route == route)?;
+            // original route's access checks. Only the port may differ, because an update can move it.
+            let is_same = |other: &TcpRoute| other == route || *other == TcpRoute { port: other.port, ..route.clone() };
+            let found = current.find_tcp(server_name, client.ip()).filter(|found| is_same(found.route))?;
             if record.guards.route.is_none() {
                 record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));
             }

@@ -96,6 +96,23 @@ async fn shared_route_wakes_the_service_that_can_sleep() {
     tokio::join!(async { assert_eq!(world.get(GET).await.body, "awake") }, starting);
 }
 
+#[tokio::test]
+async fn waiting_request_follows_a_new_port_but_no_new_middleware() {
+    let port = "traefik.http.services.a.loadbalancer.server.port";
+    let restriction = "traefik.http.routers.a.middlewares=office
+        traefik.http.middlewares.office.ipallowlist.sourcerange=192.0.2.0/24";
+    for (labels, expected) in [("", "200"), (restriction, "503")] {
+        let world = TestProxy::new().await;
+        let task = world.spawn_backend(|_| ok_response("new")).await;
+        world.proxy.configure(config(&format!("{port}=81"), &[], 0));
+        let updating = async {
+            world.proxy.request_waiting().await;
+            world.proxy.configure(config(&format!("{port}={PORT}\n{labels}"), &[task], 0));
+        };
+        assert_eq!(tokio::join!(world.get(GET), updating).0.status(), expected);
+    }
+}
+
 fn sticky(tasks: &[IpAddr], canary_percent: u8, keyed_cookies: bool) -> Config {
     let label = "traefik.http.services.a.loadbalancer.sticky.cookie.name=task";
     Config { keyed_cookies, ..config(label, tasks, canary_percent) }
