@@ -53,6 +53,7 @@ agent_requests! {
     SavedLogs(model::SavedLogsQuery) => SavedLogList(Vec<model::SavedLog>),
     DescribeHost(HostFactsRequest) => HostFacts(HostFacts),
     ProbeProxies(model::ProxyProbe) => ProxiesProbed(model::ProxyProbeReport),
+    LookUpImages(model::ImageQuery) => ImageAccess(Vec<model::ImageAccess>),
 }
 
 /// A request for the facts about a node's host.

@@ -14,7 +14,10 @@ use crate::requests::{RequestContext, RequestLimiter};
 use crate::{AgentContext, names, volumes};
 use engine::{ContainerState, EngineError, ExecIo, ExecStart, ExecState};
 use futures::{StreamExt as _, TryStreamExt as _};
-use model::{HostFacts, NodeTls, ProbeReport, ProbeRequest, VolumeCall, VolumeFailure, VolumeMessage, persisted};
+use model::{
+    HostFacts, ImageAccess, ImageQuery, NodeTls, ProbeReport, ProbeRequest, RegistryAnswer, VolumeCall, VolumeFailure,
+    VolumeMessage, persisted,
+};
 use parking_lot::Mutex;
 use proxy::{AccessLogPage, AccessLogQuery};
 use rpc::proto::exec as proto;
@@ -186,6 +189,7 @@ async fn execute(
         Some(What::Probe(bytes)) => respond("request", &bytes, |request| probe(node, request)).await?,
         Some(What::DescribeHost(bytes)) => respond("request", &bytes, |_: HostFactsRequest| host_facts(node)).await?,
         Some(What::ProbeProxies(bytes)) => respond("request", &bytes, |probe| probe_proxies(node, probe)).await?,
+        Some(What::LookUpImages(bytes)) => respond("query", &bytes, |query| look_up_images(node, query)).await?,
         Some(What::SavedLogs(bytes)) => respond("query", &bytes, |query| list_saved_logs(node, query)).await?,
         Some(What::AccessLog(bytes)) => respond("query", &bytes, |query| read_access_log(node, query)).await?,
         Some(What::Connect(request)) => {
@@ -262,6 +266,27 @@ async fn probe_proxies(node: &RequestContext, probe: model::ProxyProbe) -> Resul
     }
     let report = node.context.connector.probe_proxies(probe).await;
     report.ok_or_else(|| call_error(501, "the node's embedded engine cannot probe proxies"))
+}
+
+/// Looks up images with this node's own logins, which are not part of the response.
+async fn look_up_images(node: &RequestContext, query: ImageQuery) -> Result<Vec<ImageAccess>, CallError> {
+    if query.images.len() > ImageQuery::IMAGES_MAX {
+        return Err(call_error(400, "internal error: asked to look up too many images"));
+    }
+    let unknown = RegistryAnswer::Unknown("the node could not complete the lookup".into());
+    let mut results = vec![ImageAccess { registry: Some(unknown), is_missing: false }; query.images.len()];
+    let mut lookups = Vec::new();
+    for (image, result) in query.images.iter().zip(&mut results) {
+        lookups.push(async move {
+            match node.context.engine.image_access(image).await {
+                Ok(access) => *result = access,
+                Err(error) => tracing::debug!(image, "failed to look up the image for a manager: {error}"),
+            }
+        });
+    }
+    let all = futures::stream::iter(lookups).buffer_unordered(ImageQuery::CONCURRENT_LOOKUPS).collect::<()>();
+    let _timed_out = tokio::time::timeout(ImageQuery::TIMEOUT, all).await;
+    Ok(results)
 }
 
 /// Lists the saved logs of removed tasks.

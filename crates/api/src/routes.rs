@@ -7,6 +7,7 @@
 use crate::access::rights::Permission;
 use crate::engine_proxy::{archive, one_off, port_forward, secret_variables};
 use crate::extensions::drills;
+use crate::extensions::image_lookup;
 use crate::extensions::pushed_images;
 use crate::extensions::stack_copies;
 use crate::extensions::stats;
@@ -300,6 +301,7 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/images", View, |api, r, _| Box::pin(pushed_images::list(api, r))),
     write("POST", "/swarmlite/images", Deploy, |api, r, _| Box::pin(pushed_images::commit(api, r))),
     read("GET", "/swarmlite/images/multi-platform", View, |api, r, _| Box::pin(pushed_images::multi_platform(api, r))),
+    unaudited(write("POST", "/swarmlite/images/resolve", Plan, |api, r, _| Box::pin(image_lookup::resolve(api, r)))),
     unaudited(write("POST", "/swarmlite/images/known-layers", Plan, |api, r, _| {
         Box::pin(pushed_images::known_layers(api, r))
     })),

@@ -113,6 +113,14 @@ pub trait Swarm: Send + Sync + 'static {
     async fn host_facts(&self, node: NodeId) -> Result<model::HostFacts, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
+    /// Asks a node to look up images with its own logins.
+    async fn image_access(
+        &self,
+        node: &NodeId,
+        _query: &model::ImageQuery,
+    ) -> Result<Vec<model::ImageAccess>, ExecError> {
+        Err(ExecError { status: 503, message: format!("node {node} is not available") })
+    }
     /// Reads one page of the access log of a node's proxy.
     async fn access_log(&self, node: NodeId, _query: proxy::AccessLogQuery) -> Result<proxy::AccessLogPage, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })

@@ -22,6 +22,7 @@ mod extensions;
 mod fields;
 mod http;
 mod hung_engine;
+mod image_lookup;
 mod import;
 mod lock;
 #[path = "support/log.rs"]

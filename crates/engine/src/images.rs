@@ -4,6 +4,7 @@ use crate::EngineError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::channel::mpsc::Receiver;
+use model::ImageAccess;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An image that the engine has.
@@ -40,6 +41,8 @@ pub struct DiskSpace {
 pub trait Images {
     /// Returns the image with this reference or ID, or `None` if the engine does not have it.
     async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError>;
+    /// Looks up an image in its registry with the node's own login. Without such a login, no registry is contacted.
+    async fn image_access(&self, reference: &str) -> Result<ImageAccess, EngineError>;
     /// Returns the references of all images, by image ID.
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError>;
     /// Returns the digests of an image's uncompressed layers, starting with the base layer. Returns `None` unless the

@@ -24,6 +24,7 @@ mod usage;
 mod volumes;
 
 pub use blame::Blame;
+pub use docker::registry::registry_answer;
 pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
 pub use embedded::EmbeddedEngine;
 pub use error::EngineError;

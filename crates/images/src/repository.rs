@@ -218,12 +218,28 @@ impl Repository {
 
     /// Returns, for each manager, the IDs of its complete images. The set of an unreachable manager is empty.
     pub async fn copies(&self) -> BTreeMap<NodeId, BTreeSet<Digest>> {
+        self.list_copies().await.into_iter().map(|(id, images)| (id, images.unwrap_or_default())).collect_map()
+    }
+
+    /// Returns the IDs of the images that are complete on some manager.
+    ///
+    /// # Errors
+    /// Fails unless all managers answer.
+    pub async fn available(&self) -> Result<BTreeSet<Digest>, ImageError> {
+        let mut available = BTreeSet::new();
+        for (_, images) in self.list_copies().await {
+            available.extend(images?);
+        }
+        Ok(available)
+    }
+
+    async fn list_copies(&self) -> Vec<(NodeId, Result<BTreeSet<Digest>, ImageError>)> {
         let (voters, mut requests) = ((self.voters)(), Vec::new());
         for (id, peer) in &voters {
             requests.push(if *id == self.own_id { self.complete_images() } else { peer.complete_images() });
         }
         let responses = futures::future::join_all(requests).await;
-        voters.into_keys().zip(responses.into_iter().map(Result::unwrap_or_default)).collect_map()
+        voters.into_keys().zip(responses).collect()
     }
 
     /// Returns an image that is complete on `manager` but on no other reachable manager. Returns `None` if there is no

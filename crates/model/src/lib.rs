@@ -43,6 +43,7 @@ mod host;
 mod host_facts;
 mod id;
 mod image;
+mod image_lookup;
 mod listeners;
 mod local_data;
 mod logs;
@@ -121,6 +122,7 @@ pub use id::{
 pub use image::{
     Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, familiar_name, image_key,
 };
+pub use image_lookup::{ImageAccess, ImageQuery, RegistryAnswer};
 pub use listeners::{Listeners, most_common_route_port};
 pub use local_data::{AnonymousVolumes, Parked};
 pub use logs::{LastLines, SavedLog, SavedLogsQuery};

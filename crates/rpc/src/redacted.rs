@@ -141,6 +141,7 @@ impl fmt::Debug for agent_message::Body {
             Body::AccessLogPage(page) => write!(f, "AccessLogPage({} bytes)", page.len()),
             Body::HostFacts(facts) => write!(f, "HostFacts({} bytes)", facts.len()),
             Body::ProxiesProbed(report) => write!(f, "ProxiesProbed({} bytes)", report.len()),
+            Body::ImageAccess(list) => write!(f, "ImageAccess({} bytes)", list.len()),
             Body::Probed(report) => write!(f, "Probed({} bytes)", report.len()),
             Body::VolumeProgress(progress) => write!(f, "VolumeProgress({} bytes)", progress.len()),
             Body::VolumeResult(result) => write!(f, "VolumeResult({} bytes)", result.len()),
@@ -174,6 +175,7 @@ impl fmt::Debug for call::What {
             What::AccessLog(query) => write!(f, "AccessLog({} bytes)", query.len()),
             What::DescribeHost(_) => f.write_str("DescribeHost"),
             What::ProbeProxies(request) => write!(f, "ProbeProxies({} bytes)", request.len()),
+            What::LookUpImages(query) => write!(f, "LookUpImages({} bytes)", query.len()),
             What::Probe(request) => write!(f, "Probe({} bytes)", request.len()),
             What::Volume(request) => write!(f, "Volume({} bytes)", request.len()),
         }

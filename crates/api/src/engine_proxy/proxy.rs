@@ -5,6 +5,7 @@ use crate::Api;
 use crate::transport::reply::{Body, Reply, full, with_permit};
 use crate::transport::request::{ApiVersion, Request};
 use async_trait::async_trait;
+use bytes::Bytes;
 use docker_api::Failure;
 use features::access::Denial;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
@@ -149,26 +150,36 @@ impl Api {
         path: &str,
         headers: &HeaderMap,
     ) -> Result<Map<String, Value>, Failure> {
-        let bad = |reason: String| {
-            Failure::new(502, format_args!("invalid response from the container engine for {path}: {reason}"))
-        };
-        let mut request = http::Request::get(path).body(full("")).map_err(|e| bad(e.to_string()))?;
+        let (status, bytes) = self.fetch_from_engine(path, headers).await?;
+        if !status.is_success() {
+            return Err(invalid_response(path, &format_args!("status {status}")));
+        }
+        serde_json::from_slice(&bytes).map_err(|e| invalid_response(path, &e))
+    }
+
+    /// Sends a `GET` request to the engine, and returns the status and the body of its response.
+    pub(crate) async fn fetch_from_engine(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Result<(StatusCode, Bytes), Failure> {
+        let mut request = http::Request::get(path).body(full("")).map_err(|e| invalid_response(path, &e))?;
         request.headers_mut().extend(headers.clone());
         let fetch = async {
             let response = self.send_to_engine(request).await?;
             let status = response.status();
             let body = Limited::new(response.into_body(), JSON_BYTES_MAX).collect().await;
-            let bytes = body.map_err(|e| bad(e.to_string()))?.to_bytes();
-            if !status.is_success() {
-                return Err(bad(format!("status {status}")));
-            }
-            serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))
+            Ok((status, body.map_err(|e| invalid_response(path, &e))?.to_bytes()))
         };
         tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| {
             let message = format!("the container engine did not respond to {path} within {JSON_TIMEOUT:?}");
             Err(Failure::new(502, message))
         })
     }
+}
+
+fn invalid_response(path: &str, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::new(502, format_args!("invalid response from the container engine for {path}: {reason}"))
 }
 
 /// Returns whether the engine knows the requested object. False if the engine is unreachable, hangs or has no API.

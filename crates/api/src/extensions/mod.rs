@@ -10,6 +10,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod doctor;
 pub(crate) mod drills;
 pub(crate) mod dry_run;
+pub(crate) mod image_lookup;
 pub(crate) mod joint_plan;
 pub(crate) mod logins;
 pub(crate) mod network_check;

@@ -187,7 +187,11 @@ fn has_no_pushed_images(state: &Snapshot) -> bool {
 /// Reads the registry credentials from the `X-Registry-Auth` header, a base64-encoded JSON object. Returns `None` if
 /// the header is missing or all values in the object are empty.
 pub(crate) fn registry_auth(request: &Request) -> Result<Option<RegistryAuth>, Failure> {
-    let encoded = request.header("x-registry-auth");
+    parse_registry_auth(request.header("x-registry-auth"))
+}
+
+/// Like [`registry_auth`], for the value of the header.
+pub(crate) fn parse_registry_auth(encoded: &str) -> Result<Option<RegistryAuth>, Failure> {
     if encoded.is_empty() {
         return Ok(None);
     }

@@ -23,7 +23,7 @@ const VIEWER: &str = "
 const PLAN: &str = "
     GET /configs /configs/X /distribution/X/json /swarmlite/stacks/X/history
     POST /swarmlite/validate /swarmlite/plan /swarmlite/stacks/X/deploy /swarmlite/stacks/X/rollback
-         /swarmlite/images/known-layers";
+         /swarmlite/images/known-layers /swarmlite/images/resolve";
 /// The changes for which `plan` may request a dry run.
 const PLANNABLE: &str = "
     POST /services/create /services/X/update /secrets/create /secrets/X/update /configs/create /configs/X/update

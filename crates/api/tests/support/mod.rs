@@ -111,6 +111,8 @@ pub struct FakeSwarm {
     /// The reasons why tasks cannot start, which every node reports.
     pub start_obstacles: Mutex<Vec<String>>,
     pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
+    /// Each node's answer about every image. Nodes without an entry never respond.
+    pub image_access: Mutex<BTreeMap<NodeId, model::ImageAccess>>,
     /// The managers' answer to `find_pushed_image`.
     pub pushed_image: Mutex<Result<Option<PushedImage>, String>>,
 }
@@ -218,6 +220,14 @@ impl Swarm for FakeSwarm {
     async fn saved_logs(&self, node: NodeId, _: model::SavedLogsQuery) -> Result<Vec<model::SavedLog>, ExecError> {
         let logs = self.saved_logs.lock().get(&node).cloned();
         logs.ok_or_else(|| ExecError { status: 503, message: format!("node {node} is not available") })
+    }
+    async fn image_access(
+        &self,
+        node: &NodeId,
+        query: &model::ImageQuery,
+    ) -> Result<Vec<model::ImageAccess>, ExecError> {
+        let Some(access) = self.image_access.lock().get(node).cloned() else { return std::future::pending().await };
+        Ok(vec![access; query.images.len()])
     }
     async fn probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         self.probes.lock().push((node.clone(), request));
@@ -400,6 +410,7 @@ impl World {
             volume_results: Mutex::default(),
             start_obstacles: Mutex::default(),
             volume_requests: Mutex::default(),
+            image_access: Mutex::default(),
             pushed_image: Mutex::new(Ok(None)),
         });
         let fixed = Arc::new(FixedEnv(Mutex::new(0x1234_5678_9abc_def0)));

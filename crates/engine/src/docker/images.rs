@@ -22,6 +22,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::Receiver;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use model::ImageAccess;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -103,6 +104,12 @@ fn is_complete(image: &Value) -> bool {
 impl Images for DockerEngine {
     async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError> {
         Ok(self.inspect_image(reference, "").await?.as_ref().and_then(image_state))
+    }
+
+    async fn image_access(&self, reference: &str) -> Result<ImageAccess, EngineError> {
+        let registry = self.look_up_with_node_login(reference).await?;
+        let is_missing = reference.contains('@') && self.inspect_image(reference, "").await == Ok(None);
+        Ok(ImageAccess { registry, is_missing })
     }
 
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError> {

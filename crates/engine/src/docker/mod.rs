@@ -14,6 +14,7 @@ mod observe;
 mod plugins;
 mod pull;
 mod raw;
+pub(crate) mod registry;
 mod remount;
 mod sockets;
 mod start_check;

@@ -203,7 +203,7 @@ impl DockerEngine {
 
     /// Reads the node's login for the image's registry. The login is not cached, so a new `docker login` needs no
     /// restart.
-    async fn node_login(&self, image: &str) -> Option<String> {
+    pub(super) async fn node_login(&self, image: &str) -> Option<String> {
         match logins::header(&*seams::real::env().disk, self.docker_config.as_ref()?, image).await {
             Ok(header) => logins::is_login(&header).then_some(header),
             Err(error) => {

@@ -236,7 +236,7 @@ pub(super) fn response_error(status: StatusCode, body: &[u8]) -> EngineError {
 }
 
 /// Extracts the error message from a response body.
-fn message(body: &[u8]) -> String {
+pub(super) fn message(body: &[u8]) -> String {
     let json: Option<serde_json::Value> = serde_json::from_slice(body).ok();
     let message = json.as_ref().and_then(|j| j.get("message")).and_then(|m| m.as_str());
     message.map_or_else(|| String::from_utf8_lossy(body).trim().to_owned(), str::to_owned)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use compact::Collect;
 use futures::StreamExt as _;
 use futures::channel::mpsc::Receiver;
-use model::image_key;
+use model::{ImageAccess, image_key};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The size of the disk.
@@ -67,6 +67,11 @@ impl Images for EmbeddedEngine {
                 images.get_key_value(reference).or_else(|| images.get_key_value(&id_of(reference)))?;
             Some(ImageState { id: id.clone(), references: references.clone() })
         })
+    }
+
+    /// A simulated pull needs no registry, so no image counts as missing.
+    async fn image_access(&self, _reference: &str) -> Result<ImageAccess, EngineError> {
+        self.image_call(|_| ImageAccess::default())
     }
 
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError> {

@@ -20,6 +20,6 @@ mod view;
 mod volumes;
 
 pub use denial::Denial;
-pub(crate) use ownership::image_name;
+pub use ownership::image_name;
 pub use ownership::{Scope, stack_of};
 pub use view::Purpose;

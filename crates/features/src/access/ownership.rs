@@ -40,7 +40,7 @@ pub(super) fn stack_in(labels: &BTreeMap<String, String>) -> &str {
 }
 
 /// Returns an image reference in Docker's short form, without its tag and digest.
-pub(crate) fn image_name(reference: &str) -> String {
+pub fn image_name(reference: &str) -> String {
     let tagged = familiar_name(reference.split('@').next().unwrap_or_default());
     tagged.rsplit_once(':').map_or(tagged.as_str(), |(name, _)| name).to_owned()
 }

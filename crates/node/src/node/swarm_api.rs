@@ -227,6 +227,14 @@ impl Swarm for Node {
         agent_calls::call(&manager.calls, &node, &agent::calls::HostFactsRequest {}).await
     }
 
+    async fn image_access(
+        &self,
+        node: &NodeId,
+        query: &model::ImageQuery,
+    ) -> Result<Vec<model::ImageAccess>, ExecError> {
+        agent_calls::call(&self.relay_manager()?.calls, node, query).await
+    }
+
     fn load(&self) -> Option<control::load::SharedLoad> {
         Some(self.member()?.manager()?.load.clone())
     }

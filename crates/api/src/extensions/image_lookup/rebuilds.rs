@@ -1,0 +1,58 @@
+//! Detects images that were rebuilt under the same tag on this manager's engine. Comparing specs cannot detect that,
+//! because a locally built image has no digest.
+
+use crate::Api;
+use docker_api::{ResolvedImage, is_earlier_build, is_reference};
+use http::HeaderMap;
+use model::{Service, familiar_name};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
+
+/// How long the engine may take for the whole check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const SERVICE_LABEL: &str = "com.docker.swarm.service.id";
+
+/// Sets `rebuilt_for` or `is_rebuild_unknown` for each unresolved tag that one of the services uses.
+pub(super) async fn detect(api: &Api, services: &[&Service], images: &mut [ResolvedImage]) {
+    let users = |image: &ResolvedImage| -> Vec<String> {
+        let tag = familiar_name(&image.name);
+        let users = services.iter().filter(|service| familiar_name(service.spec.task.image_reference()) == tag);
+        users.map(|service| service.id.to_string()).collect()
+    };
+    let tags = images.iter_mut().filter(|i| i.digest.is_empty() && !i.name.contains('@') && is_reference(&i.name));
+    let used: Vec<(Vec<String>, &mut ResolvedImage)> =
+        tags.map(|image| (users(image), image)).filter(|(users, _)| !users.is_empty()).collect();
+    if used.is_empty() {
+        return;
+    }
+    let (deadline, filters) = (Instant::now() + CHECK_TIMEOUT, json!({ "label": [SERVICE_LABEL] }).to_string());
+    let path = format!("/containers/json?filters={}", utf8_percent_encode(&filters, NON_ALPHANUMERIC));
+    let (containers, mut has_timed_out) = match fetch(api, &path, deadline).await {
+        Ok(Some(Value::Array(containers))) => (containers, false),
+        Ok(_) => return,
+        Err(_elapsed) => (Vec::new(), true),
+    };
+    let containers_of = |service: &str| -> Vec<Value> {
+        containers.iter().filter(|container| container["Labels"][SERVICE_LABEL] == service).cloned().collect()
+    };
+    for (mut users, image) in used {
+        if !has_timed_out {
+            let current = fetch(api, &format!("/images/{}/json?manifests=1", image.name), deadline).await;
+            has_timed_out = current.is_err();
+            if let Ok(Some(current)) = current {
+                users.retain(|service| is_earlier_build(&current, &containers_of(service)));
+                image.rebuilt_for = users;
+            }
+        }
+        image.is_rebuild_unknown = has_timed_out;
+    }
+}
+
+/// Returns `None` if the engine responds with an error or is unreachable.
+async fn fetch(api: &Api, path: &str, deadline: Instant) -> Result<Option<Value>, Elapsed> {
+    let response = timeout_at(deadline, api.fetch_from_engine(path, &HeaderMap::new())).await?;
+    Ok(response.ok().filter(|(status, _)| status.is_success()).and_then(|(_, body)| serde_json::from_slice(&body).ok()))
+}
