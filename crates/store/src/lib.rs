@@ -12,6 +12,7 @@
 mod audit;
 mod changes;
 mod client;
+mod draft;
 mod history;
 mod object;
 mod releases;
@@ -23,6 +24,7 @@ mod transaction;
 
 pub use changes::{Changes, Commit, Delta, Event};
 pub use client::{LocalStore, ProposeError, ReadError, StoreClient};
+pub use draft::Draft;
 pub use history::Checkpoint;
 pub use object::{Kind, Object, ObjectId};
 pub use releases::newer_alert_setting;

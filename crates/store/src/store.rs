@@ -175,7 +175,7 @@ impl Store {
     }
 }
 
-fn verify_check(state: &Snapshot, check: &Check) -> Result<(), Conflict> {
+pub(crate) fn verify_check(state: &Snapshot, check: &Check) -> Result<(), Conflict> {
     match check {
         Check::Unchanged { id, version } => match state.get(id) {
             Some(o) if o.meta().version == *version => Ok(()),
