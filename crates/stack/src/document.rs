@@ -35,6 +35,16 @@ pub(crate) fn read(name: &Arc<str>, bytes: &[u8], loader: &mut Loader<'_>) -> Op
     Some(document)
 }
 
+/// Reads only the top-level `name` of a Compose file.
+pub(crate) fn read_name(file: &Arc<str>, bytes: &[u8], loader: &mut Loader<'_>) -> Option<String> {
+    let text = loader.decode(file, bytes)?;
+    let mut tree = yaml::parse(file, &text, &mut loader.budget).map_err(|error| loader.errors.push(error)).ok()?.tree;
+    let Value::Map(entries) = &mut tree.value else { return None };
+    entries.retain(|entry| entry.key == "name");
+    interpolate_tree(&mut tree, &KeyPath::Root, loader);
+    tree.get("name")?.value.text().filter(|name| !name.is_empty())
+}
+
 /// Removes the obsolete `version` key. Every file is read as version 3. Other versions had different semantics, so the
 /// user gets a note if the file declares one.
 fn drop_version(tree: &mut Node, loader: &mut Loader<'_>) {

@@ -40,7 +40,7 @@ pub use convert::{
 };
 pub use document::Source;
 pub use file_source::FileSource;
-pub use load::{LoadOptions, LoadedProject, load, load_with};
+pub use load::{LoadOptions, LoadedProject, load, load_with, project_name};
 pub use paths::{ProjectDirectory, with_absolute_paths};
 pub use tree::{Diagnostic, Entry, Location, Node, Value};
 pub use write::to_yaml;

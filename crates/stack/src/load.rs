@@ -11,7 +11,7 @@
 //! - A date is kept as written.
 
 use crate::document::Source;
-use crate::file_source::{FileSource, Variables};
+use crate::file_source::{FileSource, PROJECT_NAME, Variables};
 use crate::include::Includer;
 use crate::key_path::{KeyPath, shortened};
 use crate::loader::Loader;
@@ -20,7 +20,9 @@ use crate::paths::directory;
 use crate::secret_use::{build_secrets, container_secrets};
 use crate::tree::{Diagnostic, Location, Node, Value};
 use crate::{document, environment, extends, settings};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path};
 use std::sync::Arc;
 
 /// The command-line options that affect loading.
@@ -73,20 +75,10 @@ pub fn load_with(
     options: LoadOptions<'_>,
     file_source: &dyn FileSource,
 ) -> Result<LoadedProject, Vec<Diagnostic>> {
-    let first_of = |sources: &[Source]| sources.first().map(|source| source.name.clone()).unwrap_or_default();
-    let variables = Variables { file_source, defaults: BTreeMap::new() };
-    let mut loader = Loader::new(variables, directory(&first_of(sources)));
-    loader.stack_name = options.stack_name;
-    settings::read_defaults(&mut loader);
-    let found = if sources.is_empty() { settings::find_sources(&mut loader) } else { Vec::new() };
-    let sources = if sources.is_empty() { &found } else { sources };
-    let first_file = first_of(sources);
-    if directory(&first_file) != loader.directory {
-        loader.directory = directory(&first_file).to_owned();
-        settings::read_dot_env(&mut loader);
-    }
+    let (mut loader, sources) = open(sources, options.stack_name, file_source);
+    let first_file = first_of(&sources);
     let mut tree = Node { value: Value::Null, location: Location { file: Arc::from(first_file.as_str()), line: 1 } };
-    for source in sources {
+    for source in &*sources {
         if loader.is_stopped() {
             break;
         }
@@ -113,6 +105,61 @@ pub fn load_with(
         return Err(loader.errors);
     }
     Ok(LoadedProject { tree, notes: loader.notes, first_file, defaults: loader.variables.defaults })
+}
+
+fn first_of(sources: &[Source]) -> String {
+    sources.first().map(|source| source.name.clone()).unwrap_or_default()
+}
+
+/// Reads the default variables, and finds the files if `sources` is empty.
+fn open<'a>(
+    sources: &'a [Source],
+    stack_name: Option<&'a str>,
+    file_source: &'a dyn FileSource,
+) -> (Loader<'a>, Cow<'a, [Source]>) {
+    let variables = Variables { file_source, defaults: BTreeMap::new() };
+    let mut loader = Loader::new(variables, directory(&first_of(sources)));
+    loader.stack_name = stack_name;
+    settings::read_defaults(&mut loader);
+    let sources =
+        if sources.is_empty() { Cow::Owned(settings::find_sources(&mut loader)) } else { Cow::Borrowed(sources) };
+    let first_file = first_of(&sources);
+    if directory(&first_file) != loader.directory {
+        loader.directory = directory(&first_file).to_owned();
+        settings::read_dot_env(&mut loader);
+    }
+    (loader, sources)
+}
+
+/// Returns the project's name as Docker Compose chooses it: `COMPOSE_PROJECT_NAME`, the last top-level `name`, or the
+/// name of the first file's directory. Returns `None` if there is no Compose file. Errors in other keys do not matter,
+/// so that a user can read the logs without the variables of a deployment.
+pub fn project_name(
+    sources: &[Source],
+    working_directory: &str,
+    file_source: &dyn FileSource,
+) -> Result<Option<String>, Vec<Diagnostic>> {
+    let (mut loader, sources) = open(sources, None, file_source);
+    let Some(first) = sources.first() else { return Ok(None) };
+    let mut name = loader.variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
+    for source in sources.iter().rev() {
+        if name.is_some() {
+            break;
+        }
+        loader.errors.clear();
+        name = document::read_name(&Arc::from(source.name.as_str()), &source.text, &mut loader);
+        if !loader.errors.is_empty() {
+            return Err(loader.errors);
+        }
+    }
+    let name = name.unwrap_or_else(|| {
+        let (path, mut parts) = (Path::new(working_directory).join(directory(&first.name)), Vec::new());
+        for part in path.components() {
+            if part == Component::ParentDir { _ = parts.pop() } else { parts.push(part) }
+        }
+        parts.last().map(|part| part.as_os_str().to_string_lossy().into_owned()).unwrap_or_default()
+    });
+    Ok(Some(settings::normalized_name(&name)))
 }
 
 /// Removes the services whose profiles are not enabled.

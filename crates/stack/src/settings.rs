@@ -141,7 +141,7 @@ pub(crate) fn note_ignored(tree: &Node, loader: &mut Loader<'_>) {
         }
     }
     let Some(stack) = loader.stack_name else { return };
-    let is_other = |name: &String| name != stack;
+    let is_other = |name: &String| name != stack && normalized_name(name) != stack;
     if setting(loader, PROJECT_NAME).as_ref().is_some_and(is_other) {
         loader.note(
             None,
@@ -156,6 +156,12 @@ pub(crate) fn note_ignored(tree: &Node, loader: &mut Loader<'_>) {
             format_args!("is ignored: the command line names the stack `{stack}`"),
         );
     }
+}
+
+/// Reduces a project's name to the characters that Docker Compose allows.
+pub(crate) fn normalized_name(name: &str) -> String {
+    let name = name.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c), "");
+    name.trim_start_matches(['_', '-']).to_owned()
 }
 
 /// Returns a variable from the environment or `.env`, unless it is empty.
