@@ -241,7 +241,13 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
 /// Returns the next step for a `Starting` or `Running` task that has a container.
 fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp) -> NextStep {
     let running = input.status.state == TaskState::Running;
+    let is_not_listening = input.status.cause == Some(TaskCause::NotListening);
     match container.phase {
+        ContainerPhase::Running if is_not_listening => stop(input, false),
+        ContainerPhase::Exited if is_not_listening => {
+            let status = failure_status(input, input.status.err.clone(), now);
+            NextStep::SetStatus(TaskStatus { cause: input.status.cause, ..status })
+        }
         ContainerPhase::Exited => NextStep::SetStatus(exit_status(input, container, now)),
         // The engine stores the error of a failed start with the container.
         ContainerPhase::Created if !container.error.is_empty() => {
@@ -288,7 +294,20 @@ fn exit_status(input: StepInput<'_>, container: &ContainerState, now: Timestamp)
     let cause = if unhealthy { "dockerexec: unhealthy container" } else { &container.error };
     let causes = [Some(cause.to_owned()).filter(|c| !c.is_empty()), out_of_memory];
     let causes: String = causes.into_iter().flatten().map(|cause| format!(": {cause}")).collect();
-    failure_status(input, format!("task: non-zero exit ({code}){causes}"), now)
+    let status = failure_status(input, format!("task: non-zero exit ({code}){causes}"), now);
+    match container.failed_check.as_ref().filter(|_| unhealthy) {
+        Some((code, output)) if cannot_run(*code, output) => {
+            TaskStatus { cause: Some(TaskCause::BrokenHealthCheck), ..status }
+        }
+        Some(_) => TaskStatus { cause: Some(TaskCause::Unhealthy), ..status },
+        None => status,
+    }
+}
+
+/// Returns true if a health check's program is missing or not executable. A shell then exits with 126 or 127. The
+/// engine reports -1, as it does for a timeout, and tells the two apart only in its text (moby daemon/health.go).
+fn cannot_run(code: i64, output: &model::LastLines) -> bool {
+    matches!(code, 126 | 127) || code == -1 && output.lines().any(|line| line.contains("OCI runtime exec failed"))
 }
 
 /// Describes an OOM kill, and whether the task's limit or the node's memory was exhausted.

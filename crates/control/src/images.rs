@@ -1,13 +1,12 @@
 //! Determines which images the nodes and the managers must keep.
 
+use crate::stack_record::STACK_RECORD_PREFIX;
 use compact::Collect;
 use model::{NodeId, Task, image_key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The name prefix of the configs in which `stack deploy` records the versions of a stack.
-pub const STACK_RECORD_PREFIX: &str = "swarmlite.stack.";
 /// The start of the newest two versions, with which a stack's record ends. No string can contain it, because JSON escapes
 /// the quotes.
 const LAST_TWO_VERSIONS: &str = r#""now":{"#;

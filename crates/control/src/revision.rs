@@ -24,6 +24,8 @@ pub(crate) fn with_spec(service: &Service, mut spec: ServiceSpec) -> Service {
 /// Records that a rollback has started, and why. A rollback that a user requested has no `reason`.
 pub(crate) fn begin_rollback(service: &mut Service, reason: Option<String>, now: Timestamp) {
     service.progress.rollback_reason.clone_from(&reason);
+    // These ports belong to the spec that is rolled back.
+    service.progress.rollout.iter_mut().for_each(|rollout| rollout.port_check = None);
     service.update_status = Some(UpdateStatus {
         state: UpdateState::RollbackStarted,
         started_at: now,

@@ -158,6 +158,12 @@ pub(crate) fn service_record(snapshot: &Snapshot, service: &Service, network: &N
     let copy = snapshot.cluster().and_then(|cluster| cluster.stack_copy_of(&service.spec));
     let requested = spec.task.networks.iter().find(|n| n.network == NetworkTarget::Swarm(network.id.clone()));
     let addresses = service.endpoint.addresses.iter().filter(|a| a.network == network.id);
+    let serving = |port: &model::PortConfig| match port.protocol {
+        model::Protocol::Tcp => {
+            model::PortConfig { target_port: service.progress.serving_port(port.target_port), ..port.clone() }
+        }
+        _ => port.clone(),
+    };
     let record = ServiceRecord {
         network: network.id.clone(),
         service: service.id.clone(),
@@ -166,7 +172,7 @@ pub(crate) fn service_record(snapshot: &Snapshot, service: &Service, network: &N
         mode: spec.endpoint.as_ref().map(|e| e.mode).unwrap_or_default(),
         addresses: addresses.map(|a| a.address.addr()).collect(),
         ports: match network.spec.ingress {
-            true => service.endpoint.ports.iter().filter(|p| p.mode == PublishMode::Ingress).cloned().collect(),
+            true => service.endpoint.ports.iter().filter(|p| p.mode == PublishMode::Ingress).map(serving).collect(),
             false => Vec::new(),
         },
         prefer_local: network.spec.ingress && spec.prefer_local,

@@ -108,7 +108,7 @@ fn affects_routes(delta: &Delta) -> bool {
             let networks = service.effective_spec().task.networks.clone();
             let canaries = service.progress.canary.as_ref().map(|c| (c.tasks.clone(), traffic_percent(service)));
             Some((
-                routing::spec_input(service.effective_spec(), &RoutePolicy::default()),
+                routing::serving_input(service, &RoutePolicy::default()),
                 networks,
                 canaries,
                 service.progress.is_authenticator,

@@ -66,6 +66,8 @@ pub struct ContainerState {
     pub is_sandboxed: bool,
     /// Its health.
     pub health: Health,
+    /// The exit code and the output of a recent health check, if the latest one failed.
+    pub failed_check: Option<(i64, model::LastLines)>,
     /// Published ports.
     pub ports: Vec<PortStatus>,
     /// Its writable anonymous volumes.

@@ -76,6 +76,9 @@ fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergenc
     if service.holds_back_tasks() {
         return out.extend(running_despite_stop(snapshot, service));
     }
+    if service.progress.is_run_skipped {
+        return;
+    }
     let before = out.len();
     check_slots(snapshot, service, out);
     let of_service = &mut out[before..];

@@ -23,8 +23,8 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     }
 }
 
-/// S22: an old version of a secret or config is kept only while a service or an active task uses it. This holds after
-/// the control loops have run, not at every commit.
+/// S22: an old version of a secret or config is kept only while a service, an active task or a stack's history uses it.
+/// This holds after the control loops have run, not at every commit.
 // Promise: S22
 pub fn check_pruned(snapshot: &Snapshot) -> Vec<Violation> {
     let is_current = |id: &PayloadId| snapshot.dependency(&id.of).is_some_and(|d| d.data_version == id.version);
@@ -33,7 +33,9 @@ pub fn check_pruned(snapshot: &Snapshot) -> Vec<Violation> {
         let referencing = snapshot.services().filter(|s| s.spec.task.dependencies().any(|d| d == id.of));
         referencing.flat_map(|s| s.specs()).flat_map(|spec| spec.task.payloads()).any(|p| p == *id)
     };
+    let by_history =
+        |id: &PayloadId| snapshot.configs().any(|c| c.rollouts.as_ref().is_some_and(|all| all.retains(id)));
     let ids = snapshot.payloads().map(|p| &p.id);
-    let unused = ids.filter(|id| !is_current(id) && !by_task(id) && !by_service(id));
+    let unused = ids.filter(|id| !is_current(id) && !by_history(id) && !by_task(id) && !by_service(id));
     unused.map(|id| Violation::new("S22", format!("{id} is kept but unused"))).collect()
 }

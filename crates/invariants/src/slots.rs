@@ -40,7 +40,9 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
             let has_standby = desired.iter().any(|t| t.is_held_back());
             let has_canary = |s: &Service| desired.iter().filter(|t| s.is_canary(t)).count() == 1;
             has_standby
-                || after.service(service).is_some_and(|s| uses_start_first(s) || is_moved(s, desired) || has_canary(s))
+                || after.service(service).is_some_and(|s| {
+                    uses_start_first(s) || overlaps_by_default(s, desired) || is_moved(s, desired) || has_canary(s)
+                })
         };
         for (slot, desired) in desired_tasks_by_slot(after, service) {
             if desired.len() > 1 && !may_have_two(&desired) && slots.contains(&(service.clone(), slot.clone())) {
@@ -100,6 +102,12 @@ fn awaits_final_status(snapshot: &Snapshot, task: &Task) -> bool {
 
 fn uses_start_first(service: &Service) -> bool {
     [&service.spec.update, &service.spec.rollback].into_iter().flatten().any(|c| c.order == UpdateOrder::StartFirst)
+}
+
+/// Returns true if a deployment's defaults allow both tasks, which they never do for tasks with data.
+fn overlaps_by_default(service: &Service, desired: &[&Arc<Task>]) -> bool {
+    service.progress.rollout.as_ref().is_some_and(|rollout| rollout.starts_first || rollout.rollback_starts_first)
+        && !desired.iter().any(|task| task.writes_data())
 }
 
 /// Returns true if one of the tasks is the target of a rebalancing move.

@@ -202,7 +202,9 @@ fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {
             && p.task.matches_ignoring_data_versions(&after.spec.task)
             && p.endpoint == after.spec.endpoint
     });
-    if begins && !is_previous {
+    // The rollback of a stack skips superseded versions. The invariant `one-version` checks its target.
+    let is_of_stack = after.progress.rollout.as_ref().is_some_and(|rollout| rollout.spec_version == after.spec_version);
+    if begins && !is_previous && !is_of_stack {
         let message = format!("service {} was rolled back to a spec other than its previous one", after.id);
         out.push(Violation::new("S21", message));
     }

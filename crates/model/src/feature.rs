@@ -101,6 +101,7 @@ features! {
     ServiceStops: 5, Managers, "stopping services";
     StackVolumes: 5, TaskNode, "finding the volumes of a stack by their label";
     // Release 0.5.0.
+    Rollouts: 6, Managers, "judging deployments";
     StateChecks: 6, Managers, "alerts about restored, cloned and damaged disks";
 }
 

@@ -57,11 +57,13 @@ mod one_off;
 mod packed_endpoint;
 mod placement;
 mod policy;
+mod port_check;
 mod ports;
 mod probe;
 mod proxy_probe;
 mod raft_settings;
 mod reference;
+mod rollout;
 mod route_dns;
 mod route_settings;
 mod runtime;
@@ -145,12 +147,17 @@ pub use policy::{
     AllowedDevices, Autopilot, Backoff, ClusterPolicy, HostAccessDenied, HostPolicy, RebalancePolicy, ReservedHost,
     RoutePolicy, SPARE_MANAGER_LABEL,
 };
+pub use port_check::{PortCheck, PortFault};
 pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest};
 pub use proxy_probe::{AddressHistory, FaultEffect, ProxyFault, ProxyProbe, ProxyProbeReport};
 pub use raft_settings::{InvalidRaftSettings, RaftSettings, RaftTicks};
 pub use reference::{
     ConfigReference, ConfigTarget, DataSelection, DependencyFile, DependencyRef, FileMode, FileTarget, InvalidFileMode,
     InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
+};
+pub use rollout::{
+    KeptReason, RestorePoint, Rollout, RolloutFailure, RolloutState, ServiceChange, ServiceRollout, StackRollouts,
+    VersionOutcome,
 };
 pub use route_dns::{AddressClaim, DnsNode, DnsPhase, PublishedName, RouteDnsPolicy, RouteDnsState};
 pub use route_settings::{RouteLimits, RouteSettings};

@@ -168,6 +168,9 @@ pub const MAINTENANCE_PAGE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of versions of a secret or config that tasks use at one time. A further update must wait until
 /// one of the versions is no longer in use.
 pub const DATA_VERSIONS_MAX: usize = 16;
+/// The number of versions in a stack's history. Each can keep a version of a config, so it is below
+/// [`DATA_VERSIONS_MAX`].
+pub const STACK_VERSIONS_MAX: usize = 10;
 /// The maximum length of a secret or config target path.
 pub const TARGET_PATH_BYTES_MAX: usize = 1024;
 /// The maximum length of a path component (Linux `NAME_MAX`).

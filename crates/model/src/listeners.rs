@@ -37,6 +37,11 @@ impl Listeners {
         !self.ports.contains(&port) && !may_be_truncated
     }
 
+    /// Returns true if the container accepts the requests of a route with this port, or without one.
+    pub fn serves(&self, port: Option<u16>) -> bool {
+        port.map_or_else(|| self.default_route_port().is_some(), |port| !self.lacks(port))
+    }
+
     /// Returns the container port to use if a route sets no port and its service publishes none. This is 80 if the
     /// container listens on it, and otherwise the image's only exposed port. Returns `None` if the container listens on
     /// neither.

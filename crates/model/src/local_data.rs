@@ -51,6 +51,12 @@ impl TaskSpec {
         })
     }
 
+    /// Returns true if the spec has a writable volume or a bind mount with data.
+    pub fn writes_data(&self) -> bool {
+        let mut mounts = self.container().into_iter().flat_map(|c| &c.mounts);
+        mounts.any(|m| m.kind == MountKind::Volume && !m.read_only) || self.data_binds().next().is_some()
+    }
+
     /// Returns the mount at this path in the container.
     pub fn mount_at(&self, path: &str) -> Option<&Mount> {
         self.container()?.mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(path))
@@ -60,6 +66,16 @@ impl TaskSpec {
 // === impl Task ===
 
 impl Task {
+    /// Returns true if the task has anonymous volumes, including those of its image's `VOLUME` instructions.
+    pub fn has_anonymous_volumes(&self) -> bool {
+        !self.anonymous_volumes().is_empty() || self.status.container.iter().any(|c| !c.anonymous_volumes.is_empty())
+    }
+
+    /// Returns true if the task can write data that outlasts it.
+    pub fn writes_data(&self) -> bool {
+        self.spec.writes_data() || self.has_anonymous_volumes()
+    }
+
     /// Returns the task's anonymous volumes: those that its node reported, or else those that it is going to inherit.
     pub fn anonymous_volumes(&self) -> &AnonymousVolumes {
         let reported = self.status.container.as_ref().map(|c| &c.anonymous_names);

@@ -2,6 +2,7 @@
 
 use crate::{CronState, NodeId, PendingChange, ServiceSpec, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// The mode of a service, which determines its number of tasks.
@@ -81,6 +82,15 @@ pub struct ServiceProgress {
     /// Present if the service is the job of a one-off command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<Box<crate::OneOffJob>>,
+    /// Present while the leader judges a deployment of the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<Box<crate::ServiceRollout>>,
+    /// The container ports that no task has opened yet, each with the old port that still receives its traffic.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_ports: BTreeMap<u16, u16>,
+    /// Whether a rollback has restored the job's spec without running it. The job then counts as complete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_run_skipped: bool,
 }
 
 /// A run of a job. Every update of the service starts another.
@@ -117,6 +127,11 @@ pub struct TaskMove {
 // === impl ServiceProgress ===
 
 impl ServiceProgress {
+    /// Returns the container port that receives the traffic for `port`.
+    pub fn serving_port(&self, port: u16) -> u16 {
+        self.kept_ports.get(&port).copied().unwrap_or(port)
+    }
+
     /// Returns true while a move is in progress or being monitored.
     pub fn is_moving(&self) -> bool {
         self.rebalance.as_ref().is_some_and(|r| r.moving.is_some())

@@ -22,6 +22,10 @@ pub struct Dependency<Id = DependencyId> {
     pub spec: DependencySpec,
     /// The current data version. It starts at 1 and increases with each data update.
     pub data_version: u64,
+    /// The outcomes of a stack's deployments, if this config is the stack's record. They are stored here so that they
+    /// end with the stack, whichever client removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollouts: Option<Arc<crate::StackRollouts>>,
 }
 
 /// A secret.
@@ -163,13 +167,13 @@ impl<Id: Clone + Into<DependencyId>> Dependency<Id> {
 impl<Id> Dependency<Id> {
     /// Creates a secret or config at data version 1.
     pub fn new(id: Id, spec: DependencySpec) -> Dependency<Id> {
-        Dependency { id, meta: Meta::default(), spec, data_version: 1 }
+        Dependency { id, meta: Meta::default(), spec, data_version: 1, rollouts: None }
     }
 
     /// Returns the same object with an ID of another type.
     pub fn with_id<Other>(self, id: Other) -> Dependency<Other> {
-        let Dependency { id: _, meta, spec, data_version } = self;
-        Dependency { id, meta, spec, data_version }
+        let Dependency { id: _, meta, spec, data_version, rollouts } = self;
+        Dependency { id, meta, spec, data_version, rollouts }
     }
 }
 

@@ -476,6 +476,11 @@ impl UpdateState {
         }
     }
 
+    /// Returns true for the states of a rollback.
+    pub fn is_rollback(self) -> bool {
+        matches!(self, UpdateState::RollbackStarted | UpdateState::RollbackPaused | UpdateState::RollbackCompleted)
+    }
+
     /// True while tasks are being replaced.
     pub fn is_in_progress(self) -> bool {
         matches!(self, UpdateState::Updating | UpdateState::RollbackStarted)

@@ -112,6 +112,9 @@ pub struct Inherited {
     /// Present if the task is a one-off command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<crate::OneOffTask>,
+    /// The ports that the task must open before it counts as running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port_check: Option<crate::PortCheck>,
 }
 
 /// The observed state of a task, with details.
@@ -138,8 +141,8 @@ pub struct TaskStatus {
     pub container: Option<ContainerStatus>,
     /// Ports the engine published (host mode).
     pub ports: Vec<PortStatus>,
-    /// The ports on which the container listens. Known only while the task is running, and only if its service has HTTP
-    /// routes.
+    /// The ports on which the container listens. Known only while the task is running, and only if it belongs to a
+    /// stack or its service has HTTP routes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Box<crate::Listeners>>,
 }

@@ -30,6 +30,12 @@ pub enum TaskCause {
     NetworkDriver,
     /// The engine could not start the container, for example because a host port is in use.
     StartFailed,
+    /// The task did not pass its [`crate::PortCheck`].
+    NotListening,
+    /// The task's health check ran, and failed.
+    Unhealthy,
+    /// The program of the task's health check could not be run.
+    BrokenHealthCheck,
     /// An error that no decision depends on, or that only a later release knows.
     #[serde(other)]
     Other,

@@ -125,6 +125,8 @@ impl Snapshot {
     /// Returns the features that a manager needs in order to hold this state without endangering data, newest first.
     pub fn protecting_features(&self) -> impl Iterator<Item = Feature> {
         let newer = self.needs_format_5().then_some(Feature::NewerProtectedFields);
-        newer.into_iter().chain(self.needs_format_4().then_some(Feature::ProtectedFields))
+        // Without this field, the old migration of a restored version would run.
+        let skips_runs = self.services().any(|s| s.progress.is_run_skipped).then_some(Feature::Rollouts);
+        skips_runs.into_iter().chain(newer).chain(self.needs_format_4().then_some(Feature::ProtectedFields))
     }
 }

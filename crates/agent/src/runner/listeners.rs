@@ -1,5 +1,5 @@
-//! Reports the ports on which a task's container listens, if its service has HTTP routes. Managers use these ports to
-//! choose a route's default port and to detect a broken route.
+//! Reports the ports on which a task's container listens, if it belongs to a stack or its service has HTTP routes.
+//! Managers use these ports to choose a route's default port, to detect a broken route, and to judge deployments.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -15,6 +15,9 @@ const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest interval while the container listens on no port.
 const MAX_INTERVAL_WHILE_CLOSED: Duration = Duration::from_secs(2);
+
+/// Without routes, the ports are checked only up to this age of the task, so that an idle node does no work.
+const STARTUP_TIME: Duration = Duration::from_secs(600);
 
 // === impl Runner ===
 
@@ -41,8 +44,10 @@ impl Runner {
             let interval =
                 (age / 8).clamp(MIN_INTERVAL, if is_closed { MAX_INTERVAL_WHILE_CLOSED } else { MAX_INTERVAL });
             let next_check = async {
-                if has_routes(&directive.task, &desired.borrow()) {
-                    sleep(interval).await;
+                let is_routed = has_routes(&directive.task, &desired.borrow());
+                if is_routed || is_in_stack(&directive.task) && age < STARTUP_TIME {
+                    sleep(if is_routed { interval } else { interval.max(age / 8) }).await;
+                    return true;
                 }
                 // The runner's context owns the sender, so this cannot fail.
                 desired.wait_for(|desired| has_routes(&directive.task, desired)).await.is_ok()
@@ -57,13 +62,18 @@ impl Runner {
 
     async fn listeners(&self, task: &Task) -> Option<Box<Listeners>> {
         let ObservedContainer::Present(container) = &self.observed else { return None };
-        if !has_routes(task, &self.context.networks.node.desired.borrow()) {
+        if !is_in_stack(task) && !has_routes(task, &self.context.networks.node.desired.borrow()) {
             return None;
         }
         let mut listeners = self.context.engine.listeners(container).await?;
         listeners.truncate();
         Some(Box::new(listeners))
     }
+}
+
+fn is_in_stack(task: &Task) -> bool {
+    let has_label = task.spec.container().is_some_and(|container| container.labels.contains_key(model::STACK_LABEL));
+    has_label && task.job_iteration.is_none() && !task.attachments.is_empty()
 }
 
 fn has_routes(task: &Task, desired: &Option<Arc<DesiredNetworks>>) -> bool {

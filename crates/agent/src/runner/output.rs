@@ -3,9 +3,9 @@
 use super::Runner;
 use crate::logs::saved;
 use crate::step::ObservedContainer;
-use engine::{ContainerPhase, Engine, EngineError, LogOptions};
+use engine::{ContainerPhase, ContainerState, Engine, EngineError, LogOptions};
 use futures::StreamExt as _;
-use model::{LastLines, Task, TaskState, TaskStatus};
+use model::{LastLines, Task, TaskCause, TaskState, TaskStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,6 +25,16 @@ impl Runner {
             let read = read_last_lines(Arc::clone(&self.context.engine), container.id.clone());
             let read = self.context.saved_logs.read_aside(Instant::now() + LAST_LINES_TIMEOUT, read).await;
             container.last_lines = read.and_then(Result::ok).unwrap_or_default();
+            // A check's output can be as confidential as a log, so it is not part of the error.
+            if let ObservedContainer::Present(ContainerState { failed_check: Some((code, output)), .. }) =
+                &self.observed
+                && matches!(status.cause, Some(TaskCause::Unhealthy | TaskCause::BrokenHealthCheck))
+            {
+                let log = Vec::from_iter(container.last_lines.lines()).join("\n");
+                let output =
+                    if output.is_empty() { "no output".to_owned() } else { Vec::from_iter(output.lines()).join(" ") };
+                container.last_lines = LastLines::new(&format!("{log}\nhealth check (exit code {code}): {output}"));
+            }
         }
         status
     }

@@ -1,6 +1,6 @@
 //! Readiness and connection draining for tasks that receive connections. The runner waits for the container to listen
 //! on a port before it reports the task as running. Before it stops the container, it waits until no new connections
-//! arrive and the HTTP proxies have finished their requests. All waits have a time limit.
+//! arrive and the HTTP proxies have finished their requests. Each wait has a time limit.
 //!
 //! A proxy keeps a connection to a stopping task open only while a request is in flight on it. The container's socket
 //! table therefore shows the requests of all proxies, on any node, without a message between the nodes.
@@ -8,7 +8,9 @@
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
 use engine::{ContainerPhase, ContainerState, Health};
-use model::{Attachment, NetworkId, PackedEndpoint, ServiceRecord, Task, TaskState, limits};
+use model::{
+    Attachment, NetworkId, PackedEndpoint, PortCheck, PortFault, ServiceRecord, Task, TaskCause, TaskState, limits,
+};
 use network::DesiredNetworks;
 use network::balance::node_sources;
 use std::sync::Arc;
@@ -21,6 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Replaces `LISTEN_TIMEOUT` for a service that has ingress ports or HTTP routes, and is therefore expected to listen.
 const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a task with a [`PortCheck`] may load before it listens. A slower one needs a health check.
+const SLOW_START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How long a port check that sees no sockets waits for the engine to report that the container has exited.
+const EXIT_REPORT_TIME: Duration = Duration::from_secs(10);
 /// Draining ends after this long without a new connection. While connections keep arriving, some node presumably still
 /// routes to the container. A shorter period could mistake a gap between connections for the end of the traffic. Such
 /// gaps occur under light load, for example at 50 connections per second across four containers.
@@ -36,6 +42,10 @@ const MAX_DRAIN: Duration = Duration::from_secs(2);
 pub(crate) struct Readiness {
     /// When the wait for the container to listen began.
     started: Option<Instant>,
+    /// Why the container does not pass its port check, and since when.
+    port_fault: Option<(PortFault, Instant)>,
+    /// When the port check first found that it cannot see the container's ports.
+    unseen_since: Option<Instant>,
     drain: Option<Drain>,
 }
 
@@ -63,6 +73,14 @@ impl Runner {
             return Duration::ZERO;
         }
         let container = container.clone();
+        let is_starting = directive.goal.is_live() && self.status.state == TaskState::Starting;
+        if is_starting
+            && matches!(container.health, Health::None | Health::Healthy)
+            && let Some(check) = directive.task.inherited.as_ref().and_then(|inherited| inherited.port_check.as_ref())
+            && let Some(delay) = self.port_check_delay(directive, check, &container).await
+        {
+            return delay;
+        }
         match (directive.goal.is_live(), self.status.state) {
             (true, TaskState::Starting) if container.health == Health::None => {
                 self.readiness_delay(&directive.task, &container).await
@@ -70,6 +88,36 @@ impl Runner {
             (false, TaskState::Running) => self.drain_delay(&directive.task, &container).await,
             _ => Duration::ZERO,
         }
+    }
+
+    /// Returns the time until the next look at the container's ports, which is zero once it passes the check. Reports
+    /// a fault in the task's status. Returns `None` if this node cannot see the ports.
+    async fn port_check_delay(
+        &mut self,
+        directive: &TaskDirective,
+        check: &PortCheck,
+        container: &ContainerState,
+    ) -> Option<Duration> {
+        let Some(listeners) = self.context.engine.listeners(container).await else {
+            // The ports also vanish when the process exits, some time before the engine reports that.
+            let since = *self.readiness.unseen_since.get_or_insert_with(Instant::now);
+            return (self.readiness.port_fault.is_some() || since.elapsed() < EXIT_REPORT_TIME)
+                .then_some(POLL_INTERVAL);
+        };
+        let Some(fault) = check.fault(&listeners) else { return Some(Duration::ZERO) };
+        let since =
+            self.readiness.port_fault.filter(|(known, _)| *known == fault).map_or_else(Instant::now, |(_, at)| at);
+        self.readiness.port_fault = Some((fault, since));
+        let is_certain = since.elapsed() >= fault.patience().unwrap_or(SLOW_START_TIMEOUT);
+        let mut status = self
+            .status
+            .with_err(if is_certain { TaskCause::NotListening } else { TaskCause::Other }, fault.to_string());
+        // With a PID, the other replicas can reach the task, which it may need in order to start.
+        status.container.iter_mut().for_each(|reported| reported.pid = container.pid);
+        if since.elapsed() >= LISTEN_TIMEOUT && status != self.status {
+            self.set_status(directive, status).await;
+        }
+        Some((since.elapsed() / 20).clamp(POLL_INTERVAL, LISTEN_TIMEOUT))
     }
 
     async fn readiness_delay(&mut self, task: &Task, container: &ContainerState) -> Duration {

@@ -4,6 +4,7 @@ use super::{PortTaken, Rejection, allow_from, host_ip, image, names, network, se
 use crate::autoscale;
 use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
+use crate::orchestrator::update::roll_back_to;
 use crate::revision::{begin_rollback, with_spec};
 use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
 use compact::Collect;
@@ -206,6 +207,11 @@ fn build_update(
     if !rollback && is_rolling_out_data(service) {
         new.previous_spec.clone_from(&service.previous_spec);
     }
+    new.progress.is_run_skipped = false;
+    // A deployment in progress must neither apply its defaults to this change, nor roll it back.
+    if !rollback && (!has_same_tasks(&new.spec, &service.spec) || new.spec.labels != service.spec.labels) {
+        new.progress.rollout = None;
+    }
     // Every update of a job starts a new run, unless the job has a cron schedule. The control loops start scheduled
     // runs.
     if new.spec.mode.is_job() && new.spec.cron.is_none() {
@@ -245,6 +251,31 @@ fn build_update(
     }
     tx.update(new);
     Ok(tx)
+}
+
+/// Rolls a service back to the spec that it had in the last good version of its stack. A job does not run again.
+/// Returns `None` if that spec needs something that is gone or no longer allowed.
+pub fn restore(
+    state: &Snapshot,
+    service: &Service,
+    spec: ServiceSpec,
+    reason: String,
+    now: Timestamp,
+) -> Option<Service> {
+    let is_same_kind = spec.mode.is_same_kind(&service.spec.mode);
+    let mut new = roll_back_to(state, service, spec, reason, now).filter(|_| is_same_kind)?;
+    depends_on::roll_back(&mut new);
+    release_unused_ports(&mut new);
+    skip_run(&mut new);
+    Some(new)
+}
+
+/// Keeps a job whose spec was restored from running. An old migration may fail on a newer schema, or damage it.
+pub fn skip_run(service: &mut Service) {
+    if service.spec.mode.is_job() {
+        (service.update_status, service.progress.waits) = (None, None);
+        service.progress.is_run_skipped = service.spec.cron.is_none();
+    }
 }
 
 /// Releases the ports that the spec no longer publishes, so that the very next request can assign them to another

@@ -4,6 +4,7 @@
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::plural::pluralize;
+use crate::traffic_ports::{http_port, is_port_label};
 use compact::{Collect, Sort};
 use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
 use routes::{
@@ -84,7 +85,7 @@ pub fn resolved_input(resolver: &AuthenticatorResolver<'_>, service: &Service, p
     ServiceInput {
         authenticators: resolutions(resolver.of(service)),
         maintenance_page,
-        ..spec_input(service.effective_spec(), policy)
+        ..serving_input(service, policy)
     }
 }
 
@@ -210,20 +211,28 @@ pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> 
 }
 
 /// Returns the hosts of the active routes in a service's own labels.
-pub(crate) fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
+pub fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
     let parsed = spec_input(spec, policy).read_alone();
     let active = parsed.routes.iter().filter(|route| route.is_active);
     let tcp = parsed.tcp_routes.iter().filter(|route| route.is_active).map(|route| &route.rule);
     active.map(|route| &route.rule).chain(tcp).flat_map(|rule| rule.hosts()).cloned().collect()
 }
 
-/// Infers the HTTP port from the published TCP ports: 80 if it is a target port, otherwise the first target port, or
-/// `None` if there is none.
-pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
-    let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let mut ports = ports.filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target_port);
-    let first = ports.next()?;
-    Some(if ports.any(|port| port == HTTP) { HTTP } else { first })
+/// Like [`spec_input`], with the ports that receive the service's traffic now.
+pub fn serving_input(service: &Service, policy: &RoutePolicy) -> ServiceInput {
+    let (mut input, progress) = (spec_input(service.effective_spec(), policy), &service.progress);
+    if progress.kept_ports.is_empty() {
+        return input;
+    }
+    for port in input.routes.iter_mut().map(|route| &mut route.port).chain([&mut input.port]).flatten() {
+        *port = progress.serving_port(*port);
+    }
+    for (_, value) in input.traefik.iter_mut().filter(|(label, _)| is_port_label(label)) {
+        if let Ok(port) = value.trim().parse() {
+            *value = progress.serving_port(port).to_string();
+        }
+    }
+    input
 }
 
 /// Returns the input for the routes of a spec. Its `forwardauth` hosts are not resolved.

@@ -131,9 +131,13 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
     if pinned == version {
         return VersionChange::Keep;
     }
-    if snapshot.payload(&PayloadId { of: of.clone(), version: pinned }).is_none() {
+    let Some(old) = snapshot.payload(&PayloadId { of: of.clone(), version: pinned }) else {
         // The service was rolled back to data that no longer exists, so use the current version.
         return VersionChange::Replace(version);
+    };
+    // A rollback stores the earlier data as a new version. Tasks that still have that data keep running.
+    if snapshot.payload(&current.payload_id()).is_some_and(|new| new.data == old.data) {
+        return VersionChange::Keep;
     }
     // The environment of a running container cannot change.
     let is_variable = service.spec.task.receives_as_variable(of);
@@ -165,9 +169,8 @@ pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpe
 /// Returns true if the service was rolled back from this data version and has not changed since. That version is not
 /// tried again.
 fn was_rolled_back(service: &Service, of: &DependencyId, version: u64) -> bool {
-    use model::UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
-    let back = |u: &model::UpdateStatus| matches!(u.state, RollbackStarted | RollbackPaused | RollbackCompleted);
-    let before = service.previous_spec.as_ref().filter(|_| service.current_update().is_some_and(back));
+    let is_rolled_back = service.current_update().is_some_and(|update| update.state.is_rollback());
+    let before = service.previous_spec.as_ref().filter(|_| is_rolled_back);
     before.is_some_and(|spec| spec.task.payloads().any(|p| p.of == *of && p.version == version))
 }
 
@@ -234,8 +237,9 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
         if snapshot.is_payload_in_use(&payload.id) || planner.remaining_changes() == 0 {
             continue;
         }
-        // Keep the version if this plan rolls a service back to it.
-        if planner.relies_on(&(&payload.id).into()) {
+        // Keep the version if this plan rolls a service back to it, or if its stack can be rolled back to it.
+        if planner.relies_on(&(&payload.id).into()) || crate::stack_record::is_kept_for_rollback(snapshot, &payload.id)
+        {
             continue;
         }
         let named = ObjectId::from(of);

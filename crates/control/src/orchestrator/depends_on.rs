@@ -174,10 +174,14 @@ pub(super) fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: D
     let Some(service) = snapshot.service_named(name) else {
         return Some(format!("waiting for service {name}, which does not exist"));
     };
-    if service.spec.cron.is_some() {
+    if service.spec.cron.is_some() || service.progress.is_run_skipped {
         return None;
     }
     let run = service.spec.mode.is_job().then(|| service.progress.job.map_or(0, |job| job.iteration));
+    // The tasks look up to date until the control loops have selected the deployment's new data.
+    if run.is_none() && service.progress.rollout.is_some() && super::data_versions::awaits_new_data(snapshot, service) {
+        return Some(format!("waiting until service {name} has its new secrets and configs"));
+    }
     let slots = slot::load(snapshot, &service.id);
     let of_run = slots.values().filter(|slot| slot.key.run == run && slot.is_occupied());
     let spec_cache = SpecMatchCache::default();

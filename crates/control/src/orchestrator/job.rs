@@ -48,7 +48,7 @@ pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool
 
 /// Returns the active runs, oldest first. A job without a schedule has only its latest run.
 pub fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeSet<u64> {
-    if !service.spec.mode.is_job() {
+    if !service.spec.mode.is_job() || service.progress.is_run_skipped {
         return BTreeSet::new();
     }
     let Some(cron) = &service.spec.cron else {
@@ -162,13 +162,18 @@ fn stop_other_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let stop = if context.service.spec.cron.is_some() { StopMode::Shutdown } else { StopMode::Remove };
     for slot in slots.values_mut().filter(|s| s.key.run.is_none_or(|run| !context.runs.contains(&run))) {
         let is_active = |i: &&mut SlotTask| i.is_wanted() && !i.task.status.state.is_terminal();
-        slot.present_mut().filter(is_active).for_each(|i| i.stop(stop));
+        // A rollback lets a migration finish, because half of one is worse than either version.
+        let may_finish = |i: &&mut SlotTask| {
+            context.service.progress.is_run_skipped && i.task.node_id.is_some() && !i.task.is_held_back()
+        };
+        slot.present_mut().filter(|i| is_active(i) && !may_finish(i)).for_each(|i| i.stop(stop));
     }
 }
 
 /// Removes the tasks of finished runs beyond the history limit.
 fn prune_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
-    let Some(keep) = runs_kept(context.snapshot, context.service) else { return };
+    let keep = runs_kept(context.snapshot, context.service);
+    let Some(keep) = keep.filter(|_| !context.service.progress.is_run_skipped) else { return };
     let runs: BTreeSet<u64> = runs_of(slots).collect_set();
     let is_done =
         |run: &u64| !context.runs.contains(run) || is_finished(context.snapshot, context.service, slots, *run);

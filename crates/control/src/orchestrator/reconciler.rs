@@ -69,7 +69,10 @@ fn reconcile_present(planner: &mut Planner<'_>, service: &Service, slots: &mut S
         DependencyStatus::Satisfied(released) => changed.or(Some(released)),
         DependencyStatus::NotWaiting | DependencyStatus::Blocked(_) => changed,
     };
-    if let Some(service) = changed {
+    let kept_ports = crate::traffic_ports::needed_kept_ports(planner.snapshot, service);
+    let changed = changed.or_else(|| (kept_ports != service.progress.kept_ports).then(|| service.clone()));
+    if let Some(mut service) = changed {
+        service.progress.kept_ports = kept_ports;
         data_versions::check_still_exist(planner, &service);
         planner.update(service);
     }

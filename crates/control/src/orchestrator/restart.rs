@@ -209,7 +209,9 @@ pub fn restart_delay(service: &Service, failures: u32) -> Duration {
     let policy = service.spec.task.restart_policy();
     let (delay, backoff) = (policy.delay(), &service.spec.backoff);
     let counts = policy.max_attempts.is_some_and(|n| n > 0) && policy.window.is_some_and(|w| !w.is_zero());
-    let grows = backoff.on && !counts;
+    // A deployment soon decides about a task that keeps failing, and until then its database may come up at any moment.
+    let is_judged = service.progress.rollout.is_some() && !delay.is_zero();
+    let grows = backoff.on && !counts && !is_judged;
     let Some(doublings) = failures.checked_sub(1).filter(|n| *n > 0 && grows) else { return delay };
     let grown = delay.max(limits::RESTART_BACKOFF_MIN).saturating_mul(1 << doublings.min(20));
     grown.min(backoff.max).max(delay)

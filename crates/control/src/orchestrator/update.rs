@@ -6,12 +6,12 @@
 use crate::canary::lifecycle;
 use crate::orchestrator::restart::{may_restart, restart_delay};
 use crate::orchestrator::{data_versions, failover, rebalance, standby};
-use crate::planning::context::{ServiceContext, effective_config};
+use crate::planning::context::{ServiceContext, effective_config, replacement_order};
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::revision::{begin_rollback, with_spec};
 use model::{
-    DependencyId, FailureAction, HostAccess, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig,
-    UpdateOrder, UpdateState, limits,
+    DependencyId, FailureAction, HostAccess, NetworkId, Service, ServiceSpec, SlotKey, TaskId, TaskState, Timestamp,
+    UpdateConfig, UpdateOrder, UpdateState, limits,
 };
 use std::time::Duration;
 use store::Snapshot;
@@ -72,7 +72,9 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     }
     let config = effective_config(service);
     let progress = measure_progress(context, slots, &config);
+    let retries = service.progress.rollout.as_ref().is_some_and(|rollout| rollout.retries);
     if !progress.failed.is_empty()
+        && !retries
         && state.is_some_and(UpdateState::is_in_progress)
         && exceeds_failure_ratio(&progress, &config)
     {
@@ -95,11 +97,14 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
         return Some(service.clone());
     }
     let free = width.saturating_sub(progress.busy + progress.retrying).min(context.slot_budget);
-    let keeps_running = free > 0 && (config.order == UpdateOrder::StartFirst || standby::is_supported(context));
+    let has_standbys = free > 0 && standby::is_supported(context);
+    // While a deployment retries a failed task, the other slots keep the version that works.
+    let is_halted = retries && slots.values().any(|slot| is_failing(context, slot, &config));
+    let outdated = progress.outdated.iter().filter(|_| !is_halted);
     // Retries come last. Otherwise, slots that keep failing would use up the parallelism and block all other slots.
-    for key in progress.outdated.iter().chain(&progress.due_for_retry).take(free) {
+    for key in outdated.chain(&progress.due_for_retry).take(free) {
         if let Some(slot) = slots.get_mut(key) {
-            replace(context, slot, config.order, keeps_running);
+            replace(context, slot, has_standbys);
         }
     }
     // As in Docker, an update is complete once every slot has been tried. From then on, the restart policy handles any
@@ -114,6 +119,16 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
         Some(_) if progress.outdated.is_empty() => None,
         _ => Some(with_status(context, UpdateState::Updating, "update in progress".into())),
     }
+}
+
+/// Returns true if a task of this update has failed in the slot, and no later one has lasted for the monitoring period.
+fn is_failing(context: &mut ServiceContext<'_>, slot: &Slot, config: &UpdateConfig) -> bool {
+    let has_crashed = |i: &SlotTask| has_failed(context.service, i) && i.task.status.state != TaskState::Complete;
+    if !slot.is_occupied() || !context.accepts_tasks(&slot.key) || !slot.present().any(has_crashed) {
+        return false;
+    }
+    let running = slot.newest().filter(|i| i.task.status.state == TaskState::Running && !i.is_dirty(context));
+    !running.is_some_and(|i| context.has_elapsed(i.since(), config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT)))
 }
 
 /// Returns true if the slot's old task is running, and its first replacement has no node yet.
@@ -302,12 +317,13 @@ fn exceeds_failure_ratio(progress: &UpdateProgress, config: &UpdateConfig) -> bo
     progress.failed.len() as u128 * 1_000_000 > progress.slots as u128 * u128::from(config.max_failure_ratio_ppm)
 }
 
-/// Adds the slot's new task and stops the old ones. If `keeps_running` is set, one running task is kept until the new
-/// one is running (start-first) or ready (stop-first).
-fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, keeps_running: bool) {
+/// Adds the slot's new task and stops the old ones. One running task is kept until the new one is running (start-first)
+/// or, with `has_standbys`, ready (stop-first).
+fn replace(context: &ServiceContext<'_>, slot: &mut Slot, has_standbys: bool) {
     let running = |i: &SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
-    let keep = keeps_running && slot.present().any(running);
-    let mut kept = false;
+    let order = slot.present().find(|i| running(i)).map(|old| replacement_order(context.service, &old.task));
+    let starts_first = order == Some(UpdateOrder::StartFirst);
+    let (keep, mut kept) = (starts_first || has_standbys, false);
     for item in slot.present_mut().filter(|i| i.is_wanted()) {
         if keep && !kept && running(item) {
             kept = true;
@@ -317,10 +333,7 @@ fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, ke
     }
     let failures = failures(context, slot);
     slot.add(context, RestartState { failures, ..RestartState::default() });
-    if kept
-        && order == UpdateOrder::StartFirst
-        && let Some(new) = slot.items.last_mut()
-    {
+    if starts_first && let Some(new) = slot.items.last_mut() {
         new.edit().desired = TaskState::Running;
     }
 }
@@ -398,7 +411,17 @@ fn paused(context: &ServiceContext<'_>, failed: &TaskId) -> Service {
 /// Returns the service rolled back to its previous spec. Returns `None` if there is no previous spec, if it references
 /// a removed secret, config or network, or if the cluster's policy no longer allows its host access.
 pub(crate) fn roll_back(snapshot: &Snapshot, service: &Service, message: String, now: Timestamp) -> Option<Service> {
-    let mut previous = service.previous_spec.clone()?;
+    roll_back_to(snapshot, service, service.previous_spec.clone()?, message, now)
+}
+
+/// Like [`roll_back`], to any earlier spec.
+pub(crate) fn roll_back_to(
+    snapshot: &Snapshot,
+    service: &Service,
+    mut previous: ServiceSpec,
+    message: String,
+    now: Timestamp,
+) -> Option<Service> {
     let is_gone = |of: &DependencyId| snapshot.get(&of.into()).is_none();
     let has_network = |id: &NetworkId| snapshot.network(id).is_some();
     if previous.task.dependencies().any(|of| is_gone(&of)) || !previous.task.swarm_networks().all(has_network) {

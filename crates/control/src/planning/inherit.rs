@@ -1,6 +1,7 @@
 //! The settings that a task inherits from its service and the cluster, in addition to the task spec.
 
-use model::{ContainerSpec, Inherited, Service, ServiceSpec};
+use crate::traffic_ports::{self, Entrance};
+use model::{ContainerSpec, Inherited, PortCheck, Service, ServiceSpec, Task};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -21,8 +22,24 @@ pub(crate) fn inherited(snapshot: &Snapshot, service: &Service) -> Option<Arc<In
         rotates_logs,
         prefers_local_image: false,
         one_off,
+        port_check: None,
     };
     (inherited != Inherited::default()).then(|| Arc::new(inherited))
+}
+
+/// Returns the ports that a new task must open: those that its deployment requires, or else those of the routes that
+/// the outdated task `old` serves.
+pub(crate) fn port_check(snapshot: &Snapshot, service: &Service, old: Option<&Task>) -> Option<PortCheck> {
+    // During a deferred change, and beside canaries, `service` can have an earlier spec than the deployed one.
+    let is_deployed =
+        || snapshot.service(&service.id).is_some_and(|s| s.spec.matches_ignoring_data_versions(&service.spec));
+    let of_rollout = service.progress.rollout.as_ref().and_then(|rollout| rollout.port_check.as_ref());
+    of_rollout.filter(|_| is_deployed()).cloned().or_else(|| {
+        let listeners = old?.status.listeners.as_ref()?;
+        let before = traffic_ports::entrances(service.previous_spec.as_ref().unwrap_or(&service.spec));
+        Some(traffic_ports::port_check(&before, listeners, &service.spec, Entrance::is_route))
+            .filter(|c| !c.ports.is_empty())
+    })
 }
 
 /// Returns the service's labels if the container uses templates, because templates can refer to those labels. Otherwise

@@ -12,3 +12,5 @@ pub(crate) mod plan;
 pub(crate) mod preemption;
 pub mod slot;
 pub(crate) mod task_id;
+
+pub use context::effective_config;

@@ -3,6 +3,7 @@
 
 use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
+use crate::planning::inherit;
 use crate::planning::task_id::{TaskIdSeed, next_task_id};
 use model::{Meta, ServiceId, SlotId, SlotKey, StopReason, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp};
 use std::collections::BTreeMap;
@@ -145,7 +146,7 @@ impl SlotTask {
     /// Returns the time at which the task started running. If it never ran, returns the time of its last state change.
     /// The node's clock may differ from the leader's, so the time is clamped between the task's creation and its last
     /// update.
-    pub(crate) fn since(&self) -> Timestamp {
+    pub fn since(&self) -> Timestamp {
         let (status, meta) = (&self.task.status, &self.task.meta);
         status.running_at.unwrap_or(status.at).max(meta.created_at).min(meta.updated_at)
     }
@@ -228,6 +229,11 @@ impl Slot {
             SlotId::Number(n) => (*n, None),
             SlotId::Node(id) => (0, Some(id.clone())),
         };
+        let old = self.present().find(|item| item.task.status.listeners.is_some() && item.is_dirty(context));
+        let mut inherited = context.inherited();
+        if let Some(check) = inherit::port_check(context.snapshot, service, old.map(|item| &*item.task)) {
+            Arc::make_mut(inherited.get_or_insert_default()).port_check = Some(check);
+        }
         let task = Task {
             id,
             meta: Meta { created_at: context.now, updated_at: context.now, ..Meta::default() },
@@ -237,7 +243,7 @@ impl Slot {
             for_node,
             job_iteration: self.key.run,
             failures: next.failures,
-            inherited: context.inherited(),
+            inherited,
             spec: service.spec.task.clone(),
             spec_version: service.spec_version,
             host_ports: service.host_ports(),

@@ -8,7 +8,7 @@ use store::{Change, Object, ObjectId, Snapshot, Transaction};
 
 /// Describes the changes of the transactions, one line per changed object. `moves` reports whether a rebalance would
 /// move any task of a service; a rebalance that moves nothing is not a change.
-pub(super) fn objects(
+pub fn objects(
     before: &Snapshot,
     after: &Snapshot,
     transactions: &[Transaction],

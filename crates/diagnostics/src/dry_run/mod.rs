@@ -13,7 +13,7 @@ mod report;
 mod run;
 mod what_if;
 
-pub use describe::{service_changes, service_summary};
+pub use describe::{objects as describe_objects, service_changes, service_summary};
 pub use what_if::{WhatIfError, what_if};
 
 use model::{TaskId, Timestamp, VolumeOperation};

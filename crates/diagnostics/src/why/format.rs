@@ -73,7 +73,7 @@ pub(crate) fn join_list(items: &[String], conjunction: &str, named_max: usize) -
 }
 
 /// Formats a duration, such as `350 ms`, `4 s`, `12 min` or `23 h`. Rounds up to the unit.
-pub(crate) fn format_duration(time: Duration) -> String {
+pub fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     match seconds {
         0 | 1 if time < Duration::from_secs(1) => format!("{} ms", time.as_millis()),

@@ -20,6 +20,7 @@ mod volumes;
 
 pub use control::scheduler::NodeRejection;
 pub use failure::{FailureOutput, last_failure};
+pub use format::format_duration;
 pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, trace_to_container, trace_to_service};
 pub use route_health::{RouteFault, RouteHealth};
 pub(crate) use route_outage::route_outage;

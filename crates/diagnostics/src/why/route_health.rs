@@ -68,7 +68,7 @@ impl<'a> RouteHealth<'a> {
                            `swarmlite swarm update --route-nodes managers`";
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
         }
-        let own = routing::spec_input(service.effective_spec(), &policy.routes).read_alone();
+        let own = routing::serving_input(service, &policy.routes).read_alone();
         let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect_set();
         if ports.is_empty() {
             return Vec::new();
@@ -81,6 +81,14 @@ impl<'a> RouteHealth<'a> {
         let of_nodes = of_nodes.filter(|_| needs_proxy());
         let of_tasks = ports.into_iter().filter_map(|port| self.port_fault(service, port));
         of_nodes.chain(of_tasks).collect()
+    }
+
+    /// Returns those of the service's faults that its own tasks cause, and not the proxies.
+    pub fn task_faults(&self, service: &Service) -> Vec<RouteFault> {
+        let Some(cluster) = self.snapshot.cluster().filter(|_| service.spec.has_routes()) else { return Vec::new() };
+        let own = routing::serving_input(service, &cluster.spec.policy.routes).read_alone();
+        let ports: RoutePorts = own.routes.iter().map(|route| route.port).collect_set();
+        ports.into_iter().filter_map(|port| self.port_fault(service, port)).collect()
     }
 
     /// Returns the faults of the proxy nodes, which affect every route.
@@ -106,11 +114,8 @@ impl<'a> RouteHealth<'a> {
     }
 
     pub(super) fn port_fault(&self, service: &Service, port: Option<u16>) -> Option<RouteFault> {
-        let is_closed = |listeners: &Listeners| {
-            port.map_or_else(|| listeners.default_route_port().is_none(), |p| listeners.lacks(p))
-        };
         let mut closed: Vec<(&Task, &Listeners)> =
-            listeners(self.snapshot, service).filter(|(_, listeners)| is_closed(listeners)).collect();
+            listeners(self.snapshot, service).filter(|(_, listeners)| !listeners.serves(port)).collect();
         closed.sort_compact_by_key(|(task, _)| task.slot);
         let (_, example) = closed.first()?;
         // A closed port is a fault only if a route forwards requests to it. A route may redirect requests instead,

@@ -47,6 +47,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         error,
         oom_killed: state.oom_killed.unwrap_or_default(),
         stop_grace: config.stop_timeout.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs),
+        failed_check: state.health.as_ref().and_then(failed_check),
         health: state.health.map_or(Health::None, |probes| health(&probes, retries, is_paused)),
         ports: response.network_settings.and_then(|n| n.ports).map(ports).unwrap_or_default(),
         anonymous_volumes: anonymous_volumes(response.mounts.unwrap_or_default()),
@@ -76,6 +77,13 @@ fn anonymous_volumes(mounts: Vec<MountPoint>) -> AnonymousVolumes {
 /// True when a listed container mounts the volume writable.
 pub(super) fn writes_to(listed: &Listed, volume: &str) -> bool {
     listed.mounts.iter().flatten().any(|m| m.name.as_deref() == Some(volume) && m.rw != Some(false))
+}
+
+/// Returns the first check of the latest series of failures. The last one may only have been killed with its container.
+fn failed_check(probes: &Probes) -> Option<(i64, model::LastLines)> {
+    let failed: Vec<_> = probes.log.iter().flatten().rev().take_while(|probe| probe.exit_code != Some(0)).collect();
+    let probe = failed.last()?;
+    Some((probe.exit_code?, model::LastLines::new(probe.output.as_deref().unwrap_or_default())))
 }
 
 /// Returns the health check result.
@@ -232,6 +240,7 @@ mod tests {
                 oom_killed: true,
                 stop_grace: Some(Duration::from_secs(80)),
                 health: Health::Unhealthy,
+                failed_check: None,
                 ports: vec![port(Protocol::Udp, 53, 5353), port(Protocol::Tcp, 80, 8080)],
                 anonymous_volumes: [("/db".into(), "0123456789abcdef".repeat(4).parse().unwrap())].into(),
                 non_local_volumes: Vec::new(),

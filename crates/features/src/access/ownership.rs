@@ -74,7 +74,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns true if the grant covers the stack. No grant covers a restore drill, which can have any stack's data.
-    pub(crate) fn has_stack(&self, stack: &str) -> bool {
+    pub fn has_stack(&self, stack: &str) -> bool {
         self.grant.allows(GrantedName::Stack, stack) && !stack.starts_with(StackCopy::DRILL_PREFIX)
     }
 

@@ -1,0 +1,208 @@
+//! The stored progress and outcomes of a stack's deployments. The crate `rollouts` describes the design.
+
+use crate::{DependencyKind, LastLines, PayloadId, PortCheck, ServiceName, ServiceSpec, TaskId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The managers' part of a stack's history. Clients cannot write it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackRollouts {
+    /// The outcome of each recorded version, by its number.
+    pub versions: BTreeMap<u64, VersionOutcome>,
+    /// The latest deployment.
+    pub latest: Rollout,
+}
+
+/// The outcome of deploying one version.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VersionOutcome {
+    /// The state of the version's latest deployment, or `None` if no leader has judged one.
+    pub state: Option<RolloutState>,
+    /// Whether the changes of any deployment of the version have worked.
+    pub has_worked: bool,
+    /// The versions of the stack's secrets and configs.
+    pub data: Vec<PayloadId>,
+    /// The services that failed.
+    pub failures: Vec<RolloutFailure>,
+    /// The version that the automatic rollback restored. It is 0 if that version was never recorded.
+    pub restored: Option<u64>,
+    /// The services, secrets and configs that the automatic rollback left as they were, by name.
+    pub kept: Vec<(String, KeptReason)>,
+}
+
+/// The state of a deployment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutState {
+    /// The leader has not decided yet.
+    InProgress,
+    /// All services work.
+    Succeeded,
+    /// A service failed, and the stack was not rolled back, or the rollback failed too.
+    Failed,
+    /// A service failed, and the good version is starting again.
+    RollingBack,
+    /// A service failed, and the good version runs again.
+    RolledBack,
+    /// Another deployment began before the decision.
+    Superseded,
+}
+
+/// The failure of one service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutFailure {
+    /// The service.
+    pub service: ServiceName,
+    /// The cause, as a sentence that names the service.
+    pub cause: String,
+    /// The task that shows the cause.
+    pub task: Option<TaskId>,
+    /// The end of that task's output. A rollback may delete the task.
+    pub last_lines: LastLines,
+}
+
+/// The reason why an automatic rollback leaves an object as it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeptReason {
+    /// The service's new image has started on writable data, and may have converted it.
+    ConvertedData,
+    /// Removing the new service would delete its anonymous volumes.
+    AnonymousVolumes,
+    /// Removing the new job would interrupt it.
+    RunningJob,
+    /// The service runs once without being a job, so its earlier version would run again.
+    RunsOnce,
+    /// Only services that stay use the secret or config.
+    UsedByKeptService,
+    /// Someone has changed the object since the deployment.
+    ChangedSince,
+    /// The earlier version needs something that is gone or no longer allowed.
+    Unavailable,
+}
+
+/// A deployment that the leader judges, or has judged.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rollout {
+    /// The number of the deployed version.
+    pub version: u64,
+    /// The data version of the stack's record. A higher one means that a client has deployed without the leader.
+    pub record_version: u64,
+    /// When the deployment, or its rollback, began.
+    pub started_at: Timestamp,
+    /// The log index at that time. Earlier failures of tasks do not count.
+    pub index: u64,
+    /// How long the services may go without progress.
+    pub timeout: Duration,
+    /// Whether the defaults of `swarmlite deploy` apply.
+    pub has_safe_defaults: bool,
+    /// The services to judge.
+    pub services: BTreeMap<ServiceName, ServiceChange>,
+    /// Whether the stack has changes that are neither known to work nor rolled back.
+    pub is_unproven: bool,
+    /// The state before those changes. `None` if the stack has never worked.
+    pub restore: Option<RestorePoint>,
+}
+
+/// The reason why a service is judged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServiceChange {
+    /// It is new.
+    Created,
+    /// Its spec or its data changed.
+    Updated,
+    /// It did not change, but did not work when the deployment began.
+    Unchanged,
+}
+
+/// The part of the last good version that deployments have changed since.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestorePoint {
+    /// The number of that version, or 0 if it was never recorded.
+    pub version: u64,
+    /// The log index before the first change.
+    pub index: u64,
+    /// The spec of each changed service, or `None` if the service did not exist.
+    pub services: BTreeMap<ServiceName, Option<ServiceSpec>>,
+    /// The good data of each changed secret and config, with the data version that replaced it.
+    pub data: Vec<(PayloadId, u64)>,
+}
+
+/// The settings of a service while the leader judges it. They are not in its spec, so they never outlast a deployment.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceRollout {
+    /// The service's spec version when the deployment began.
+    pub spec_version: u64,
+    /// Whether an update starts the new task first, if two tasks can run side by side.
+    pub starts_first: bool,
+    /// The same for a rollback.
+    pub rollback_starts_first: bool,
+    /// Whether the default failure action of `swarmlite deploy` applies, which rolls the stack back.
+    pub has_default_action: bool,
+    /// Whether the updater retries a failed task until the leader decides, instead of taking its failure action.
+    pub retries: bool,
+    /// Whether the old tasks listened on a port.
+    pub had_listener: bool,
+    /// The ports that the new tasks must open.
+    pub port_check: Option<PortCheck>,
+}
+
+impl StackRollouts {
+    /// Returns the state of the latest deployment, unless it has ended.
+    pub fn active_state(&self) -> Option<RolloutState> {
+        self.versions.get(&self.latest.version)?.state.filter(|state| state.is_active())
+    }
+
+    /// Returns true if a rollback may need this data. A secret's old data is kept only until its replacement works.
+    pub fn retains(&self, id: &PayloadId) -> bool {
+        let is_recorded = || self.versions.values().any(|version| version.data.contains(id));
+        self.latest.restore.iter().flat_map(|restore| &restore.data).any(|(good, _)| good == id)
+            || id.of.kind() == DependencyKind::Config && is_recorded()
+    }
+}
+
+impl RolloutState {
+    /// Returns true until the leader's last decision.
+    pub fn is_active(self) -> bool {
+        matches!(self, RolloutState::InProgress | RolloutState::RollingBack)
+    }
+
+    /// Returns the name that the API uses.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            RolloutState::InProgress => "in-progress",
+            RolloutState::Succeeded => "succeeded",
+            RolloutState::Failed => "failed",
+            RolloutState::RollingBack => "rolling-back",
+            RolloutState::RolledBack => "rolled-back",
+            RolloutState::Superseded => "superseded",
+        }
+    }
+
+    /// Parses the name that the API uses.
+    pub fn parse(name: &str) -> Option<RolloutState> {
+        use RolloutState::{Failed, InProgress, RolledBack, RollingBack, Succeeded, Superseded};
+        [InProgress, Succeeded, Failed, RollingBack, RolledBack, Superseded].into_iter().find(|s| s.as_str() == name)
+    }
+}
+
+impl KeptReason {
+    /// Returns the explanation for users.
+    pub fn message(self) -> &'static str {
+        match self {
+            KeptReason::ConvertedData => "its new image has started on writable data, and may have converted it",
+            KeptReason::AnonymousVolumes => "removing this new service would delete its anonymous volumes",
+            KeptReason::RunningJob => "removing this new job would interrupt it",
+            KeptReason::RunsOnce => "its earlier version has run to completion, and would run again",
+            KeptReason::UsedByKeptService => "only services that were not rolled back use it",
+            KeptReason::ChangedSince => "another command changed it during the deployment",
+            KeptReason::Unavailable => {
+                "its earlier version needs something that was removed, changed or is not allowed"
+            }
+        }
+    }
+}
