@@ -8,6 +8,7 @@
 pub mod autoscale;
 pub mod drills;
 pub mod reconcile;
+pub mod rollouts;
 pub mod stack_copies;
 pub mod volume_operations;
 

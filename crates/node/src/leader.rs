@@ -118,6 +118,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
         control_drivers::autoscale::run(store.clone(), env.clock.clone(), load, wakes, bugs)
     };
     let drills = || control_drivers::drills::run(store.clone(), env.clock.clone(), env.rand.clone(), bugs);
+    let rollouts = || control_drivers::rollouts::run(store.clone(), env.clock.clone(), env.rand.clone());
     let probes = || proxy_probes::run(store.clone(), env.clock.clone(), leader.calls.clone());
     let dns = || fail_over_dns(store.clone(), leader.raft.clone(), leader.suspects.clone(), env.clone());
     // The parts that act on what users store restart alone. An object that makes one of them panic would otherwise
@@ -129,6 +130,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             restart_on_panic("stack copies", || leader.control.run(copies())),
             restart_on_panic("autoscaling", || leader.control.run(autoscaling())),
             restart_on_panic("restore drills", || leader.control.run(drills())),
+            restart_on_panic("deployments", || leader.control.run(rollouts())),
             restart_on_panic("leader tasks", duties),
             restart_on_panic("certificates", || acme::run(&*store, env)),
             restart_on_panic("proxy probes", || leader.control.run(probes())),

@@ -18,6 +18,7 @@ const LAYERS: &[&str] = &[
     "control",
     "features",
     "diagnostics",
+    "rollouts",
     "invariants",
     "control-drivers",
     "ca",
@@ -51,7 +52,7 @@ const LAYERS: &[&str] = &[
 ];
 /// The crates that perform no I/O. They must not depend on [`IO_LIBRARIES`].
 const PURE_CRATES: &[&str] =
-    &["labels", "model", "routes", "store", "control", "features", "diagnostics", "invariants"];
+    &["labels", "model", "routes", "store", "control", "features", "diagnostics", "rollouts", "invariants"];
 const IO_LIBRARIES: &[&str] = &["hyper", "tonic", "axum", "bollard", "sled", "chitchat", "openraft", "libc", "rustix"];
 /// Pairs of a library and the only crate that may depend on it. Replacing such a library affects only that crate.
 const CONFINED_LIBRARIES: &[(&str, &str)] = &[

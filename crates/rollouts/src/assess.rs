@@ -1,0 +1,322 @@
+//! Tells how far one service is from running its spec.
+
+use control::data_versions::awaits_new_data;
+use control::eligibility::{Eligibility, eligibility, is_down};
+use control::inactivity::Inactivity;
+use control::orchestrator::job::{self, SlotState};
+use control::orchestrator::restart::{may_restart, restart_delay};
+use control::planning::dirty::SpecMatchCache;
+use control::planning::effective_config;
+use control::planning::slot::{self, Slot, SlotTask};
+use control::traffic_ports::{entrances, serving_tasks};
+use diagnostics::why::{RouteFault, RouteHealth};
+use model::{
+    CanaryPhase, NodeId, NodeState, PortCheck, RestartCondition, Rollout, Service, ServiceChange, Task, TaskCause,
+    TaskState, Timestamp, UpdateState, limits,
+};
+use std::sync::Arc;
+use std::time::Duration;
+use store::Snapshot;
+
+/// How long `swarmlite deploy` waits for a node that fits a task, and for the first listener of a new service with
+/// published ports.
+const SHORT_WAIT: Duration = Duration::from_secs(30);
+/// How much longer than its failed predecessors a task must run.
+const PROBATION_MARGIN: Duration = Duration::from_secs(2);
+/// A service that exits with 0 and restarts after a longer delay than this does periodic work.
+const PERIODIC_DELAY: Duration = Duration::from_secs(10);
+
+/// The progress of a service or of one of its replicas, from best to worst.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// It works, or is not meant to run.
+    Ready,
+    /// It works, but the proxies do not serve its routes, for this reason.
+    Unrouted(String),
+    /// Its canaries work, and wait for a user.
+    AwaitingPromotion,
+    /// Something with its own time limit comes first: the analysis of canaries, or the data of a copy.
+    Held,
+    /// It waits for its dependencies.
+    Waiting,
+    /// Its new tasks run, but not for long enough.
+    Verifying,
+    /// Its new tasks do not all run yet.
+    Starting,
+    /// A task has failed, and the next one has started.
+    Retrying,
+    /// A task has failed, and the next one has not started.
+    Crashed,
+    /// It cannot succeed. The text completes a sentence that starts with the service's name.
+    Failed(String),
+}
+
+/// The progress of a service.
+#[derive(Debug, Clone)]
+pub struct Assessment {
+    /// The worst phase of its replicas.
+    pub phase: Phase,
+    /// The task whose failure explains the phase.
+    pub failed: Option<Arc<Task>>,
+    /// A problem that does not fail the deployment.
+    pub warning: Option<String>,
+}
+
+/// Assesses the services of one deployment.
+pub struct Assessor<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) rollout: &'a Rollout,
+    pub(crate) now: Timestamp,
+    routes: RouteHealth<'a>,
+}
+
+impl From<Phase> for Assessment {
+    fn from(phase: Phase) -> Assessment {
+        Assessment { phase, failed: None, warning: None }
+    }
+}
+
+impl Phase {
+    /// Returns true if the service itself works.
+    pub fn works(&self) -> bool {
+        matches!(self, Phase::Ready | Phase::Unrouted(_))
+    }
+}
+
+fn monitor_period(service: &Service) -> Duration {
+    effective_config(service).monitor.filter(|period| !period.is_zero()).unwrap_or(limits::UPDATE_MONITOR_DEFAULT)
+}
+
+fn join(faults: &[RouteFault]) -> String {
+    let messages = Vec::from_iter(faults.iter().map(|fault| fault.message.as_str()));
+    format!("runs, but its routes fail: {}", messages.join("; "))
+}
+
+impl<'a> Assessor<'a> {
+    /// Prepares to assess services at the time `now`.
+    pub fn new(snapshot: &'a Snapshot, rollout: &'a Rollout, now: Timestamp) -> Assessor<'a> {
+        Assessor { snapshot, rollout, now, routes: RouteHealth::new(snapshot, now) }
+    }
+
+    /// Returns true if `span` has passed since `start`, or if the clock has gone back by more than a minute and `span`.
+    pub(crate) fn has_elapsed(&self, start: Timestamp, span: Duration) -> bool {
+        self.now.since(start) >= span || start.since(self.now) > span.max(Duration::from_secs(60))
+    }
+
+    /// Assesses a service.
+    pub fn assess(&self, service: &Service) -> Assessment {
+        if service.spec.cron.is_some() {
+            return Phase::Ready.into();
+        }
+        if service.progress.is_run_skipped {
+            let (name, mut tasks) = (&service.spec.name, self.snapshot.tasks_of_service(&service.id));
+            let warning = tasks.any(|task| task.status.state == TaskState::Running).then(|| {
+        format!("job {name} was not interrupted, and still runs its newer version: see `swarmlite service ps {name}`")
+    });
+            return Assessment { warning, ..Phase::Ready.into() };
+        }
+        match Inactivity::of(self.snapshot, service) {
+            Some(Inactivity::Stopped | Inactivity::ScaledToZero | Inactivity::Asleep) => return Phase::Ready.into(),
+            Some(Inactivity::CopyWithoutData) => return Phase::Held.into(),
+            _ => {}
+        }
+        if let Some(phase) = self.phase_of_update(service) {
+            let tasks = self.snapshot.tasks_of_service(&service.id).filter(|task| self.is_recent_failure(task));
+            return Assessment { failed: tasks.max_by_key(|task| task.meta.version).cloned(), ..phase.into() };
+        }
+        let mut worst = self.assess_slots(service);
+        let is_updating = !service.spec.mode.is_job()
+            && (service.current_update().is_some_and(|u| u.state.is_in_progress())
+                || awaits_new_data(self.snapshot, service));
+        if is_updating {
+            let retries = service.progress.rollout.as_ref().is_some_and(|rollout| rollout.retries);
+            // Without retries, the service's failure action decides what a failed task means.
+            let is_undecided = !retries && worst.failed.is_some();
+            worst.phase = if is_undecided { Phase::Starting } else { worst.phase.max(Phase::Verifying) };
+        }
+        if worst.phase == Phase::Ready && worst.warning.is_none() { self.assess_ports(service) } else { worst }
+    }
+
+    fn is_recent_failure(&self, task: &Task) -> bool {
+        task.meta.version > self.rollout.index && matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+    }
+
+    /// Returns the phase if the state of the service's update decides it.
+    fn phase_of_update(&self, service: &Service) -> Option<Phase> {
+        if service.progress.waits.is_some() {
+            let is_released = control::unmet_dependency(self.snapshot, service).is_none();
+            return Some(if is_released { Phase::Held } else { Phase::Waiting });
+        }
+        let update = service.current_update()?;
+        let is_later = service.progress.rollout.as_ref().is_some_and(|own| update.spec_version > own.spec_version);
+        Some(match (update.state, &update.details.canary_failure) {
+            (UpdateState::Paused, _) => Phase::Failed(format!("failed: service update paused: {}", update.message)),
+            (UpdateState::RollbackPaused, _) => {
+                Phase::Failed(format!("failed: service rollback paused: {}", update.message))
+            }
+            (_, Some(reason)) if is_later => Phase::Failed(format!("was rolled back: its canaries failed: {reason}")),
+            (UpdateState::RollbackStarted, _) if is_later && !self.rollout.has_safe_defaults => Phase::Starting,
+            (UpdateState::RollbackStarted | UpdateState::RollbackCompleted, _) if is_later => {
+                Phase::Failed("was rolled back to its previous spec".to_owned())
+            }
+            _ => match (service.active_canary()?.running_since, update.details.canary_phase) {
+                (Some(_), Some(CanaryPhase::Analyzing)) => Phase::Held,
+                (Some(since), _) if self.has_elapsed(since, monitor_period(service)) => Phase::AwaitingPromotion,
+                (Some(_), _) => Phase::Verifying,
+                (None, _) => Phase::Starting,
+            },
+        })
+    }
+
+    fn assess_slots(&self, service: &Service) -> Assessment {
+        let (snapshot, spec, specs) = (self.snapshot, &service.spec, SpecMatchCache::default());
+        let is_eligible = |node: &NodeId| eligibility(snapshot, node, &spec.task) == Eligibility::Eligible;
+        let expected = match spec.replicas() {
+            Some(replicas) => replicas,
+            None if spec.mode.is_global() => snapshot.nodes().filter(|node| is_eligible(&node.id)).count() as u64,
+            None => spec.mode.completions(),
+        };
+        if expected == 0 && spec.mode.is_global() {
+            let good = self.rollout.restore.as_ref().and_then(|restore| restore.services.get(&spec.name)?.as_ref());
+            let had_node = good.is_some_and(|good| {
+                snapshot.nodes().any(|n| eligibility(snapshot, &n.id, &good.task) == Eligibility::Eligible)
+            });
+            if had_node && self.rollout.has_safe_defaults {
+                return Phase::Failed("no longer has an eligible node: check its constraints and platform".to_owned())
+                    .into();
+            }
+            let may_return = snapshot.nodes().any(|n| n.status.state != NodeState::Ready && spec.task.is_allowed_on(n));
+            let phase = if may_return { Phase::Starting } else { Phase::Ready };
+            return Assessment {
+                warning: Some(format!("service {} has no eligible nodes", spec.name)),
+                ..phase.into()
+            };
+        }
+        let run = spec.mode.is_job().then(|| service.progress.job.map_or(0, |job| job.iteration));
+        let slots = slot::load(snapshot, &service.id);
+        let slots =
+            slots.values().filter(|s| s.key.run == run && s.is_occupied() && s.key.node().is_none_or(is_eligible));
+        let mut all: Vec<Assessment> = slots.map(|slot| self.assess_slot(service, slot, &specs)).collect();
+        all.extend((all.len() as u64 != expected).then(|| Phase::Starting.into()));
+        let failing = all.iter().filter(|slot| slot.failed.is_some()).count() as u64;
+        let tolerated = expected * u64::from(effective_config(service).max_failure_ratio_ppm) / 1_000_000;
+        if self.rollout.has_safe_defaults && (1..=tolerated).contains(&failing) && failing < expected {
+            all.retain(|slot| slot.failed.is_none());
+            let warning =
+                format!("{failing} of {expected} tasks of service {} fail, which max_failure_ratio allows", spec.name);
+            all.push(Assessment { warning: Some(warning), ..Phase::Ready.into() });
+        }
+        all.into_iter().max_by(|a, b| a.phase.cmp(&b.phase)).unwrap_or(Phase::Ready.into())
+    }
+
+    fn assess_slot(&self, service: &Service, slot: &Slot, specs: &SpecMatchCache) -> Assessment {
+        let is_job = service.spec.mode.is_job();
+        let own = slot.present().filter(|item| is_job || specs.is_up_to_date(self.snapshot, service, &item.task));
+        let own: Vec<&SlotTask> = own.collect();
+        let active = own.iter().rfind(|item| item.task.is_active());
+        let ended = own.iter().filter(|item| item.ended_on_its_own()).max_by_key(|item| item.task.meta.created_at);
+        let is_final = active.is_none() && ended.is_some_and(|item| !may_restart(slot, item));
+        let policy = service.spec.task.restart_policy();
+        let is_ready = if is_job {
+            job::slot_state(self.snapshot, service, slot) == SlotState::Complete
+        } else {
+            let may_exit =
+                entrances(&service.spec).is_empty() && (is_final || restart_delay(service, 0) > PERIODIC_DELAY);
+            // A setup service is no job, but its earlier run shows that it is meant to end.
+            let earlier =
+                slot.present().filter(|item| !item.task.is_active()).max_by_key(|item| item.task.meta.created_at);
+            let must_exit = self.rollout.has_safe_defaults
+                && policy.condition() == RestartCondition::None
+                && entrances(&service.spec).is_empty()
+                && earlier.is_some_and(|item| item.task.status.state == TaskState::Complete)
+                && active.is_some_and(|item| item.task.meta.created_at >= self.rollout.started_at);
+            may_exit && ended.is_some_and(|item| item.task.status.state == TaskState::Complete)
+                || !must_exit && active.is_some_and(|item| self.has_lasted(service, item, ended.copied()))
+        };
+        if is_ready {
+            return Phase::Ready.into();
+        }
+        let is_hopeless =
+            |task: &Task| matches!(task.status.cause, Some(TaskCause::NotListening | TaskCause::BrokenHealthCheck));
+        // An earlier failure counts only if it is still the last word on the slot.
+        let is_last = |task: &Task| is_final && slot.newest().is_some_and(|newest| newest.task.id == task.id);
+        let is_current = |task: &Task| task.meta.version > self.rollout.index || is_last(task);
+        let failed = active.filter(|item| is_hopeless(&item.task)).or(ended.filter(|item| is_current(&item.task)));
+        let state = active.map(|item| item.task.status.state);
+        let phase = match failed {
+            Some(_) if is_final => {
+                Phase::Failed("cannot converge, because the restart policy does not allow a replacement".to_owned())
+            }
+            Some(item) if is_hopeless(&item.task) => Phase::Failed("failed".to_owned()),
+            Some(_) if is_job && policy.max_attempts > Some(0) => Phase::Starting,
+            Some(_) if state >= Some(TaskState::Starting) => Phase::Retrying,
+            Some(_) => Phase::Crashed,
+            None if is_job && job::slot_state(self.snapshot, service, slot) == SlotState::Failed => {
+                Phase::Failed("was stopped before it completed".to_owned())
+            }
+            None if state == Some(TaskState::Running) && !is_job => Phase::Verifying,
+            None => active.and_then(|item| self.unschedulable(&item.task)).unwrap_or(Phase::Starting),
+        };
+        Assessment { phase, failed: failed.map(|item| item.task.clone()), warning: None }
+    }
+
+    /// Returns true if a task has run for the monitoring period, and for longer than the one that failed before it.
+    fn has_lasted(&self, service: &Service, item: &SlotTask, ended: Option<&SlotTask>) -> bool {
+        let earlier = ended.filter(|_| item.task.failures > 0).map(|ended| &ended.task.status);
+        let lifetime = earlier.and_then(|status| Some(status.at.since(status.running_at?)));
+        let probation =
+            lifetime.filter(|time| *time < limits::RESTART_BACKOFF_RESET_AFTER).map(|time| time + PROBATION_MARGIN);
+        item.task.status.state == TaskState::Running
+            && !is_down(item.task.node_id.as_ref().and_then(|id| self.snapshot.node(id)))
+            && self.has_elapsed(item.since(), monitor_period(service).max(probation.unwrap_or_default()))
+    }
+
+    fn unschedulable(&self, task: &Task) -> Option<Phase> {
+        // In an update, a lack of capacity can end when an old task has stopped, so it is left to the timeout.
+        let is_first = || self.rollout.services.values().all(|change| *change == ServiceChange::Created);
+        let has_no_node = task.status.cause == Some(TaskCause::NoSuitableNode)
+            || task.status.cause == Some(TaskCause::NoCapacity) && is_first();
+        (has_no_node
+            && self.rollout.has_safe_defaults
+            && self.has_elapsed(task.meta.updated_at.max(self.rollout.started_at), SHORT_WAIT))
+        .then(|| Phase::Failed(format!("cannot be scheduled: {}", task.status.err)))
+    }
+
+    /// Assesses a service whose tasks all run. A first task, and one that no update replaced, had no port check.
+    fn assess_ports(&self, service: &Service) -> Assessment {
+        let tasks = || serving_tasks(self.snapshot, service).filter_map(|t| Some((t, t.status.listeners.as_deref()?)));
+        let fault = |check: &PortCheck| tasks().find_map(|(task, listeners)| Some((task, check.fault(listeners)?)));
+        let is_young = |task: &Task, age: Duration| {
+            !self.has_elapsed(task.status.running_at.unwrap_or_default().min(task.meta.updated_at), age)
+        };
+        let required = service.progress.rollout.as_ref().and_then(|rollout| rollout.port_check.as_ref());
+        if let Some((task, fault)) = required.and_then(fault) {
+            let is_old = task.meta.version <= self.rollout.index;
+            let is_certain = is_old || fault.patience().is_some_and(|patience| !is_young(task, patience));
+            return if is_certain { Phase::Failed(format!("failed: {fault}")) } else { Phase::Starting }.into();
+        }
+        let own = self.routes.task_faults(service);
+        if !own.is_empty() {
+            let is_provisional = own.iter().all(|fault| fault.is_provisional);
+            return if is_provisional { Phase::Starting } else { Phase::Failed(join(&own)) }.into();
+        }
+        let published = entrances(&service.spec).into_iter().filter(|(entrance, _)| !entrance.is_route());
+        let other_ports = entrances(&service.spec).into_values().flatten().collect();
+        let closed =
+            fault(&PortCheck { ports: published.map(|(_, port)| port).collect(), other_ports, needs_any_port: false });
+        let is_new = self.rollout.services.get(&service.spec.name) == Some(&ServiceChange::Created);
+        let may_be_loading = tasks().any(|(task, listeners)| listeners.ports.is_empty() && is_young(task, SHORT_WAIT));
+        if self.rollout.has_safe_defaults
+            && is_new
+            && may_be_loading
+            && closed.is_some_and(|(_, f)| f.patience().is_none())
+        {
+            return Phase::Starting.into();
+        }
+        let of_proxies = self.routes.faults(service);
+        let phase = if of_proxies.is_empty() { Phase::Ready } else { Phase::Unrouted(join(&of_proxies)) };
+        let name = &service.spec.name;
+        let warning = closed.map(|(_, fault)| format!("a published port of service {name} has no listener: {fault}"));
+        Assessment { warning, ..phase.into() }
+    }
+}

@@ -1,0 +1,251 @@
+//! The part of a deployment's transaction that hands it over to the leader.
+
+use crate::assess::{Assessor, Phase};
+use crate::defaults::{UnsetOptions, mark};
+use compact::Collect;
+use control::change::service::{self, ServiceUpdate};
+use control::change::stack_copy::is_in_stack;
+use control::change::stop::services_of;
+use control::stack_record;
+use control::traffic_ports::entrances;
+use model::{
+    Config, Dependency, DependencyKind, Feature, RestorePoint, Rollout, RolloutState, Service, ServiceChange,
+    ServiceName, ServiceSpec, StackRollouts, Timestamp, VersionOutcome,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Change, Kind, Object, Snapshot, Transaction};
+
+/// A request to judge a deployment.
+pub struct RolloutRequest<'a> {
+    /// The stack.
+    pub stack: &'a str,
+    /// The number of the deployed version.
+    pub version: u64,
+    /// The number of the version that it replaces, or 0.
+    pub replaces: u64,
+    /// The numbers of all recorded versions, if the deployment adds one.
+    pub recorded: Option<&'a [u64]>,
+    /// The services of the deployed version.
+    pub services: BTreeMap<ServiceName, UnsetOptions>,
+    /// Whether the defaults of `swarmlite deploy` apply.
+    pub has_safe_defaults: bool,
+    /// The number of the earlier version that a user restores.
+    pub restores: Option<u64>,
+    /// How long the services may go without progress.
+    pub timeout: Duration,
+    /// Tells whether the user may run a spec. The user can provoke the rollback that restores it.
+    pub may_run: &'a dyn Fn(&ServiceSpec) -> bool,
+}
+
+/// Returns the secrets and configs of a stack, except its record.
+pub(crate) fn data_of<'a>(snapshot: &'a Snapshot, stack: &'a str) -> impl Iterator<Item = Dependency> {
+    let all = snapshot.objects_of(Kind::Secret).chain(snapshot.objects_of(Kind::Config)).filter_map(|o| o.dependency());
+    all.filter(move |d| {
+        is_in_stack(&d.spec.labels, stack) && !d.spec.name.as_str().starts_with(control::STACK_RECORD_PREFIX)
+    })
+}
+
+/// Returns the last step of the deployment that turns `before` into `after`. It is empty if there is nothing new to
+/// judge. Returns `None` if the leader cannot judge the deployment.
+pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, now: Timestamp) -> Option<Transaction> {
+    let stack = request.stack;
+    let record = stack_record(after, stack).filter(|_| after.supports(Feature::Rollouts))?;
+    let mut all = record.rollouts.as_deref().cloned().unwrap_or_default();
+    let mut rollout = Rollout {
+        version: request.version,
+        record_version: record.data_version,
+        started_at: now,
+        index: before.index(),
+        timeout: request.timeout,
+        has_safe_defaults: request.has_safe_defaults,
+        restore: services_of(before, stack).next().map(|_| RestorePoint {
+            version: all
+                .versions
+                .get(&request.replaces)
+                .and_then(|replaced| replaced.restored)
+                .unwrap_or(request.replaces),
+            index: before.index(),
+            ..RestorePoint::default()
+        }),
+        ..Rollout::default()
+    };
+    let is_same_version = (all.latest.version, all.latest.record_version) == (request.version, record.data_version);
+    let was_active = all.active_state().is_some();
+    take_over(before, stack, &mut all, &mut rollout, now);
+    let is_changed = add_changes(before, after, stack, &mut rollout);
+    let mut tx = Transaction::new(now);
+    if is_same_version && was_active && !is_changed {
+        return Some(tx);
+    }
+    if let Some(restore) = &mut rollout.restore {
+        restore.services.retain(|_, spec| spec.as_ref().is_none_or(request.may_run));
+    }
+    // The jobs of a version that has never worked may never have completed.
+    let skips_jobs = request
+        .restores
+        .is_some_and(|number| all.versions.get(&number).is_none_or(|v| v.has_worked || v.state.is_none()));
+    let judged = mark_services(before, after, request, &rollout, skips_jobs, &mut tx);
+    let was_proven = all.versions.get(&request.version).is_some_and(|v| v.state == Some(RolloutState::Succeeded));
+    if judged.is_empty() && is_same_version && was_proven && !is_changed {
+        return Some(tx);
+    }
+    rollout.is_unproven = !judged.is_empty() && (rollout.is_unproven || is_changed);
+    rollout.restore = rollout.restore.filter(|_| rollout.is_unproven);
+    let data = |state: &Snapshot| data_of(state, stack).map(|data| data.payload_id()).collect();
+    all.versions.entry(request.replaces).or_insert_with(|| {
+        // No leader has judged that version. It is no target for a rollback if this deployment has to repair it.
+        let assessor = Assessor::new(before, &rollout, now);
+        let is_broken = |old: &Service| {
+            before.tasks_of_service(&old.id).any(|task| task.failures > 0) && !assessor.assess(old).phase.works()
+        };
+        let mut replaced = rollout.services.keys().filter_map(|name| before.service_named(name));
+        VersionOutcome {
+            state: replaced.any(|old| is_broken(old)).then_some(RolloutState::Failed),
+            data: data(before),
+            ..VersionOutcome::default()
+        }
+    });
+    if let Some(recorded) = request.recorded {
+        all.versions.retain(|number, _| recorded.contains(number));
+    }
+    // The client names the versions, and each one keeps configs from being pruned.
+    while all.versions.len() > model::limits::STACK_VERSIONS_MAX {
+        all.versions.pop_first();
+    }
+    let outcome = all.versions.entry(request.version).or_default();
+    *outcome = VersionOutcome {
+        state: Some(if judged.is_empty() { RolloutState::Succeeded } else { RolloutState::InProgress }),
+        has_worked: outcome.has_worked || judged.is_empty(),
+        data: data(after),
+        ..VersionOutcome::default()
+    };
+    all.latest = Rollout { services: judged, ..rollout };
+    tx.update(Config { rollouts: Some(Arc::new(all)), ..Config::clone(&record) });
+    Some(tx)
+}
+
+/// Ends the previous deployment. If its changes do not work yet, `rollout` takes them over with their restore point.
+fn take_over(before: &Snapshot, stack: &str, all: &mut StackRollouts, rollout: &mut Rollout, now: Timestamp) {
+    let (active, previous) = (all.active_state(), &all.latest);
+    let (Some(record), Some(outcome)) = (stack_record(before, stack), all.versions.get_mut(&previous.version)) else {
+        return;
+    };
+    let is_unproven = previous.is_unproven && previous.record_version == record.data_version;
+    let assessor = Assessor::new(before, previous, now);
+    let changed = || previous.services.iter().filter(|(_, change)| **change != ServiceChange::Unchanged);
+    let works = is_unproven
+        && changed().filter_map(|(name, _)| before.service_named(name)).all(|s| assessor.assess(s).phase.works());
+    match active {
+        Some(RolloutState::RollingBack) => outcome.state = Some(RolloutState::RolledBack),
+        Some(_) if works => (outcome.state, outcome.has_worked) = (Some(RolloutState::Succeeded), true),
+        Some(_) => outcome.state = Some(RolloutState::Superseded),
+        None => {}
+    }
+    // What has stayed deployed and is in use becomes the state to return to, even beside a broken service.
+    let is_in_use = |service: &Service| {
+        (previous.restore.is_some() || !entrances(&service.spec).is_empty()) && assessor.assess(service).phase.works()
+    };
+    let has_stayed =
+        || active.is_none() && changed().filter_map(|(name, _)| before.service_named(name)).any(|s| is_in_use(s));
+    if !is_unproven || works || has_stayed() {
+        return;
+    }
+    // Whoever has changed a service since then has decided what it should run.
+    let is_untouched = |name: &ServiceName| match before.service_named(name) {
+        Some(service) if active.is_some() => service.progress.rollout.is_some(),
+        Some(service) => service.meta.last_user_change() <= record.meta.version,
+        None => !previous.services.contains_key(name),
+    };
+    rollout.is_unproven = true;
+    rollout.services =
+        changed().filter(|(name, _)| is_untouched(name)).map(|(name, change)| (name.clone(), *change)).collect_map();
+    rollout.restore.clone_from(&previous.restore);
+    if let Some(restore) = &mut rollout.restore {
+        restore.services.retain(|name, _| is_untouched(name));
+        // A secret that has stayed may have replaced a leaked value.
+        restore.data.retain(|(good, _)| active.is_some() || good.of.kind() == DependencyKind::Config);
+        restore.data.retain(|(good, written)| before.dependency(&good.of).is_some_and(|d| d.data_version == *written));
+    }
+}
+
+/// Adds the changed services to `rollout`, and what they replace to its restore point. Returns whether anything changed.
+fn add_changes(before: &Snapshot, after: &Snapshot, stack: &str, rollout: &mut Rollout) -> bool {
+    let mut unused = RestorePoint::default();
+    let restore = rollout.restore.as_mut().unwrap_or(&mut unused);
+    let mut new_data = BTreeSet::new();
+    for new in data_of(after, stack) {
+        let Some(old) = before.dependency(&new.id).filter(|old| old.data_version != new.data_version) else { continue };
+        match restore.data.iter_mut().find(|(good, _)| good.of == new.id) {
+            Some((_, written)) => *written = new.data_version,
+            None => restore.data.push((old.payload_id(), new.data_version)),
+        }
+        new_data.insert(new.id);
+    }
+    let mut is_changed = !new_data.is_empty();
+    for name in
+        services_of(before, stack).chain(services_of(after, stack)).map(|service| &service.spec.name).collect_set()
+    {
+        let (old, new) = (before.service_named(name), after.service_named(name));
+        let is_same = old.zip(new).is_some_and(|(old, new)| {
+            old.spec_version == new.spec_version && !new.spec.task.dependencies().any(|id| new_data.contains(&id))
+        });
+        if !is_same {
+            is_changed = true;
+            let running = old.map(|old| old.active_canary().map_or(old.effective_spec(), |canary| &canary.stable));
+            restore.services.entry(name.clone()).or_insert_with(|| running.cloned());
+            rollout.services.entry(name.clone()).or_insert(if old.is_some() {
+                ServiceChange::Updated
+            } else {
+                ServiceChange::Created
+            });
+        }
+    }
+    is_changed
+}
+
+/// Marks the changed services and those that do not work, and returns them. Removes the mark of all others.
+fn mark_services(
+    before: &Snapshot,
+    after: &Snapshot,
+    request: &RolloutRequest<'_>,
+    rollout: &Rollout,
+    skips_jobs: bool,
+    tx: &mut Transaction,
+) -> BTreeMap<ServiceName, ServiceChange> {
+    let (assessor, mut judged) = (Assessor::new(after, rollout, tx.at), BTreeMap::new());
+    let dependencies = services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect_set();
+    for stored in services_of(after, request.stack) {
+        let (name, mut service) = (&stored.spec.name, stored.clone());
+        service.progress.rollout = None;
+        let unset = request.services.get(name).copied();
+        let phase = unset.map_or(Phase::Ready, |_| assessor.assess(&service).phase);
+        let change =
+            rollout.services.get(name).copied().or((phase != Phase::Ready).then_some(ServiceChange::Unchanged));
+        if let Some(change) = change {
+            let is_job = request.has_safe_defaults && service.spec.mode.is_job();
+            if is_job && skips_jobs {
+                service::skip_run(&mut service);
+            } else if is_job && matches!(phase, Phase::Failed(_)) && (request.may_run)(&service.spec) {
+                service = with_new_run(after, &service, tx.at).unwrap_or(service);
+            }
+            let unset = request.has_safe_defaults.then(|| unset.unwrap_or_default());
+            mark(before, &mut service, unset, dependencies.contains(name));
+            judged.insert(name.clone(), change);
+        }
+        if service != *stored {
+            tx.update(service);
+        }
+    }
+    judged
+}
+
+/// Returns a job with a new run. A failed migration would otherwise block its dependents until its spec changes.
+fn with_new_run(state: &Snapshot, job: &Service, now: Timestamp) -> Option<Service> {
+    let update = ServiceUpdate { version: job.meta.version, spec: job.spec.clone(), rollback: false };
+    service::update(state, job, update, now).ok()?.changes.into_iter().find_map(|change| match change {
+        Change::Put(Object::Service(job)) => Some(Arc::unwrap_or_clone(job)),
+        _ => None,
+    })
+}

@@ -1,0 +1,63 @@
+//! Gives a service the settings that apply while its deployment is judged.
+
+use control::traffic_ports::{Entrance, entrances, moved_ports, port_check, serving_tasks};
+use model::{Listeners, PortCheck, Service, ServiceRollout, UpdateOrder};
+use store::Snapshot;
+
+/// The update options for which a Compose file has no value. A stored spec has Docker's defaults in their place.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UnsetOptions {
+    /// `update_config.order`
+    pub order: bool,
+    /// `rollback_config.order`
+    pub rollback_order: bool,
+    /// `update_config.failure_action`
+    pub failure_action: bool,
+}
+
+/// Returns the listeners of the service's longest-running task that reports them.
+fn listeners<'a>(snapshot: &'a Snapshot, service: &'a Service) -> Option<&'a Listeners> {
+    let reporting = serving_tasks(snapshot, service).filter(|task| task.status.listeners.is_some());
+    reporting.min_by_key(|task| task.meta.created_at)?.status.listeners.as_deref()
+}
+
+/// Marks `service` as being judged. `before` is the state without the deployment. `unset` is present if the defaults of
+/// `swarmlite deploy` apply.
+pub(crate) fn mark(before: &Snapshot, service: &mut Service, unset: Option<UnsetOptions>, has_dependents: bool) {
+    let spec = &service.spec;
+    let listens = before.service(&service.id).and_then(|old| listeners(before, old)).map(|open| !open.ports.is_empty());
+    // A service that others depend on, but that has no port open, is a worker or a scheduler.
+    let is_server = spec.has_routes()
+        || spec.endpoint.iter().any(|e| !e.ports.is_empty())
+        || has_dependents && listens != Some(false);
+    let (config, options) = (spec.update.clone().unwrap_or_default(), unset.unwrap_or_default());
+    let starts_first = options.order && is_server;
+    let rollout = ServiceRollout {
+        spec_version: service.spec_version,
+        starts_first,
+        rollback_starts_first: options.rollback_order && (starts_first || config.order == UpdateOrder::StartFirst),
+        has_default_action: options.failure_action,
+        retries: options.failure_action && config.max_failure_ratio_ppm == 0,
+        had_listener: listens == Some(true),
+        port_check: None,
+    };
+    service.progress.rollout = Some(Box::new(rollout));
+    require_ports(before, service, unset.is_some(), has_dependents);
+}
+
+/// Requires the new tasks of a marked service to serve whatever its tasks in `before` serve.
+pub(crate) fn require_ports(before: &Snapshot, service: &mut Service, has_safe_defaults: bool, has_dependents: bool) {
+    let Some(old) = before.service(&service.id) else { return };
+    let (Some(listeners), Some(rollout)) = (listeners(before, old), &mut service.progress.rollout) else { return };
+    let mut served = entrances(old.effective_spec());
+    served.values_mut().flatten().for_each(|port| *port = old.progress.serving_port(*port));
+    let mut check = port_check(&served, listeners, &service.spec, |_| true);
+    if has_safe_defaults {
+        let routes =
+            entrances(&service.spec).into_iter().filter(|(entrance, _)| matches!(entrance, Entrance::Route(_)));
+        check.ports.extend(routes.map(|(_, port)| port));
+        check.needs_any_port = has_dependents && !listeners.ports.is_empty();
+        service.progress.kept_ports = moved_ports(&served, listeners, &service.spec);
+    }
+    rollout.port_check = Some(check).filter(|check: &PortCheck| check.needs_any_port || !check.ports.is_empty());
+}

@@ -1,0 +1,23 @@
+//! Judges the deployments of stacks, and rolls failed ones back (ADR 25).
+//!
+//! The transaction that commits a deployment also stores a [`model::Rollout`] in the stack's record ([`begin`]). The
+//! leader then assesses each service ([`Assessor`]), decides the outcome (`verdict`), and stores it or restores the last
+//! good version ([`next_step`]). Clients only read the progress. The driver is in `control-drivers`, and the tests are
+//! among those of `control`.
+//!
+//! This crate must never do I/O, read a clock, or keep progress in memory.
+#![forbid(unsafe_code)]
+
+mod assess;
+mod begin;
+mod cause;
+mod defaults;
+mod restore;
+mod step;
+mod verdict;
+
+pub use assess::{Assessment, Assessor, Phase};
+pub use begin::{RolloutRequest, begin};
+pub use cause::failure;
+pub use defaults::UnsetOptions;
+pub use step::{active_stacks, next_step, release_abandoned};
