@@ -14,7 +14,7 @@ use crate::extensions::stats;
 use crate::extensions::stop::{self, StopTarget};
 use crate::extensions::volumes::{host_paths, operations, records, unrecorded};
 use crate::extensions::{access, access_log, route_dns, route_list};
-use crate::extensions::{alerts, bulk, stack_deploy, stack_history};
+use crate::extensions::{alerts, change_set, commit, import, stack_deploy, stack_history, stack_state};
 use crate::handlers::logs::LogTarget;
 use crate::handlers::networks::endpoints;
 use crate::transport::caller::AccessLevel;
@@ -247,7 +247,12 @@ pub static TABLE: &[ApiRoute] = &[
     unaudited(write("POST", "/swarmlite/doctor", Admin, |api, _, _| Box::pin(crate::extensions::doctor::examine(api)))),
     // A simulation changes nothing, but is as expensive as a change. It therefore requires an administrator.
     unaudited(write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r)))),
-    unaudited(write("POST", "/swarmlite/validate", Plan, |api, r, _| Box::pin(bulk::validate(api, r)))),
+    unaudited(write("POST", "/swarmlite/validate", Plan, |api, r, _| Box::pin(change_set::validate(api, r)))),
+    // Each changed object has its own audit entry.
+    unaudited(write("POST", "/swarmlite/commit", Deploy, |api, r, _| Box::pin(commit::commit(api, r)))),
+    read("GET", "/swarmlite/status", View, |api, r, _| Box::pin(stack_state::status(api, r))),
+    read("GET", "/swarmlite/stacks/{id}/state", Plan, |api, r, id| Box::pin(stack_state::state(api, r, id))),
+    read("GET", "/swarmlite/stacks/{id}/deployment", View, |api, r, id| Box::pin(stack_state::deployment(api, r, id))),
     unaudited(write("POST", "/swarmlite/plan", Plan, |api, r, _| Box::pin(joint_plan::plan(api, r)))),
     unaudited(write("POST", "/swarmlite/stacks/{id}/deploy", Plan, |api, r, id| {
         Box::pin(stack_deploy::deploy(api, r, id))
@@ -268,7 +273,7 @@ pub static TABLE: &[ApiRoute] = &[
     write("DELETE", "/swarmlite/stack-copies/{id}", Deploy, |api, _, id| Box::pin(stack_copies::remove(api, id))),
     read("GET", "/swarmlite/alerts", Viewer, |api, r, _| Box::pin(alerts::list(api, r))),
     write("POST", "/swarmlite/alerts/test", Admin, |api, r, _| Box::pin(alerts::test(api, r))),
-    write("POST", "/swarmlite/import", Admin, |api, r, _| Box::pin(bulk::import(api, r))),
+    write("POST", "/swarmlite/import", Admin, |api, r, _| Box::pin(import::import(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
     write("POST", "/swarmlite/backup/check", Admin, |api, _, _| Box::pin(operations::start_repository_check(api))),
     write("POST", "/swarmlite/backup/upload", Admin, |api, _, _| Box::pin(operations::start_state_backup(api))),

@@ -69,6 +69,14 @@ enum Command {
     /// Relay connections from standard input to the daemon (started over SSH by `-H ssh://`)
     #[command(hide = true)]
     DialStdio(dial_stdio::DialStdioArgs),
+    /// Deploy the Compose project in this directory, and roll it back if a service fails
+    Deploy(Box<stack::deploy::ProjectArgs<stack::deploy::DeployArgs>>),
+    /// Show the health of the project, or of all stacks and nodes (exit code 1 if something is down)
+    Status(stack::status::StatusArgs),
+    /// Fetch the logs of the project's services
+    Logs(stack::logs::ProjectLogsArgs),
+    /// Return the project to its previous good version
+    Rollback(stack::deploy::ProjectArgs<stack::deploy::RollbackArgs>),
     /// Manage the swarm's settings, join tokens and certificates
     #[command(subcommand)]
     Swarm(swarm::SwarmCommand),
@@ -300,7 +308,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         _ => None,
     };
     let client = Client::new(host, tls, env.net, tasks.clone()).with_fallbacks(endpoint.fallbacks, endpoint.swarm_id);
-    let ctx = Context { client, clock: env.clock, disk: env.disk };
+    let ctx = Context { client, clock: env.clock, disk: env.disk, is_redirected: false };
     let result = client_command(&ctx, command).await;
     tasks.stop();
     result.map(|()| ExitCode::SUCCESS)
@@ -323,6 +331,10 @@ fn node_command(command: &Command) -> Option<&'static str> {
 async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError> {
     match command {
         Command::DialStdio(args) => dial_stdio::run(ctx, args).await,
+        Command::Deploy(args) => stack::deploy::deploy(ctx, &args).await,
+        Command::Status(args) => stack::status::run(ctx, &args).await,
+        Command::Logs(args) => stack::logs::run_project(ctx, &args).await,
+        Command::Rollback(args) => stack::deploy::rollback(ctx, &args).await,
         Command::Swarm(command) => swarm::run(ctx, command).await,
         Command::Init(args) => swarm::run(ctx, swarm::SwarmCommand::Init(args)).await,
         Command::Join(args) => swarm::run(ctx, swarm::SwarmCommand::Join(args)).await,

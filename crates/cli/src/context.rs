@@ -26,6 +26,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     /// Access to the files given in flags.
     pub(crate) disk: Arc<dyn Disk>,
+    /// Whether output goes to standard error, because standard output is reserved for a JSON document.
+    pub(crate) is_redirected: bool,
 }
 
 // === impl Context ===
@@ -45,6 +47,9 @@ impl Context {
 
     /// Writes bytes to standard output.
     pub(crate) fn out_bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
+        if self.is_redirected {
+            return self.err_bytes(bytes);
+        }
         let mut out = std::io::stdout().lock();
         map_write_error(out.write_all(bytes).and_then(|()| out.flush()))
     }
@@ -89,7 +94,7 @@ impl Context {
 
     /// Returns whether standard output is a terminal.
     pub(crate) fn is_terminal(&self) -> bool {
-        std::io::stdout().is_terminal()
+        !self.is_redirected && std::io::stdout().is_terminal()
     }
 
     /// Time since the Unix epoch.

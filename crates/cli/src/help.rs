@@ -9,6 +9,7 @@ use examples::EXAMPLES;
 
 /// The heading and the command paths of each topic, in display order.
 const GROUPS: &[(&str, &[&str])] = &[
+    ("Daily use", &["deploy", "status", "logs", "rollback"]),
     ("Getting started", &["node add", "dev", "init", "join", "migrate"]),
     ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),

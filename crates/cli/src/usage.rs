@@ -9,16 +9,13 @@ use std::process::ExitCode;
 
 /// Top-level commands of similar tools, each with the commands that do its job here.
 const GUESSES: &[(&str, &[&str])] = &[
-    ("deploy", &["stack deploy"]),
     ("down", &["stack rm", "stack stop"]),
     ("exec", &["service exec"]),
-    ("logs", &["service logs", "stack logs"]),
     ("ps", &["service ls", "service ps", "stack ps"]),
     ("run", &["service run", "service create"]),
     ("start", &["stack start", "service start"]),
-    ("status", &["service ls", "node ls", "doctor"]),
     ("stop", &["stack stop", "service stop"]),
-    ("up", &["stack deploy"]),
+    ("up", &["deploy"]),
 ];
 
 /// A usage error's message and exit code.
@@ -130,7 +127,9 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
             usage(format!("unknown flag: {flag}{}", suggestion(text(ContextKind::SuggestedArg))))
         }
         ErrorKind::UnknownArgument if flag.starts_with('-') => {
-            usage(format!("unknown shorthand flag: '{0}' in -{0}", flag.trim_start_matches('-')))
+            let takes_file = flag == "-f" && target.get_arguments().any(|arg| arg.get_long() == Some("compose-file"));
+            let hint = suggestion(takes_file.then(|| "-c".to_owned()));
+            usage(format!("unknown shorthand flag: '{0}' in -{0}{hint}", flag.trim_start_matches('-')))
         }
         ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument | ErrorKind::TooManyValues => {
             general(format!("'{path}' {}", expected_arguments(target)))
@@ -217,7 +216,7 @@ mod tests {
     #[test]
     fn usage_errors_match_docker() {
         for (line, code, message) in [
-            ("swarmlite bogus", 1, "swarmlite: unknown command: swarmlite bogus"),
+            ("swarmlite xyzzy", 1, "swarmlite: unknown command: swarmlite xyzzy"),
             (
                 "swarmlite swarm jion",
                 1,

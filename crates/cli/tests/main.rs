@@ -7,6 +7,7 @@ mod compose_examples;
 mod daemon;
 mod debug;
 mod debugging;
+mod deploy;
 mod dev;
 mod disaster;
 mod doctor;

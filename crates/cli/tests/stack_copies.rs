@@ -39,11 +39,15 @@ impl Swarm {
         swarm
     }
 
-    pub(crate) async fn run(&self, line: &str, input: &str) -> RunOutput {
+    pub(crate) fn command(&self, line: &str) -> tokio::process::Command {
         let mut command = swarmlite(&Vec::from_iter(line.split(' ')));
         command.env("SWARMLITE_HOST", format!("unix://{}", self.dir.path().join("api.sock").display()));
         command.env("DOCKER_CONFIG", self.dir.path());
-        finish_with_input(command, input.as_bytes()).await
+        command
+    }
+
+    pub(crate) async fn run(&self, line: &str, input: &str) -> RunOutput {
+        finish_with_input(self.command(line), input.as_bytes()).await
     }
 
     pub(crate) async fn ok(&self, line: &str, input: &str) -> RunOutput {

@@ -1,7 +1,7 @@
 //! Tests that `stack config`, `--plan` and `stack deploy` reject the same files, and that a rejected deployment leaves
 //! nothing behind.
 
-use crate::support::{FakeDaemon, Reply, RunOutput, finish, with_input};
+use crate::support::{FakeDaemon, NOT_ATOMIC, Reply, RunOutput, finish, with_input};
 use serde_json::json;
 
 const FILE: &str = "services:\n  a: {image: a}\n  b:\n    image: b\n";
@@ -110,7 +110,7 @@ async fn config_follows_compose_file_and_prints_notes() {
 async fn newer_daemon_overrides_client_validation() {
     let daemon = empty_swarm().on("POST /swarmlite/validate", Reply::json(json!({"Errors": []})));
     let run = deploy(&daemon, &[], &format!("{FILE}    deploy: {{labels: {{swarmlite.future: x}}}}\n")).await;
-    assert_eq!((run.stderr.as_str(), run.code), ("", Some(0)));
+    assert_eq!((run.stderr.as_str(), run.code), (NOT_ATOMIC, Some(0)));
 }
 
 #[tokio::test]

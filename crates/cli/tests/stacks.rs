@@ -3,7 +3,7 @@
 //! In test names, the "record" is the config `swarmlite.stack.NAME`, where the CLI saves deployments for
 //! `stack rollback`.
 
-use crate::support::{FakeDaemon, Reply, finish_with_input, with_input};
+use crate::support::{FakeDaemon, NOT_ATOMIC, Reply, finish_with_input, with_input};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::process::Stdio;
@@ -56,7 +56,7 @@ async fn update_is_retried_after_version_conflict() {
         .on(&format!("{path}/{id}/update"), Reply::error(500, OUT_OF_SEQUENCE))
         .on(&format!("{path}/{id}/update"), Reply::json(json!({})));
     let (stderr, code, versions) = deploy(&daemon).await;
-    assert_eq!((stderr.as_str(), code), ("", Some(0)));
+    assert_eq!((stderr.as_str(), code), (NOT_ATOMIC, Some(0)));
     assert_eq!(versions, ["8&registryAuthFrom=spec", "9&registryAuthFrom=spec"]);
     let sent = daemon.requests().into_iter().rfind(|(line, _)| line.contains("/update?")).expect("an update").1;
     let sent: Value = serde_json::from_str(&sent).expect("JSON");
@@ -156,7 +156,7 @@ async fn config_update_is_retried_after_conflict() {
         .on(&format!("POST /configs/{id}/update"), Reply::json(json!({})));
     let file = [FILE, b"configs: {page: {content: two}}\n"].concat();
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], &file).await;
-    assert_eq!((run.stderr.as_str(), run.code), ("", Some(0)));
+    assert_eq!((run.stderr.as_str(), run.code), (NOT_ATOMIC, Some(0)));
     let requests = daemon.requests();
     let sent = requests.iter().filter(|(line, _)| line.contains("/configs/") && line.contains("/update?"));
     let sent: Vec<bool> = sent.map(|(line, body)| line.contains("version=5") && body.contains("dHdv")).collect();
@@ -201,7 +201,7 @@ async fn changed_volume_options_print_a_note() {
         let file = format!("{services}\nvolumes: {{data: {volume}}}\n");
         let args = ["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"];
         let run = with_input(&daemon, &args, file.as_bytes()).await;
-        assert_eq!((run.stderr.as_str(), run.code), (expected, Some(0)), "{volume}");
+        assert_eq!((run.stderr, run.code), (format!("{expected}{NOT_ATOMIC}"), Some(0)), "{volume}");
     }
 }
 
@@ -212,7 +212,7 @@ const MOVED: &[u8] =
 async fn port_moves_to_an_earlier_service() {
     let daemon = daemon_with_port();
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], MOVED).await;
-    assert_eq!((run.stderr.as_str(), run.code), ("", Some(0)));
+    assert_eq!((run.stderr.as_str(), run.code), (NOT_ATOMIC, Some(0)));
     let requests = daemon.requests().into_iter().filter(|(line, _)| line.starts_with("POST /v1.52/services/"));
     let requests: Vec<(bool, bool)> =
         requests.map(|(line, body)| (line.contains("/update?"), body.contains("8001"))).collect();
@@ -288,11 +288,11 @@ async fn unchanged_job_is_not_rerun() {
     task["Placement"]["Platforms"] = json!([{"Architecture": "amd64", "OS": "linux"}]);
     let job = json!({"ID": id, "Version": {"Index": 7}, "Spec": spec});
     let kept = "image nginx:1 could not be accessed on a registry to check for a newer version: \
-                service shop_setup keeps its current digest\n";
+                service shop_setup keeps its current digest (GET /distribution/nginx:1/json not found)\n";
     for (resolve, expected) in [("always", kept), ("changed", ""), ("never", "")] {
         let daemon = with(json!([job])).on(&format!("GET /services/{id}"), Reply::json(job.clone()));
         let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", resolve, "-c", "-", "shop"], JOB).await;
-        assert_eq!((run.stderr.as_str(), run.code), (expected, Some(0)), "{resolve}");
+        assert_eq!((run.stderr, run.code), (format!("{NOT_ATOMIC}{expected}"), Some(0)), "{resolve}");
         let requests = daemon.requests();
         assert!(!requests.iter().any(|(line, _)| line.contains("/update?")), "{resolve}: {requests:?}");
     }
@@ -529,7 +529,12 @@ async fn unchanged_service_receives_registry_credentials() {
             daemon.command(&["stack", "deploy", "--resolve-image=never", "--with-registry-auth", "-c", "-", "shop"]);
         command.env("DOCKER_CONFIG", config.path());
         let run = finish_with_input(command, FILE).await;
-        assert_eq!((run.code, run.stderr.split(':').next()), (Some(code), Some(message)), "{}", run.stderr);
+        assert_eq!(
+            (run.code, run.stderr.trim_start_matches(NOT_ATOMIC).split(':').next()),
+            (Some(code), Some(message)),
+            "{}",
+            run.stderr
+        );
         let count = |path: &str| daemon.requests().iter().filter(|(line, _)| line.contains(path)).count();
         assert_eq!((count("/registry-auth?version=8"), count("/update?")), (1, 0));
     }

@@ -1,22 +1,22 @@
-//! `POST /swarmlite/validate`: checks all changes of a stack's deployment or removal on a copy of the swarm's state.
-//! The client can then abort an invalid command before any change is made. [`offline`] runs the checks that need no
-//! swarm, for `stack config`.
+//! Applies all changes of a stack's deployment or removal to a copy of the swarm's state. The API then reports the
+//! errors, simulates the result, or commits it. [`offline`] runs the checks that need no swarm, for `stack config`.
+
+mod deployment;
 
 use crate::body_size::check_body_size;
 use crate::rejection::{ChangeError, propose_failure};
-use crate::{lookup, secrets};
+use crate::{lookup, registry_auth, secrets};
 use compact::Collect;
 use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{image, network, secret, service};
-use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidationError};
+use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, StackChanges, ValidationError};
 use features::stack_copies::{self, CopyError};
 use ipnet::IpNet;
 use model::{DependencyKind, Digest, Image, Meta, Network, STACK_LABEL, Service, Timestamp, Vni, image_key, limits};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
-use store::{Kind, Object, Snapshot, Store, Transaction};
+use store::{Draft, Kind, Object, Snapshot, Transaction};
 
 /// The maximum number of errors that one validation reports.
 const ERRORS_MAX: usize = 20;
@@ -35,16 +35,43 @@ pub struct NewlyRecorded {
     pub services: Vec<ServiceSpec>,
 }
 
+/// The client on whose behalf changes are applied.
+#[derive(Clone, Copy)]
+pub struct Author<'a> {
+    /// Checks each step.
+    pub authorize: Authorize<'a>,
+    /// Whether a grant limits the client to some stacks.
+    pub is_limited: bool,
+    /// The IDs for new objects, in order. If they run out, IDs are made up that are unique only in the copy.
+    pub ids: &'a [String],
+}
+
+/// Changes that are valid.
+pub struct AppliedChanges {
+    /// The copy of the state, with one step for each changed object.
+    pub draft: Draft,
+    /// The number of leading steps that the client asked for. The others hand the deployment over to the leader.
+    pub requested_steps: usize,
+    /// The version of the stack that the leader judges.
+    pub version: Option<u64>,
+    /// The warnings that the resulting state does not show.
+    pub warnings: Vec<String>,
+    /// What a rollback leaves as it is.
+    pub notes: Vec<String>,
+}
+
 /// A private copy of the state, to which the changes are applied one by one.
 struct DryRun<'a> {
-    store: Arc<Store>,
-    authorize: Authorize<'a>,
+    store: Draft,
+    author: Author<'a>,
+    notes: Vec<String>,
+    warnings: Vec<String>,
     /// Whether the state was copied from a real swarm. If not, validation skips the checks that need the swarm's policy
     /// or its existing objects.
     has_swarm: bool,
     now: Timestamp,
     /// The number of ids generated so far.
-    ids: u64,
+    ids: usize,
     /// The ids of the new networks, by name.
     networks: BTreeMap<String, String>,
     /// The subnets of the new networks, with the network's name. Used only without a swarm.
@@ -52,20 +79,26 @@ struct DryRun<'a> {
     errors: Vec<ValidationError>,
 }
 
-/// Validates `changes` on a copy of a swarm's state, and returns the errors.
-pub fn against(
+/// Applies `changes` to a copy of a swarm's state.
+///
+/// # Errors
+/// Returns the changes that the swarm would reject.
+pub fn apply(
     state: Snapshot,
-    changes: ValidateRequest,
+    changes: StackChanges,
     now: Timestamp,
-    authorize: Authorize<'_>,
-) -> Vec<ValidationError> {
-    DryRun::new(state, true, now, authorize).run(changes)
+    author: Author<'_>,
+) -> Result<AppliedChanges, Vec<ValidationError>> {
+    DryRun { author, ..DryRun::new(state, true, now, author.authorize) }.run(changes)
 }
 
 /// Validates `changes` without a swarm, and returns the errors that any swarm would report. Networks, secrets and
 /// configs that are referenced but not defined in `changes` are assumed to exist.
-pub fn offline(changes: ValidateRequest, unix_now: Duration) -> Vec<ValidationError> {
-    DryRun::new(Snapshot::default(), false, Timestamp::from_unix(unix_now), &|_, _| Ok(())).run(changes)
+pub fn offline(changes: StackChanges, unix_now: Duration) -> Vec<ValidationError> {
+    DryRun::new(Snapshot::default(), false, Timestamp::from_unix(unix_now), &|_, _| Ok(()))
+        .run(changes)
+        .err()
+        .unwrap_or_default()
 }
 
 /// Returns whether the API accepts a request body of this size.
@@ -130,12 +163,13 @@ pub fn summarize_service(service: &ServiceSpec) -> Option<String> {
 
 impl<'a> DryRun<'a> {
     fn new(state: Snapshot, has_swarm: bool, now: Timestamp, authorize: Authorize<'a>) -> DryRun<'a> {
-        let (networks, subnets, errors) = Default::default();
-        DryRun { store: state.into(), authorize, has_swarm, now, ids: 0, networks, subnets, errors }
+        let (networks, subnets, errors, warnings, notes) = Default::default();
+        let author = Author { authorize, is_limited: false, ids: &[] };
+        DryRun { store: Draft::new(state), author, warnings, notes, has_swarm, now, ids: 0, networks, subnets, errors }
     }
 
-    fn run(mut self, changes: ValidateRequest) -> Vec<ValidationError> {
-        let ValidateRequest {
+    fn run(mut self, changes: StackChanges) -> Result<AppliedChanges, Vec<ValidationError>> {
+        let StackChanges {
             networks,
             secrets,
             configs,
@@ -148,6 +182,9 @@ impl<'a> DryRun<'a> {
             removed_secrets,
             removed_configs,
             removed_networks,
+            rolled_back_services,
+            logins,
+            deployment,
         } = changes;
         for name in images {
             self.check("image", name.clone(), |run| run.authorize_push(&name));
@@ -160,21 +197,29 @@ impl<'a> DryRun<'a> {
                 self.check(kind.as_str(), object.name.clone(), |run| run.put_dependency(kind, object));
             }
         }
+        deployment.iter().for_each(|deployment| self.restore_configs(deployment));
         // Stop here: services that refer to a rejected network, secret or config would only add "not found" errors.
         if self.has_swarm && !self.errors.is_empty() {
-            return self.errors;
+            return Err(self.errors);
         }
         for name in removed_services {
             if let Some(id) = lookup::service_exact(&self.store.snapshot(), &name).map(|found| found.id.clone()) {
                 self.check("service", name, |run| run.apply(&service::remove(&id, run.now)));
             }
         }
+        let sent = services.iter().map(|spec| spec.name.clone()).collect_set();
+        let rolled_back = rolled_back_services.into_iter().collect_set();
         for spec in services {
-            self.check("service", spec.name.clone(), |run| run.put_service(spec, skip_canaries));
+            let (login, is_rollback) =
+                (logins.get(&spec.name).map_or("", |login| &login.0), rolled_back.contains(&spec.name));
+            self.check("service", spec.name.clone(), |run| run.put_service(spec, login, is_rollback, skip_canaries));
+        }
+        for (name, login) in logins.iter().filter(|(name, _)| !sent.contains(*name)) {
+            self.check("service", name.clone(), |run| run.renew_login(name, &login.0));
         }
         // A service that stays would only add "in use" errors.
         if !self.errors.is_empty() {
-            return self.errors;
+            return Err(self.errors);
         }
         for (kind, names) in [(DependencyKind::Secret, removed_secrets), (DependencyKind::Config, removed_configs)] {
             for name in names {
@@ -184,14 +229,20 @@ impl<'a> DryRun<'a> {
         for name in removed_networks {
             self.check("network", name.clone(), |run| run.remove_network(&name));
         }
+        let recorded = deployment.as_ref().and_then(|deployment| Some((deployment, self.record(deployment)?)));
+        let requested_steps = self.store.steps().len();
+        let version = recorded.and_then(|(deployment, version)| self.hand_over(deployment, version));
         if let Some(copy) = copy.filter(|_| self.errors.is_empty()) {
             self.check(ValidationError::STACK_COPY, copy_name.clone(), |run| run.start_copy(&copy_name, copy.fresh));
         }
-        self.errors
+        if !self.errors.is_empty() {
+            return Err(self.errors);
+        }
+        Ok(AppliedChanges { draft: self.store, requested_steps, version, warnings: self.warnings, notes: self.notes })
     }
 
     /// Checks the last step of a copy's deployment, which counts its volumes and chooses the ones to read.
-    fn start_copy(&self, stack: &str, is_fresh: bool) -> Result<(), ChangeError> {
+    fn start_copy(&mut self, stack: &str, is_fresh: bool) -> Result<(), ChangeError> {
         match stack_copies::start(&self.store.snapshot(), stack, is_fresh, None, self.now) {
             Ok(start) => self.apply(&start),
             Err(CopyError::TooManyVolumes(_, reason)) => Err(Failure::new(409, reason).into()),
@@ -213,17 +264,16 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    fn apply(&self, change: &Transaction) -> Result<(), ChangeError> {
+    fn apply(&mut self, change: &Transaction) -> Result<(), ChangeError> {
         change.encode().map_err(|too_large| propose_failure(too_large.into()))?;
-        (self.authorize)(&self.store.snapshot(), change)?;
-        let applied = self.store.apply(self.store.snapshot().index() + 1, change);
+        (self.author.authorize)(&self.store.snapshot(), change)?;
+        let applied = self.store.apply(change.clone());
         Ok(applied.map_err(|conflict| propose_failure(conflict.into()))?)
     }
 
-    /// Generates an id that exists only in this copy.
     fn next_id(&mut self) -> String {
         self.ids += 1;
-        format!("new{:022}", self.ids)
+        self.author.ids.get(self.ids - 1).cloned().unwrap_or_else(|| format!("new{:022}", self.ids))
     }
 
     fn create_network(&mut self, sent: NetworkCreate) -> Result<(), ChangeError> {
@@ -250,7 +300,7 @@ impl<'a> DryRun<'a> {
             vni: Vni::FIRST,
             subnets: Vec::new(),
         });
-        Ok((self.authorize)(&self.store.snapshot(), &change)?)
+        Ok((self.author.authorize)(&self.store.snapshot(), &change)?)
     }
 
     /// Authorizes the push of an image whose data the swarm does not have yet.
@@ -259,16 +309,16 @@ impl<'a> DryRun<'a> {
         let (meta, platform, other_platforms, size, pushed_at) = Default::default();
         let (tags, mut change) = ([image_key(name)].into(), Transaction::new(self.now));
         change.create(Image { manifest: id.clone(), id, meta, tags, platform, other_platforms, size, pushed_at });
-        Ok((self.authorize)(&self.store.snapshot(), &change)?)
+        Ok((self.author.authorize)(&self.store.snapshot(), &change)?)
     }
 
-    fn remove_dependency(&self, kind: DependencyKind, name: &str) -> Result<(), ChangeError> {
+    fn remove_dependency(&mut self, kind: DependencyKind, name: &str) -> Result<(), ChangeError> {
         let state = self.store.snapshot();
         let Some(old) = state.named(kind.into(), name).and_then(|object| object.dependency()) else { return Ok(()) };
         self.apply(&secrets::build_removal(&state, &old, self.now)?)
     }
 
-    fn remove_network(&self, name: &str) -> Result<(), ChangeError> {
+    fn remove_network(&mut self, name: &str) -> Result<(), ChangeError> {
         let Some(Object::Network(old)) = self.store.snapshot().named(Kind::Network, name) else { return Ok(()) };
         self.apply(&network::prepare_removal(&self.store.snapshot(), &old, self.now)?)?;
         self.apply(&network::remove(&self.store.snapshot(), &old, self.now)?)
@@ -296,7 +346,10 @@ impl<'a> DryRun<'a> {
     fn put_dependency(&mut self, kind: DependencyKind, sent: SecretOrConfigSpec) -> Result<(), ChangeError> {
         let state = self.store.snapshot();
         if let Some(old) = state.named(kind.into(), &sent.name).and_then(|object| object.dependency()) {
-            return self.apply(&secrets::build_update(&state, &old, &sent, old.meta.version, self.now)?);
+            let update = secrets::build_update(&state, &old, &sent, old.meta.version, self.now)?;
+            // Only the managers can tell whether a secret has changed, so a deployment sends all of them.
+            let is_same = update.changes == [store::Change::Put(old.into())];
+            return if is_same { Ok((self.author.authorize)(&state, &update)?) } else { self.apply(&update) };
         }
         let (new, data) = secrets::parse_new(kind, &self.next_id(), sent, self.now)?;
         if self.has_swarm { self.apply(&secret::create(&state, new, data, self.now)?) } else { Ok(()) }
@@ -316,11 +369,13 @@ impl<'a> DryRun<'a> {
         }
         self.resolve_references(&mut sent)?;
         let state = self.store.snapshot();
-        let spec = crate::service_spec(&state, sent, None)?;
-        let id = match state.service_named(&spec.name) {
-            Some(existing) => existing.id.clone(),
-            None => self.next_id().parse().expect("next_id returns a valid ID"),
-        };
+        self.authorize_spec(crate::service_spec(&state, sent, None)?)
+    }
+
+    fn authorize_spec(&self, spec: model::ServiceSpec) -> Result<(), ChangeError> {
+        let state = self.store.snapshot();
+        let unused = || "0".repeat(25).parse().expect("zeros are a valid ID");
+        let id = state.service_named(&spec.name).map_or_else(unused, |existing| existing.id.clone());
         let (meta, progress, endpoint) = Default::default();
         let mut change = Transaction::new(self.now);
         change.create(Service {
@@ -333,23 +388,48 @@ impl<'a> DryRun<'a> {
             progress,
             endpoint,
         });
-        Ok((self.authorize)(&state, &change)?)
+        Ok((self.author.authorize)(&state, &change)?)
     }
 
-    fn put_service(&mut self, mut sent: ServiceSpec, skip_canaries: bool) -> Result<(), ChangeError> {
+    fn renew_login(&mut self, name: &str, login: &str) -> Result<(), ChangeError> {
+        let state = self.store.snapshot();
+        let (Some(service), Some(auth)) = (lookup::service_exact(&state, name), registry_auth::parse(login)?) else {
+            return Ok(());
+        };
+        match control::change::registry_auth::renew(&state, service, &auth, self.now) {
+            Ok(renewal) if renewal.is_empty() => {}
+            Ok(renewal) => self.apply(&renewal)?,
+            Err(reason) => self.warnings.push(registry_auth::kept_warning(name, &reason.to_string())),
+        }
+        Ok(())
+    }
+
+    fn put_service(
+        &mut self,
+        mut sent: ServiceSpec,
+        login: &str,
+        rollback: bool,
+        skip_canaries: bool,
+    ) -> Result<(), ChangeError> {
+        let auth = registry_auth::parse(login)?;
         self.resolve_references(&mut sent)?;
         check_size(&sent)?;
         let state = self.store.snapshot();
         if let Some(old) = sent.name.parse().ok().and_then(|name| state.service_named(&name)) {
             let requested = sent.task_template.container_spec.as_ref().map(|container| container.image.clone());
-            crate::reconcile_update(&mut sent, old, false);
-            let mut spec = crate::service_spec(&state, sent, service::kept_auth(old, AuthFrom::Spec)?)?;
+            let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
+            let may_keep = !self.author.is_limited || registry_auth::keeps_registry(old, AuthFrom::Spec, &sent);
+            let auth = auth.or(service::kept_auth(old, AuthFrom::Spec)?.filter(|_| may_keep));
+            crate::reconcile_update(&mut sent, old, rollback);
+            let mut spec = crate::service_spec(&state, sent, auth)?;
+            self.warnings.extend(crate::port_exposure_warning(old, &spec).filter(|_| !rollback));
             requested.iter().for_each(|requested| image::keep_unchanged(&mut spec.task, requested, &old.spec.task));
-            let update = ServiceUpdate { version: old.meta.version, spec, rollback: false };
+            let update = ServiceUpdate { version: old.meta.version, spec, rollback };
+            self.warnings.extend(service::autoscaling_warning(old, &update, replicas));
             let build = if skip_canaries { service::update_without_canaries } else { service::update };
             return self.apply(&build(&state, old, update, self.now)?);
         }
-        let spec = crate::service_spec(&state, sent, None)?;
+        let spec = crate::service_spec(&state, sent, auth)?;
         if self.has_swarm {
             let id = self.next_id().parse().expect("next_id returns a valid ID");
             return self.apply(&service::create(&state, id, spec, self.now)?);

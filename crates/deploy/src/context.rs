@@ -1,8 +1,10 @@
 //! The environment of a deployment: the API, the output and the clock.
 
 use crate::error::CommandError;
+use docker_api::StackState;
 use docker_api::client::Transport;
 use stack::Diagnostic;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The environment in which a deployment runs.
@@ -21,6 +23,11 @@ pub trait Context {
 
     /// Reports a note or a warning.
     fn warn(&self, text: &str);
+
+    /// Returns the stack's state, if it was read in one request. Lookups then need no requests of their own.
+    fn state(&self) -> Option<Rc<StackState>> {
+        None
+    }
 }
 
 /// Reports the notes about a Compose file.

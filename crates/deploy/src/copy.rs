@@ -173,7 +173,8 @@ impl CopyDeployment {
         flags: &CopyFlags,
     ) -> Result<Option<CopyDeployment>, CommandError> {
         let creates = flags.creates();
-        let existing = find_live_copy(ctx, name, creates).await?;
+        let may_exist = ctx.state().is_none_or(|state| state.is_copy);
+        let existing = if may_exist { find_live_copy(ctx, name, creates).await? } else { None };
         if existing.is_none() && !creates {
             if flags.fresh || flags.cron || !flags.shared.is_empty() {
                 return Err(CommandError::text(format!(

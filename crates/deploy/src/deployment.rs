@@ -1,34 +1,40 @@
 //! Reconciles a stack's objects with Compose files.
 
 mod checks;
+mod commit;
 mod dry_run;
 mod image;
+mod renames;
 pub(super) mod rollback;
 mod sent_files;
+mod sequence;
 mod undo;
 
 use crate::compare::{is_equivalent, is_stable_spec};
 use crate::context::Context;
 use crate::copy::{CopyDeployment, CopyFlags};
 use crate::error::CommandError;
-use crate::lookup::{find_network, find_secret_or_config};
+use crate::lookup::{find_network, find_secret_or_config, stack_services};
 use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::resolve::RegistryTimeouts;
-use crate::update::ServiceUpdate;
+use crate::session::StackSession;
 use crate::volume_order::volumes;
 use crate::{plan, ports, references, secrets};
 use async_trait::async_trait;
+use commit::Attempt;
 use compact::Collect;
-use docker_api::client::{decode, filters_query};
+use docker_api::client::ClientError;
 use docker_api::{
-    DryRunReport, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
-    ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus,
+    CommitResponse, DryRunReport, GoDuration, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig,
+    SecretOrConfigSpec, Service, ServiceSpec, TaskSpec, UpdateStatus,
 };
 use futures::future::LocalBoxFuture;
 use model::familiar_name;
 use stack::{STACK_LABEL, Stack, StackService};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The engine's predefined networks, which exist on every node.
 const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
@@ -36,8 +42,13 @@ const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 /// How many times to retry an update after a version conflict.
 const MAX_CONFLICT_RETRIES: u32 = 10;
 
+/// How long a deployment starts over, because others commit first or because the swarm has no leader.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause before it asks a manager again that did not answer.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+
 /// The options of a deployment.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone)]
 pub struct Options {
     /// Whether to return a plan instead of changing anything.
     pub plan: bool,
@@ -45,6 +56,35 @@ pub struct Options {
     pub prune: bool,
     /// When to query the registry for an image's digest.
     pub resolve_image: ResolveImage,
+    /// Whether to send the user's registry logins. `None` sends those that an image needs.
+    pub sends_logins: Option<bool>,
+    /// Whether a rollback discards the changes that other clients made after the last deployment.
+    pub force: bool,
+    /// Whether the defaults of `swarmlite deploy` and `swarmlite rollback` apply.
+    pub has_safe_defaults: bool,
+    /// How long the services may go without progress.
+    pub timeout: GoDuration,
+    /// Whether the caller waits for the outcome, and then removes [`AppliedStack::retired`].
+    pub waits: bool,
+    /// The Git commit of the files, or empty.
+    pub commit: String,
+}
+
+impl Default for Options {
+    /// Returns the defaults of `stack deploy`.
+    fn default() -> Options {
+        Options {
+            plan: false,
+            prune: false,
+            resolve_image: ResolveImage::Always,
+            sends_logins: Some(false),
+            force: false,
+            has_safe_defaults: false,
+            timeout: GoDuration::from_secs(600),
+            waits: false,
+            commit: String::new(),
+        }
+    }
 }
 
 /// When to query the registry for an image's digest.
@@ -68,8 +108,8 @@ pub trait LocalImages {
     /// Pushes the built images to the swarm. Called after validation, and before anything else changes.
     async fn push(&self) -> Result<(), CommandError>;
 
-    /// Returns the `X-Registry-Auth` header for an image, or `None` if no credentials are to be sent.
-    async fn registry_auth(&self, image: &str) -> Result<Option<String>, CommandError>;
+    /// Returns the `X-Registry-Auth` header for an image, which has an empty login if the user has none.
+    async fn registry_auth(&self, image: &str) -> Result<String, CommandError>;
 }
 
 /// The result of a deployment or a rollback.
@@ -88,6 +128,10 @@ pub struct AppliedStack {
     pub ids: BTreeMap<String, String>,
     /// Whether the stack is a copy, whose volumes may still be waiting for their data.
     pub is_copy: bool,
+    /// The pruned services that still serve the routes of their successors.
+    pub retired: Vec<String>,
+    /// The manager's response, unless the changes were applied in sequence.
+    pub committed: Option<Box<CommitResponse>>,
     /// The services before the deployment, by name.
     existing: BTreeMap<String, Service>,
     is_rollback: bool,
@@ -95,6 +139,7 @@ pub struct AppliedStack {
 
 /// A deployment in progress.
 struct Deployment<'a> {
+    session: &'a StackSession<'a>,
     ctx: &'a dyn Context,
     stack: &'a str,
     options: Options,
@@ -103,6 +148,8 @@ struct Deployment<'a> {
     copy: Option<CopyDeployment>,
     /// The names of the services to remove.
     to_remove: BTreeSet<String>,
+    /// The names of the services that the caller removes after a success.
+    retired: Vec<String>,
     /// The version that a `stack rollback` restores. A rollback must not wait for canaries to be promoted.
     restores: Option<u64>,
     /// The stack's existing services, by name.
@@ -111,6 +158,9 @@ struct Deployment<'a> {
     ids: BTreeMap<String, String>,
     /// The names of the services that were created or updated.
     changed: BTreeSet<String>,
+    /// Whether the copy's record was prepared and the images were pushed, which happens only once.
+    has_begun: bool,
+    known: image::KnownImages,
     registry_timeouts: RegistryTimeouts,
     /// Whether the search for rebuilt images has timed out. It is then skipped for the remaining services.
     has_engine_timed_out: Cell<bool>,
@@ -153,14 +203,17 @@ type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 /// # Errors
 /// Fails if the swarm would reject the stack, or if a step fails. The message describes the state of the stack.
 pub fn deploy<'a>(
-    ctx: &'a dyn Context,
-    stack_name: &'a str,
+    session: &'a StackSession<'a>,
     mut stack: Stack,
     options: Options,
     copy_flags: &'a CopyFlags,
     images: Option<&'a dyn LocalImages>,
 ) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
     Box::pin(async move {
+        let (ctx, stack_name): (&dyn Context, &str) = (session, session.stack);
+        if let Some(problem) = DeploymentRecord::name_problem(stack_name).filter(|_| options.has_safe_defaults) {
+            return Err(CommandError::text(format!("cannot deploy stack {stack_name}: {problem}; name another stack")));
+        }
         if !options.plan {
             secrets::reject_commands(&stack)?;
         }
@@ -179,38 +232,19 @@ pub fn deploy<'a>(
             };
             return Err(CommandError::text(format!("network \"{name}\" is declared as external, but {why}")));
         }
-        if let Some(images) = images {
+        if let Some(images) = images.filter(|_| stack.services.iter().any(|service| service.build.is_some())) {
             images.build(&mut stack).await?;
+            session.refresh().await?;
         }
         if let Some(copy) = &mut copy {
             copy.refresh_after_build(ctx, copy_flags).await?;
         }
-        let new = Deployment::new(ctx, stack_name, options).await?;
-        let named = names(stack.services.iter().map(|service| &service.spec));
-        let mut to_remove: BTreeSet<String> =
-            new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect_set();
-        if !options.prune && !to_remove.is_empty() {
-            let left: Vec<String> = std::mem::take(&mut to_remove).into_iter().collect();
-            ctx.warn(&format!(
-                "Note: these services are no longer in the Compose file and were kept (use --prune to remove them): {}",
-                left.join(", ")
-            ));
-        }
-        Deployment { to_remove, images, copy, ..new }.run(stack).await
+        Deployment { images, copy, ..Deployment::new(session, options) }.run(stack).await
     })
 }
 
 fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
     specs.into_iter().map(|spec| spec.name.clone()).collect_set()
-}
-
-/// Returns whether a service uses the given `secret` or `config`.
-fn uses(spec: &ServiceSpec, kind: &str, name: &str) -> bool {
-    let container = spec.task_template.container_spec.as_ref();
-    container.is_some_and(|container| match kind {
-        "secret" => container.secrets.iter().any(|secret| secret.secret_name == name),
-        _ => container.configs.iter().any(|config| config.config_name == name),
-    })
 }
 
 /// Returns a volume's normalized driver. The name `local` becomes empty, because the daemon may report this default
@@ -241,6 +275,15 @@ fn new_objects<'s>(
     let files =
         files.iter().filter(|(.., existing)| existing.is_none()).map(|(kind, file, _)| (*kind, file.name.as_str()));
     networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect_set()
+}
+
+// === impl DeploySteps ===
+
+impl<'s> DeploySteps<'s> {
+    /// Returns the secrets and configs that do not exist yet, each with its kind.
+    fn new_files(&self) -> impl Iterator<Item = (&'static str, &'s SecretOrConfigSpec)> {
+        self.files.iter().filter(|(.., existing)| existing.is_none()).map(|(kind, file, _)| (*kind, *file))
+    }
 }
 
 // === impl ResolvedService ===
@@ -287,71 +330,168 @@ impl AppliedStack {
 // === impl Deployment ===
 
 impl<'a> Deployment<'a> {
-    /// Creates a deployment that prunes nothing and has no local images.
-    async fn new(ctx: &'a dyn Context, stack: &'a str, options: Options) -> Result<Deployment<'a>, CommandError> {
-        let filter = filters_query(&[("label".to_owned(), format!("{STACK_LABEL}={stack}"))]);
-        let mut existing: Vec<Service> = ctx.client().get("/services", &filter).await?;
-        existing.retain(|service| service.one_off_of.is_empty());
-        Ok(Deployment {
-            ctx,
-            stack,
+    /// Creates a deployment that has no local images.
+    fn new(session: &'a StackSession<'a>, options: Options) -> Deployment<'a> {
+        Deployment {
+            session,
+            ctx: session,
+            stack: session.stack,
             options,
             images: None,
             copy: None,
             to_remove: BTreeSet::new(),
+            retired: Vec::new(),
             restores: None,
-            existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect_map(),
+            existing: BTreeMap::new(),
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
+            has_begun: false,
+            known: image::KnownImages::default(),
             registry_timeouts: RegistryTimeouts::default(),
             has_engine_timed_out: Cell::new(false),
-        })
+        }
     }
 
     async fn run(mut self, mut stack: Stack) -> Result<Outcome, CommandError> {
+        self.read_services(&stack).await?;
         secrets::check_variable_support(self.ctx, &stack).await?;
         crate::host_ip::adapt(self.ctx, &mut stack, &self.existing).await?;
-        let steps = self.prepare(&stack).await?;
-        let changes = self.validate(&stack, &steps).await?;
+        self.look_up_images(&stack).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
         if self.options.plan {
-            let mut report = self.plan(&stack, steps, &changes).await?;
-            report.notes.extend(self.copy.as_ref().map(CopyDeployment::describe));
-            return Ok(Outcome::Planned(Box::new(report)));
+            let steps = self.prepare(&stack).await?;
+            let changes = self.change_set(&stack, &steps).await?.unwrap_or_else(|| self.changes(&stack, &steps));
+            self.validate(&stack, &steps, &changes).await?;
+            return Ok(Outcome::Planned(Box::new(self.plan(&stack, steps, &changes).await?)));
         }
-        if let Some(copy) = &self.copy {
-            copy.prepare(self.ctx).await?;
-        }
-        let deployed = self.push_and_apply(&stack, steps).await;
-        match &self.copy {
+        let mut committed = None;
+        let deployed = self.change(&stack).await.map(|response| committed = response);
+        match self.copy.as_ref().filter(|_| self.has_begun) {
             Some(copy) => copy.finish(self.ctx, deployed).await?,
             None => deployed?,
         }
-        let Deployment { ids, existing, restores, copy, .. } = self;
+        if self.options.has_safe_defaults && committed.as_ref().is_none_or(|response| response.deployment.is_none()) {
+            self.ctx.warn(
+                "Warning: the managers cannot judge this deployment, because one runs an earlier release or the stack \
+                 is too large. It follows only the file's update_config, and the stack is not rolled back if it fails.",
+            );
+        }
+        let Deployment { ids, existing, restores, copy, retired, .. } = self;
         let (is_copy, is_rollback) = (copy.is_some(), restores.is_some());
-        Ok(Outcome::Applied(AppliedStack { services: stack.services, ids, is_copy, existing, is_rollback }))
+        Ok(Outcome::Applied(AppliedStack {
+            services: stack.services,
+            ids,
+            is_copy,
+            retired,
+            committed,
+            existing,
+            is_rollback,
+        }))
     }
 
-    async fn push_and_apply(&mut self, stack: &Stack, steps: DeploySteps<'_>) -> Result<(), CommandError> {
-        if let Some(images) = self.images {
-            images.push().await?;
+    /// Reads the stack's services, and selects those to remove.
+    async fn read_services(&mut self, stack: &Stack) -> Result<(), CommandError> {
+        let existing = stack_services(self.ctx, self.stack).await?;
+        self.existing = existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect_map();
+        let named = names(stack.services.iter().map(|service| &service.spec));
+        let left: Vec<String> = self.existing.keys().filter(|name| !named.contains(*name)).cloned().collect();
+        if let Some(number) = self.restores {
+            self.to_remove = self.check_rollback(number).await?;
+        } else if self.options.prune {
+            self.to_remove = left.iter().cloned().collect_set();
+        } else if !left.is_empty() {
+            self.ctx.warn(&format!(
+                "Note: these services are no longer in the Compose file and were kept (use --prune to remove them): {}",
+                left.join(", ")
+            ));
         }
-        if let Some(copy) = &self.copy {
-            copy.check_after_push(self.ctx).await?;
-        }
-        let (is_first, mut created) = (steps.is_first, Vec::new());
-        let restored = self.restores.map(|number| (number, steps.deployed.clone()));
-        let earlier_files = self.earlier_files(&steps).await?;
-        if let Err(error) = self.apply(stack, steps, &mut created).await {
-            return Err(self.after_failure(error, is_first, created).await);
-        }
-        if let Some((number, restored)) = restored {
-            self.record_rollback(number, restored).await?;
-        }
+        if self.options.has_safe_defaults { self.check_renames(stack, &left) } else { Ok(()) }
+    }
+
+    /// Makes the changes, in one commit if possible. Starts over from the new state if another client commits first, or
+    /// if the outcome is unknown. The changes of a commit that did succeed are then empty.
+    async fn change(&mut self, stack: &Stack) -> Result<Option<Box<CommitResponse>>, CommandError> {
+        let (mut deadline, mut earlier_files) = (None, Vec::new());
+        let committed = loop {
+            let steps = self.prepare(stack).await?;
+            let changes = self.change_set(stack, &steps).await?;
+            if !self.has_begun {
+                // A commit validates the changes itself, but a copy's record and the images come before it.
+                match &changes {
+                    Some(changes) if changes.copy.is_none() && changes.images.is_empty() => {}
+                    Some(changes) => self.validate(stack, &steps, changes).await?,
+                    None => self.validate(stack, &steps, &self.changes(stack, &steps)).await?,
+                }
+                self.begin().await?;
+                earlier_files = self.earlier_files(&steps).await?;
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + COMMIT_TIMEOUT);
+            let attempt = match changes {
+                Some(changes) => self.commit(stack, &steps, changes).await?,
+                None => Attempt::TooLarge,
+            };
+            match attempt {
+                Attempt::Committed(response) => {
+                    self.ids.clone_from(&response.service_ids);
+                    break Some(response);
+                }
+                // New secrets and configs can go first, because unused ones are harmless.
+                Attempt::TooLarge if self.ctx.state().is_some() && steps.new_files().next().is_some() => {
+                    for (kind, file) in steps.new_files() {
+                        self.create_secret_or_config(kind, file).await?;
+                    }
+                    self.session.refresh().await?;
+                }
+                Attempt::TooLarge => break self.apply_in_sequence(stack, steps).await.map(|()| None)?,
+                Attempt::Outdated if Instant::now() >= deadline => {
+                    return Err(CommandError::text(format!(
+                        "cannot deploy stack {}: other clients kept changing it for {COMMIT_TIMEOUT:?}; try again",
+                        self.stack
+                    )));
+                }
+                Attempt::Outdated => self.session.refresh().await?,
+                Attempt::Unknown(error) => self.reconnect(&error, deadline).await?,
+            }
+            self.read_services(stack).await?;
+            self.look_up_images(stack).await?;
+        };
+        self.session.forget_state();
         if let Err(error) = self.remove_unused_files(earlier_files).await {
             self.ctx.warn(&format!("Note: failed to remove the old files of stack {}: {error}", self.stack));
         }
-        Ok(())
+        Ok(committed)
+    }
+
+    /// Prepares the copy's record, and pushes the images.
+    async fn begin(&mut self) -> Result<(), CommandError> {
+        if let Some(copy) = &self.copy {
+            copy.prepare(self.ctx).await?;
+        }
+        self.has_begun = true;
+        if let Some(images) = self.images {
+            images.push().await?;
+        }
+        match &self.copy {
+            Some(copy) => copy.check_after_push(self.ctx).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the state again after a commit has ended with `error`.
+    async fn reconnect(&self, error: &ClientError, deadline: Instant) -> Result<(), CommandError> {
+        self.ctx.warn(&format!("Note: {error}; trying again"));
+        while Instant::now() < deadline {
+            sleep(RECONNECT_PAUSE).await;
+            match self.session.refresh().await {
+                Ok(()) => return Ok(()),
+                Err(error) if error.is_transient() => {}
+                Err(_) => break,
+            }
+        }
+        let stack = self.stack;
+        Err(CommandError::text(format!(
+            "{error}\nStack {stack} has either all of the changes or none: see `swarmlite stack history {stack}`."
+        )))
     }
 
     /// Returns whether an object with these labels belongs to this stack.
@@ -402,71 +542,6 @@ impl<'a> Deployment<'a> {
         Ok(DeploySteps { new_networks, files, resolved, order, port_releases, deployed, is_first })
     }
 
-    /// Makes the changes. `created` collects the kind and name of each new network, secret and config.
-    async fn apply(
-        &mut self,
-        stack: &Stack,
-        steps: DeploySteps<'_>,
-        created: &mut Vec<(&'static str, String)>,
-    ) -> Result<(), CommandError> {
-        let DeploySteps { new_networks, files, mut resolved, order, port_releases, deployed, .. } = steps;
-        for network in new_networks {
-            self.create_network(network).await?;
-            created.push(("network", network.name.clone()));
-        }
-        let mut to_update = Vec::new();
-        for (kind, object, existing) in files {
-            match existing {
-                Some(existing) => to_update.push((kind, object, existing)),
-                None => {
-                    self.create_secret_or_config(kind, object).await?;
-                    created.push((kind, object.name.clone()));
-                }
-            }
-        }
-        for service in resolved.iter_mut().filter(|service| service.needs_new_objects) {
-            references::resolve_ids(self.ctx, &mut service.spec).await?;
-        }
-        // Record a deployment now, because the stack changes from here on even if a later step fails.
-        if !self.is_rollback() {
-            self.record_deployment(deployed).await?;
-            created.push(("config", DeploymentRecord::name(self.stack)));
-        }
-        self.prune().await?;
-        for spec in port_releases {
-            self.update_service(&self.existing[&spec.name].id, &spec, &[]).await?;
-        }
-        for (service, resolved) in order.into_iter().map(|at| (&stack.services[at], &resolved[at])) {
-            // Update each secret or config together with the first service that uses it. Normally the data is updated
-            // just before the service. If this deployment changed a service listed in `depends_on`, send the service
-            // update first instead. The swarm then holds back both that update and the new data until the dependency is
-            // ready.
-            let waits = service.depends_on.keys().any(|name| self.changed.contains(name));
-            let own = to_update.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
-            if waits {
-                self.apply_service(resolved).await?;
-                self.update_secrets_and_configs(own).await?;
-            } else {
-                self.update_secrets_and_configs(own).await?;
-                self.apply_service(resolved).await?;
-            }
-        }
-        self.update_secrets_and_configs(to_update).await
-    }
-
-    /// Removes the services that are no longer in the files.
-    async fn prune(&self) -> Result<(), CommandError> {
-        for service in self.services_to_remove() {
-            self.ctx.step(&format!("Removing service {}", service.spec.name))?;
-            self.ctx.client().delete(&format!("/services/{}", service.id), &[]).await?;
-        }
-        Ok(())
-    }
-
-    fn services_to_remove(&self) -> impl Iterator<Item = &Service> {
-        self.existing.values().filter(|service| self.to_remove.contains(&service.spec.name))
-    }
-
     /// Returns whether the stack already has this network, and prints a note if it differs from the file.
     async fn has_network(&self, network: &NetworkCreate) -> Result<bool, CommandError> {
         let Some(existing) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
@@ -492,14 +567,6 @@ impl<'a> Deployment<'a> {
                 ));
         }
         Ok(true)
-    }
-
-    async fn create_network(&self, network: &NetworkCreate) -> Result<(), CommandError> {
-        self.ctx.step(&format!("Creating network {}", network.name))?;
-        let created = self.ctx.client().post("/networks/create", &[], network).await;
-        created
-            .map(drop)
-            .map_err(|error| CommandError::text(format!("failed to create network {}: {error}", network.name)))
     }
 
     /// Prints a note for each volume whose driver settings changed, because a node never re-creates an existing volume.
@@ -540,111 +607,6 @@ impl<'a> Deployment<'a> {
             .map_err(|error| CommandError::text(format!("failed to update {kind} {}: {error}", desired.name)))
     }
 
-    async fn create_secret_or_config(&self, kind: &str, desired: &SecretOrConfigSpec) -> Result<(), CommandError> {
-        self.ctx.step(&format!("Creating {kind} {}", desired.name))?;
-        let created = self.ctx.client().post(&format!("/{kind}s/create"), &[], desired).await;
-        created
-            .map(drop)
-            .map_err(|error| CommandError::text(format!("failed to create {kind} {}: {error}", desired.name)))
-    }
-
-    /// Updates secrets and configs, given as (kind, desired, existing). The swarm then rolls out the new data to each
-    /// service that uses it, according to that service's update settings.
-    async fn update_secrets_and_configs(
-        &self,
-        files: Vec<(&str, &SecretOrConfigSpec, SecretOrConfig)>,
-    ) -> Result<(), CommandError> {
-        for (kind, desired, mut existing) in files {
-            let path = format!("/{kind}s/{}", existing.id);
-            let mut conflicts = 0;
-            loop {
-                let version = [("version", existing.version.index.to_string())];
-                let updated = self.ctx.client().post(&format!("{path}/update"), &version, desired).await;
-                match updated.map_err(CommandError::Client) {
-                    Ok(_) => break,
-                    Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
-                    Err(error) => {
-                        return Err(CommandError::text(format!("failed to update {kind} {}: {error}", desired.name)));
-                    }
-                }
-                existing = self.ctx.client().get(&path, &[]).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn apply_service(&mut self, resolved: &ResolvedService) -> Result<(), CommandError> {
-        let ResolvedService { spec, auth, warning, .. } = resolved;
-        let (id, is_changed) = match self.existing.get(&spec.name) {
-            Some(existing) => (existing.id.clone(), self.update_service(&existing.id, spec, auth).await?),
-            None => (self.create_service(spec, auth).await?, true),
-        };
-        warning.iter().for_each(|warning| self.ctx.warn(warning));
-        if is_changed {
-            self.changed.insert(spec.name.clone());
-        }
-        self.ids.insert(spec.name.clone(), id);
-        Ok(())
-    }
-
-    async fn create_service(
-        &self,
-        spec: &ServiceSpec,
-        auth: &[(&'static str, String)],
-    ) -> Result<String, CommandError> {
-        self.ctx.step(&format!("Creating service {}", spec.name))?;
-        let created = self.ctx.client().post_with("/services/create", &[], spec, auth).await;
-        let created =
-            created.map_err(|error| CommandError::text(format!("failed to create service {}: {error}", spec.name)))?;
-        let created: ServiceCreateResponse = decode("POST /services/create", &created)?;
-        created.warnings.iter().flatten().for_each(|warning| self.ctx.warn(warning));
-        Ok(created.id)
-    }
-
-    /// Updates a service if it differs from `spec`, and returns whether it differed. An unchanged service only receives
-    /// the registry credentials, because even an identical update reruns a job.
-    async fn update_service(
-        &self,
-        id: &str,
-        spec: &ServiceSpec,
-        auth: &[(&'static str, String)],
-    ) -> Result<bool, CommandError> {
-        let mut conflicts = 0;
-        loop {
-            // Fetch the service again, because another client or the swarm may have changed it.
-            let existing = self.ctx.client().get::<Service>(&format!("/services/{id}"), &[]).await?;
-            let mut spec = spec.clone();
-            spec.task_template.force_update =
-                spec.task_template.force_update.max(existing.spec.task_template.force_update);
-            let is_changed = !is_equivalent(&existing.spec, &spec);
-            let result = if is_changed {
-                if conflicts == 0 {
-                    self.ctx.step(&format!("Updating service {} (id: {id})", spec.name))?;
-                }
-                let extra_query = &self.query(&existing, &spec, auth);
-                ServiceUpdate { service: &existing, spec: &spec, extra_query, auth }.send(self.ctx).await
-            } else {
-                self.renew_registry_auth(&existing, auth).await.map(drop)
-            };
-            match result {
-                Ok(()) => return Ok(is_changed),
-                Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
-                Err(error) => {
-                    return Err(CommandError::text(format!("failed to update service {}: {error}", spec.name)));
-                }
-            }
-        }
-    }
-
-    fn query(&self, old: &Service, spec: &ServiceSpec, auth: &[(&str, String)]) -> Vec<(&'static str, &'static str)> {
-        let auth_from = auth.is_empty().then_some(("registryAuthFrom", "spec"));
-        // `stack rollback` normally sends an update that skips the canary phase. To undo an unfinished canary
-        // deployment, it requests a service rollback instead. With an update, the service would still adopt the
-        // canaries' new secret and config data.
-        let method = || if is_stable_spec(old, spec) { ("rollback", "previous") } else { ("canary", "skip") };
-        auth_from.into_iter().chain(self.is_rollback().then(method)).collect()
-    }
-
     /// Resolves a service's references and image. Fields that a Compose file cannot set keep their current values.
     async fn resolve_service(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<ResolvedService, CommandError> {
         let (mut spec, existing) = (spec.clone(), self.existing.get(&spec.name));
@@ -652,15 +614,12 @@ impl<'a> Deployment<'a> {
         if !needs_new_objects {
             references::resolve_ids(self.ctx, &mut spec).await?;
         }
-        let image = spec.task_template.container_spec.as_ref().map(|c| c.image.clone()).unwrap_or_default();
-        let mut auth: Vec<(&'static str, String)> = Vec::new();
-        if let Some(images) = self.images {
-            auth.extend(images.registry_auth(&image).await?.map(|header| ("X-Registry-Auth", header)));
-        }
+        let image = image::image_of(&spec).to_owned();
+        let auth = self.known.auth(&image);
         if let Some(container) = &mut spec.task_template.container_spec {
             container.image = familiar_name(&image);
         }
-        let warning = self.pin(&mut spec, &image, &auth).await;
+        let warning = self.pin(&mut spec, &image, &auth);
         if let Some(existing) = existing {
             let is_rebuilt = self.is_rebuilt_locally(existing, &spec).await.unwrap_or(false);
             spec.task_template.force_update =

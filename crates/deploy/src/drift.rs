@@ -26,7 +26,10 @@ impl LiveStack {
         let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
         if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
             let in_swarm = filters_query(&[("scope".to_owned(), "swarm".to_owned())]);
-            let networks: Vec<Network> = ctx.client().get("/networks", &in_swarm).await?;
+            let networks: Vec<Network> = match ctx.state() {
+                Some(state) => state.networks.clone(),
+                None => ctx.client().get("/networks", &in_swarm).await?,
+            };
             live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect_map();
         }
         for (name, service) in services {

@@ -11,12 +11,19 @@ pub async fn is_limited(ctx: &dyn Context) -> bool {
 
 /// Returns the name of the user, or an empty string if the daemon does not tell.
 pub(crate) async fn user_name(ctx: &dyn Context) -> String {
-    ctx.client().get::<AccessGrant>("/swarmlite/whoami", &[]).await.map(|own| own.user).unwrap_or_default()
+    own_grant(ctx).await.map(|own| own.user).unwrap_or_default()
+}
+
+async fn own_grant(ctx: &dyn Context) -> Option<AccessGrant> {
+    match ctx.state() {
+        Some(state) => Some(state.client.clone()),
+        None => ctx.client().get("/swarmlite/whoami", &[]).await.ok(),
+    }
 }
 
 /// Returns the name of the user, if a grant limits the user to some stacks.
 async fn limited_user(ctx: &dyn Context) -> Option<String> {
-    let own = ctx.client().get::<AccessGrant>("/swarmlite/whoami", &[]).await.ok()?;
+    let own = own_grant(ctx).await?;
     matches!(own.role.as_str(), "view" | "plan" | "deploy").then_some(own.user)
 }
 

@@ -4,7 +4,7 @@
 use super::validate::validate_on_daemon;
 use crate::context::Context;
 use crate::error::CommandError;
-use docker_api::{ContainerSpec, HOST_IP_LABEL, PortConfig, Service, ServiceSpec, ValidateRequest};
+use docker_api::{ContainerSpec, HOST_IP_LABEL, PortConfig, Service, ServiceSpec, StackChanges};
 use stack::Stack;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -28,7 +28,7 @@ pub(super) async fn adapt(
     if bound.is_empty() {
         return Ok(());
     }
-    if !ctx.client().is_swarmlite().await? {
+    if !crate::lookup::is_swarmlite(ctx).await? {
         for ServiceSpec { name, .. } in bound {
             ctx.warn(&format!(
                 "Note: service {name}: the target swarm runs Docker Swarm, which ignores host IPs, so the ports are \
@@ -72,12 +72,12 @@ pub(super) async fn adapt(
 }
 
 /// Returns a validation request that passes only if the swarm supports host IPs.
-fn probe() -> ValidateRequest {
+fn probe() -> StackChanges {
     let mut spec = ServiceSpec { name: "swarmlite-host-ip-probe".into(), ..Default::default() };
     spec.task_template.container_spec = Some(ContainerSpec { image: "probe".into(), ..Default::default() });
     let port =
         PortConfig { target_port: 1, publish_mode: "host".into(), host_ips: vec![ALL_IPV4], ..Default::default() };
     spec.endpoint_spec.get_or_insert_default().ports.push(port);
     spec.store_host_ips();
-    ValidateRequest { services: vec![spec], ..Default::default() }
+    StackChanges { services: vec![spec], ..Default::default() }
 }

@@ -8,6 +8,7 @@ use crate::deployment::{Options, Outcome, deploy};
 use crate::error::CommandError;
 use crate::report::format_plan;
 use crate::secrets::reject_commands;
+use crate::session::StackSession;
 use crate::validate::stack_name;
 use docker_api::client::Transport;
 use docker_api::{StackDeployRequest, StackDeployResponse, StackRollbackRequest};
@@ -53,7 +54,8 @@ pub async fn rollback_inline(
     let ctx = Captured { client, clock, response: RefCell::default() };
     let work = async {
         stack_name(name).map_err(CommandError::Text)?;
-        rollback(&ctx, name, request).await
+        let options = Options { plan: request.plan, force: request.force, ..Options::default() };
+        rollback(&StackSession::open(&ctx, name).await?, request.version, options).await
     };
     respond(&ctx, name, Box::pin(work)).await
 }
@@ -83,7 +85,8 @@ async fn respond(
 async fn run(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Outcome, CommandError> {
     stack_name(name).map_err(CommandError::Text)?;
     let options = Options { plan: request.plan, prune: request.prune, ..Options::default() };
-    deploy(ctx, name, convert(ctx, name, request).await?, options, &CopyFlags::default(), None).await
+    let stack = convert(ctx, name, request).await?;
+    deploy(&StackSession::open(ctx, name).await?, stack, options, &CopyFlags::default(), None).await
 }
 
 async fn convert(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Stack, CommandError> {

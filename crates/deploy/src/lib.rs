@@ -1,8 +1,9 @@
 //! Deploys stacks and rolls them back, for the CLI and for the API's deployment endpoint.
 //!
 //! **Owns** the comparison of a stack with the swarm, the order of the changes, the rollback history and dry runs. It
-//! also owns the steps that the `service` commands share with a deployment, such as pinning an image. A deployment is a
-//! sequence of API requests. A [`Context`] sends them and receives the output.
+//! also owns the steps that the `service` commands share with a deployment, such as pinning an image. A deployment
+//! reads the stack's state in one API request, and commits its changes in another. A [`Context`] sends the requests and
+//! receives the output.
 //!
 //! **Must never** use a terminal, a file or a socket, or parse a command line.
 
@@ -25,6 +26,7 @@ pub mod references;
 pub mod report;
 pub mod resolve;
 mod secrets;
+mod session;
 mod update;
 mod validate;
 mod volume_order;
@@ -36,7 +38,9 @@ pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, 
 pub use error::CommandError;
 pub use grant::is_limited;
 pub use inline::{deploy_inline, rollback_inline};
+pub use lookup::{is_swarmlite, stack_configs, stack_services};
 pub use record::{DeployedSpecs, RecordedVersion, VersionKind, VersionStamp};
 pub use record::{newly_recorded, record_name, recorded_versions};
+pub use session::StackSession;
 pub use update::ServiceUpdate;
 pub use validate::{stack_name, validate_offline};

@@ -1,12 +1,56 @@
-//! Finds objects by their exact names.
+//! Finds objects, in the state that the context holds or else with a request.
 
 use crate::context::Context;
-use docker_api::client::{ClientError, escape};
-use docker_api::{Network, SecretOrConfig};
+use docker_api::client::{ClientError, escape, filters_query};
+use docker_api::{Network, SecretOrConfig, Service};
 use serde::de::DeserializeOwned;
+use stack::STACK_LABEL;
+
+/// Returns whether the daemon is Swarmlite's rather than Docker's.
+///
+/// # Errors
+/// Fails if the daemon does not answer.
+pub async fn is_swarmlite(ctx: &dyn Context) -> Result<bool, ClientError> {
+    Ok(ctx.state().is_some() || ctx.client().is_swarmlite().await?)
+}
+
+/// Returns the services of the context's stack, without its one-off commands.
+///
+/// # Errors
+/// Fails if the daemon does not answer.
+pub async fn stack_services(ctx: &dyn Context, stack: &str) -> Result<Vec<Service>, ClientError> {
+    let mut services: Vec<Service> = match ctx.state() {
+        Some(state) => state.services.clone(),
+        None => ctx.client().get("/services", &in_stack(stack)).await?,
+    };
+    services.retain(|service| service.one_off_of.is_empty());
+    Ok(services)
+}
+
+/// Returns the configs of a stack, possibly without their data.
+///
+/// # Errors
+/// Fails if the daemon does not answer.
+pub async fn stack_configs(ctx: &dyn Context, stack: &str) -> Result<Vec<SecretOrConfig>, ClientError> {
+    let Some(state) = ctx.state() else { return ctx.client().get("/configs", &in_stack(stack)).await };
+    Ok(state
+        .configs
+        .iter()
+        .filter(|c| c.spec.labels.get(STACK_LABEL).is_some_and(|own| own == stack))
+        .cloned()
+        .collect())
+}
+
+fn in_stack(stack: &str) -> Vec<(&'static str, String)> {
+    filters_query(&[("label".to_owned(), format!("{STACK_LABEL}={stack}"))])
+}
 
 /// Finds a network by exact name.
 pub(crate) async fn find_network(ctx: &dyn Context, name: &str) -> Result<Option<Network>, ClientError> {
+    // A name that the swarm lacks can still belong to a network of the manager's engine.
+    if let Some(known) = ctx.state().and_then(|state| state.networks.iter().find(|n| n.name == name).cloned()) {
+        return Ok(Some(known));
+    }
     find(ctx, "networks", name, |network: &Network| &network.name).await
 }
 
@@ -16,6 +60,10 @@ pub(crate) async fn find_secret_or_config(
     kind: &str,
     name: &str,
 ) -> Result<Option<SecretOrConfig>, ClientError> {
+    if let Some(state) = ctx.state() {
+        let all = if kind == "secret" { &state.secrets } else { &state.configs };
+        return Ok(all.iter().find(|object| object.spec.name == name).cloned());
+    }
     find(ctx, &format!("{kind}s"), name, |object: &SecretOrConfig| &object.spec.name).await
 }
 

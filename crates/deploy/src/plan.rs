@@ -5,7 +5,7 @@ use crate::error::CommandError;
 use crate::report::merge;
 use convert::validate::fits_in_request;
 use docker_api::client::{ClientError, Query, SERVER_PREFIX, decode};
-use docker_api::{DryRunReport, ValidateRequest};
+use docker_api::{DryRunReport, StackChanges};
 use serde::Serialize;
 
 const JOINT_PATH: &str = "/swarmlite/plan";
@@ -44,7 +44,7 @@ pub async fn request_delete(ctx: &dyn Context, path: &str, query: Query<'_>) -> 
 pub async fn combine(
     ctx: &dyn Context,
     plans: impl IntoIterator<Item = DryRunReport>,
-    changes: &ValidateRequest,
+    changes: &StackChanges,
 ) -> Result<DryRunReport, CommandError> {
     let mut merged = DryRunReport::default();
     plans.into_iter().for_each(|plan| merge(&mut merged, plan));
@@ -69,6 +69,13 @@ pub async fn combine(
         merged.notes.push(format!("the services were planned separately because {reason}, {note}"));
     }
     Ok(merged)
+}
+
+/// Requests the plan of a deployment that the manager can commit.
+pub(crate) async fn request_joint(ctx: &dyn Context, changes: &StackChanges) -> Result<DryRunReport, CommandError> {
+    let mut report = DryRunReport::default();
+    merge(&mut report, decode(&format!("POST {JOINT_PATH}"), &ctx.client().post(JOINT_PATH, &[], changes).await?)?);
+    Ok(report)
 }
 
 fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {

@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::error::CommandError;
 use compact::Collect;
 use docker_api::{Data, GoTime, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, ServiceSpec};
+use model::limits::STACK_VERSIONS_MAX as MAX_VERSIONS;
 use serde::{Deserialize, Serialize};
 use stack::{STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_RECORD_BYTES: usize = 500 << 10;
 /// The length limit of a config name.
 const MAX_NAME_LEN: usize = 64;
-/// The maximum number of versions in a record.
-const MAX_VERSIONS: usize = 10;
 
 /// The networks and services of a deployment as sent to the API, except that they refer to other objects by name
 /// instead of by ID.
@@ -55,6 +54,9 @@ pub struct VersionStamp {
     pub user: String,
     /// The origin.
     pub kind: VersionKind,
+    /// The Git commit of the deployed files, or empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub commit: String,
 }
 
 /// A version of a stack.
@@ -75,6 +77,10 @@ pub(super) struct DeploymentRecord {
     pub(super) written_at: GoTime,
     /// The ID and object version of that config.
     config: Option<(String, u64)>,
+    /// The versions that the leader has judged, and that have never worked.
+    unproven: Vec<u64>,
+    /// The versions that the leader has rolled back, each with whether nothing of it stayed.
+    rolled_back: BTreeMap<u64, bool>,
 }
 
 /// The stored form of the newest two versions.
@@ -271,75 +277,118 @@ impl DeploymentRecord {
                  discard the history with `swarmlite config rm {name}`, and deploy again"
             ))
         })?;
-        Ok(Some(DeploymentRecord { versions, written_at: updated_at, config: Some((id, version.index)) }))
+        let (unproven, rolled_back) = ctx
+            .state()
+            .map(|state| (state.unproven_versions.clone(), state.rolled_back_versions.clone()))
+            .unwrap_or_default();
+        Ok(Some(DeploymentRecord {
+            versions,
+            written_at: updated_at,
+            config: Some((id, version.index)),
+            unproven,
+            rolled_back,
+        }))
     }
 
-    /// Returns the newest version.
+    /// Returns the versions, newest first, without those that the leader has rolled back completely.
+    pub(super) fn effective(&self) -> impl Iterator<Item = &RecordedVersion> {
+        self.versions.iter().filter(|version| self.rolled_back.get(&version.stamp.number) != Some(&true))
+    }
+
+    /// Returns the current version.
     pub(super) fn now(&self) -> Option<&DeployedSpecs> {
-        self.versions.first().map(|version| &version.specs)
+        self.effective().next().map(|version| &version.specs)
     }
 
-    /// Returns the services of the newest version and of the one before it, which defaults to the newest.
+    /// Returns the services of the current version and of the one before it, which defaults to the current one.
     pub(super) fn last_two(&self) -> [BTreeMap<&str, &ServiceSpec>; 2] {
-        [self.versions.first(), self.versions.get(1).or(self.versions.first())]
+        [self.effective().next(), self.effective().take(2).last()]
             .map(|version| version.map(|version| version.specs.by_name()).unwrap_or_default())
     }
 
-    /// Adds a version with the next number.
-    pub(super) fn push(&mut self, ctx: &dyn Context, kind: VersionKind, user: String, specs: DeployedSpecs) {
+    /// Returns the versions that are not known to be bad, newest first. The state that a deployment found is bad if a
+    /// failed version had left it behind.
+    pub(super) fn good(&self) -> impl Iterator<Item = &RecordedVersion> {
+        self.versions.iter().filter(|RecordedVersion { stamp, .. }| {
+            let previous = stamp.number.saturating_sub(1);
+            let follows_failure = self.unproven.contains(&previous) && !self.rolled_back.contains_key(&previous);
+            !(self.unproven.contains(&stamp.number) || stamp.kind == VersionKind::Found && follows_failure)
+        })
+    }
+
+    /// Returns the last good version before the current one. After a rollback, that is the one before its target.
+    pub(super) fn previous_good(&self) -> Option<&RecordedVersion> {
+        let mut origin = self.effective().next()?.stamp.number;
+        for RecordedVersion { stamp, .. } in &self.versions {
+            if let (true, VersionKind::Rollback(target)) = (stamp.number == origin, stamp.kind) {
+                origin = target;
+            }
+        }
+        self.good().find(|version| version.stamp.number < origin)
+    }
+
+    /// Adds a version, and gives it the next number and the time. A series of failures does not push the last two good
+    /// versions out.
+    pub(super) fn push(&mut self, ctx: &dyn Context, stamp: VersionStamp, specs: DeployedSpecs) {
+        let needed: Vec<u64> = self.good().take(2).map(|version| version.stamp.number).collect();
+        let oldest = self.versions.iter().rposition(|version| !needed.contains(&version.stamp.number));
+        if let Some(oldest) = oldest.filter(|_| self.versions.len() >= MAX_VERSIONS) {
+            self.versions.remove(oldest);
+        }
         let number = self.versions.first().map_or(1, |newest| newest.stamp.number.saturating_add(1));
         let at = Some(GoTime::from_unix_ns(u64::try_from(ctx.unix_now().as_nanos()).unwrap_or(u64::MAX)));
-        self.versions.insert(0, RecordedVersion { stamp: VersionStamp { number, at, user, kind }, specs });
+        self.versions.insert(0, RecordedVersion { stamp: VersionStamp { number, at, ..stamp }, specs });
     }
 
-    /// Makes a dry run of [`DeploymentRecord::write`].
-    pub(super) async fn check_write(self, ctx: &dyn Context, stack: &str) -> Result<(), CommandError> {
+    /// Returns the record as a config, with the number of versions that fit into it. Prints a note if a rollback will
+    /// not be possible.
+    pub(super) fn to_config(&self, ctx: &dyn Context, stack: &str) -> Option<(SecretOrConfigSpec, usize)> {
         let name = DeploymentRecord::name(stack);
-        let is_valid = name.len() <= MAX_NAME_LEN && !name.ends_with(['-', '_', '.']);
-        let Some((data, _)) = encode(&self.versions).filter(|_| is_valid) else { return Ok(()) };
-        self.send(ctx, stack, data, vec![("plan", "1".to_owned())]).await
-    }
-
-    /// Stores the record. Fails if another client has written it since it was read, because that would repeat a number.
-    pub(super) async fn write(self, ctx: &dyn Context, stack: &str) -> Result<(), CommandError> {
-        let name = DeploymentRecord::name(stack);
-        let warn = |why: &str| {
-            ctx.warn(&format!("Note: `swarmlite stack rollback` cannot undo this deployment: {why}"));
-        };
-        if name.len() > MAX_NAME_LEN {
-            let max = MAX_NAME_LEN - DeploymentRecord::name("").len();
-            warn(&format!("the stack name is too long (maximum {max} characters)"));
-            return Ok(());
-        }
-        if name.ends_with(['-', '_', '.']) {
-            warn("the stack name must end with a letter or a digit");
-            return Ok(());
+        let warn =
+            |why: &str| ctx.warn(&format!("Note: `swarmlite stack rollback` cannot undo this deployment: {why}"));
+        if let Some(problem) = DeploymentRecord::name_problem(stack) {
+            warn(&problem);
+            return None;
         }
         let encoded = encode(&self.versions);
         if encoded.as_ref().is_none_or(|(_, count)| *count < self.versions.len().min(2)) {
             warn(&format!("the specs of the last two deployments together exceed {} KiB", MAX_RECORD_BYTES >> 10));
         }
-        let Some((data, _)) = encoded else {
-            // The new record is too large to store. Delete the old one, because a rollback that used it would go back
-            // by more than one deployment.
-            if let Some((id, _)) = self.config {
-                ctx.client().delete(&format!("/configs/{id}"), &[]).await?;
-            }
-            return Ok(());
-        };
-        self.send(ctx, stack, data, Vec::new()).await
+        let ((data, count), labels) = (encoded?, compact::map([(STACK_LABEL.to_owned(), stack.to_owned())]));
+        Some((SecretOrConfigSpec { name, labels, data: Data(data), ..SecretOrConfigSpec::default() }, count))
+    }
+
+    /// Returns why a stack with this name can have no record.
+    pub(super) fn name_problem(stack: &str) -> Option<String> {
+        let max = MAX_NAME_LEN - DeploymentRecord::name("").len();
+        if stack.len() > max {
+            return Some(format!("the stack name is too long (maximum {max} characters)"));
+        }
+        stack.ends_with(['-', '_', '.']).then(|| "the stack name must end with a letter or a digit".to_owned())
+    }
+
+    /// Makes a dry run of [`DeploymentRecord::write`].
+    pub(super) async fn check_write(self, ctx: &dyn Context, stack: &str) -> Result<(), CommandError> {
+        let Some((config, _)) = self.to_config(ctx, stack) else { return Ok(()) };
+        self.send(ctx, config, vec![("plan", "1".to_owned())]).await
+    }
+
+    /// Stores the record. Fails if another client has written it since it was read, because that would repeat a number.
+    pub(super) async fn write(self, ctx: &dyn Context, stack: &str) -> Result<(), CommandError> {
+        match (self.to_config(ctx, stack), &self.config) {
+            (Some((config, _)), _) => self.send(ctx, config, Vec::new()).await,
+            // A rollback that used the old record would go back by more than one deployment.
+            (None, Some((id, _))) => Ok(ctx.client().delete(&format!("/configs/{id}"), &[]).await?),
+            (None, None) => Ok(()),
+        }
     }
 
     async fn send(
         self,
         ctx: &dyn Context,
-        stack: &str,
-        data: Vec<u8>,
+        config: SecretOrConfigSpec,
         mut query: Vec<(&'static str, String)>,
     ) -> Result<(), CommandError> {
-        let (name, labels) =
-            (DeploymentRecord::name(stack), compact::map([(STACK_LABEL.to_owned(), stack.to_owned())]));
-        let config = SecretOrConfigSpec { name, labels, data: Data(data), ..SecretOrConfigSpec::default() };
         match self.config {
             None => ctx.client().post("/configs/create", &query, &config).await?,
             Some((id, version)) => {

@@ -41,6 +41,14 @@ pub async fn network_id(ctx: &dyn Context, name: &str) -> String {
         #[serde(rename = "Id", default)]
         id: String,
     }
+    if let Some(state) = ctx.state() {
+        return state
+            .networks
+            .iter()
+            .find(|network| network.name == name)
+            .map_or(name, |network| &network.id)
+            .to_owned();
+    }
     let path = format!("/networks/{}", escape(name));
     let found = ctx.client().get::<Found>(&path, &[("scope", "swarm".to_owned())]).await;
     found.map(|f| f.id).ok().filter(|id| !id.is_empty()).unwrap_or_else(|| name.to_owned())
@@ -61,8 +69,17 @@ async fn find_ids(ctx: &dyn Context, kind: &str, mut references: Vec<Reference<'
     }
     let names: Vec<(String, String)> =
         references.iter().map(|(name, ..)| ("name".to_owned(), (*name).to_owned())).collect();
-    let found: Vec<SecretOrConfig> = ctx.client().get(&format!("/{kind}s"), &filters_query(&names)).await?;
-    let ids: BTreeMap<String, String> = found.into_iter().map(|s| (s.spec.name, s.id)).collect_map();
+    let id_of = |object: &SecretOrConfig| (object.spec.name.clone(), object.id.clone());
+    let ids: BTreeMap<String, String> = match ctx.state() {
+        Some(state) => if kind == "secret" { &state.secrets } else { &state.configs }.iter().map(id_of).collect_map(),
+        None => ctx
+            .client()
+            .get::<Vec<_>>(&format!("/{kind}s"), &filters_query(&names))
+            .await?
+            .iter()
+            .map(id_of)
+            .collect_map(),
+    };
     for (name, _, id) in references {
         let Some(known) = ids.get(name) else {
             let advice = crate::grant::hidden_object_advice(ctx, kind, name).await.map(|advice| format!("; {advice}"));

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use docker_api::client::ClientError;
-use docker_api::{Platform, PushedImage, ServiceSpec};
+use docker_api::{Platform, PushedImage, ResolvedImage, ServiceSpec};
 use logins::{is_login, registry_of};
 use model::familiar_name;
 use serde::Deserialize;
@@ -64,32 +64,63 @@ pub async fn pin_image(
     auth: &[(&str, String)],
     spec: &mut ServiceSpec,
 ) -> Result<(), UnpinnedImage> {
-    let task = &mut spec.task_template;
-    let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
-        return Ok(());
-    };
-    let registry = registry_of(&container.image);
+    let container = spec.task_template.container_spec.as_ref().filter(|container| !container.image.contains('@'));
+    let Some(container) = container else { return Ok(()) };
+    pin_to(&look_up(ctx, registry_timeouts, auth, &container.image).await, spec)
+}
+
+/// Looks an image up with Docker's API.
+pub(crate) async fn look_up(
+    ctx: &dyn Context,
+    registry_timeouts: &RegistryTimeouts,
+    auth: &[(&str, String)],
+    image: &str,
+) -> ResolvedImage {
+    let (registry, unresolved) =
+        (registry_of(image), ResolvedImage { name: image.to_owned(), ..ResolvedImage::default() });
     let timeouts = registry_timeouts.borrow().get(&registry).copied().unwrap_or(0);
     let is_unreachable = timeouts >= MAX_TIMEOUTS;
-    if is_unreachable && !is_pushed(ctx, &container.image).await {
-        return Err(UnpinnedImage { image: container.image.clone(), is_unauthorized: false });
+    if is_unreachable && !is_pushed(ctx, image).await {
+        return ResolvedImage { error: "the registry does not respond".to_owned(), ..unresolved };
     }
-    let path = format!("/distribution/{}/json", container.image);
+    let path = format!("/distribution/{image}/json");
     let found = ctx.client().get_with_timeout::<Distribution>(&path, auth, REGISTRY_TIMEOUT).await;
     let timed_out = matches!(found, Err(ClientError::Timeout { .. }));
     registry_timeouts.borrow_mut().insert(registry, if timed_out || is_unreachable { timeouts + 1 } else { 0 });
     match found {
         Ok(found) if found.descriptor.digest.contains(':') => {
-            container.image = format!("{}@{}", container.image, found.descriptor.digest);
-            let platforms = found.platforms.into_iter().flatten().map(|p| platform(p.os, p.architecture)).collect();
-            task.placement.get_or_insert_default().platforms = platforms;
-            Ok(())
+            let platforms =
+                found.platforms.into_iter().flatten().map(|p| Platform { os: p.os, architecture: p.architecture });
+            let (digest, is_login_accepted) = (found.descriptor.digest, !auth.is_empty());
+            ResolvedImage { digest, platforms: platforms.collect(), is_login_accepted, ..unresolved }
         }
-        other => Err(UnpinnedImage {
-            image: container.image.clone(),
-            is_unauthorized: other.is_err_and(|e| is_auth_error(&e)),
-        }),
+        Ok(_) => ResolvedImage { error: "the registry returned no digest".to_owned(), ..unresolved },
+        Err(ClientError::Daemon { status, message }) => {
+            let is_denied = docker_api::is_registry_denial(status, &message);
+            ResolvedImage {
+                error: message.replace(char::is_control, " "),
+                is_denied,
+                needs_login: is_denied,
+                ..unresolved
+            }
+        }
+        Err(error) => ResolvedImage { error: error.to_string(), ..unresolved },
     }
+}
+
+/// Writes the result of a lookup into the spec.
+pub(crate) fn pin_to(found: &ResolvedImage, spec: &mut ServiceSpec) -> Result<(), UnpinnedImage> {
+    let task = &mut spec.task_template;
+    let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
+        return Ok(());
+    };
+    if found.digest.is_empty() {
+        return Err(UnpinnedImage { image: container.image.clone(), is_unauthorized: found.is_denied });
+    }
+    container.image = format!("{}@{}", container.image, found.digest);
+    let platforms = found.platforms.iter().cloned().map(|found| platform(found.os, found.architecture));
+    task.placement.get_or_insert_default().platforms = platforms.collect();
+    Ok(())
 }
 
 /// Returns whether the image was pushed to the swarm, so that resolving it needs no registry.
@@ -110,15 +141,6 @@ pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
     {
         placement.platforms.clone_from(&kept.platforms);
     }
-}
-
-/// Returns whether the registry rejected the credentials. moby reports some authentication failures with status 500, so
-/// the message is also searched for known phrases.
-fn is_auth_error(error: &ClientError) -> bool {
-    const PHRASES: [&str; 3] = ["unauthorized", "denied", "no basic auth credentials"];
-    let ClientError::Daemon { status, message } = error else { return false };
-    let is_rejection = |part: &str| PHRASES.iter().any(|word| part.trim().starts_with(*word));
-    matches!(*status, 401 | 403) || message.split([':', '\n']).any(is_rejection)
 }
 
 /// Converts an image platform to a placement platform. The architecture `arm` is cleared, so that any architecture
@@ -161,27 +183,5 @@ impl UnpinnedImage {
                  its current digest"
             ),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn auth_errors_differ_from_unreachable_registry() {
-        for (status, message, expected) in [
-            (401, "unauthorized: authentication required", true),
-            (403, "denied: requested access to the resource is denied", true),
-            (500, "Head \"https://r:5000/v2/web/manifests/1\": no basic auth credentials", true),
-            (500, "Head \"https://ghcr.io/v2/a/web/manifests/1\": denied", true),
-            (500, "Get \"https://r/v2/\": dial tcp 10.0.0.1:443: connect: connection refused", false),
-            (500, "Get \"https://r/v2/\": dial tcp 10.0.0.1:443: connect: permission denied", false),
-            (404, "manifest unknown: manifest unknown", false),
-            (503, "cannot reach the container engine", false),
-        ] {
-            let error = ClientError::Daemon { status, message: message.into() };
-            assert_eq!(is_auth_error(&error), expected, "{message}");
-        }
     }
 }

@@ -5,7 +5,7 @@ use crate::error::CommandError;
 use compact::Collect;
 use convert::validate::{fits_in_request, offline};
 use docker_api::client::{ClientError, decode, without_rpc_prefix};
-use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
+use docker_api::{Data, SecretOrConfigSpec, StackChanges, ValidateResponse, ValidationError};
 use stack::{Diagnostic, STACK_LABEL, Stack};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,12 +28,12 @@ pub fn stack_name(text: &str) -> Result<String, String> {
 
 /// Runs the offline checks, which do not depend on the state of a swarm, and returns their errors.
 pub fn validate_offline(stack: &Stack, unix_now: Duration) -> Vec<Diagnostic> {
-    let changes = ValidateRequest {
+    let changes = StackChanges {
         networks: stack.networks.clone(),
         secrets: secrets_to_check(stack, |_| false),
         configs: stack.configs.clone(),
         services: stack.services.iter().map(|service| service.spec.clone()).collect(),
-        ..ValidateRequest::default()
+        ..StackChanges::default()
     };
     offline(changes, unix_now).into_iter().map(|error| to_diagnostic(stack, "invalid", error)).collect()
 }
@@ -47,12 +47,12 @@ pub fn validate_offline(stack: &Stack, unix_now: Duration) -> Vec<Diagnostic> {
 pub(super) async fn against_swarm(
     ctx: &dyn Context,
     stack: &Stack,
-    changes: ValidateRequest,
+    changes: StackChanges,
     exists: impl Fn(&str, &str) -> bool,
 ) -> Result<(), CommandError> {
     // Skip validation when deploying to a Docker daemon. Docker accepts some settings that Swarmlite's checks reject,
     // such as other network drivers.
-    if changes == ValidateRequest::default() || !ctx.client().is_swarmlite().await? {
+    if changes == StackChanges::default() || !crate::lookup::is_swarmlite(ctx).await? {
         return Ok(());
     }
     // Prefer the daemon's validation to the offline checks: the daemon may be newer than this client and accept more.
@@ -67,12 +67,22 @@ pub(super) async fn against_swarm(
             ctx.warn("Note: the stack is too large to be checked against the swarm's state in advance, so a deployment may fail partway");
         }
     }
+    reject(stack, errors, exists)
+}
+
+/// Fails if there are errors, and says where the files define each object.
+pub(super) fn reject(
+    stack: &Stack,
+    errors: Vec<ValidationError>,
+    exists: impl Fn(&str, &str) -> bool,
+) -> Result<(), CommandError> {
     if errors.is_empty() {
         return Ok(());
     }
     let line = |error: ValidationError| {
         let action = match error.kind.as_str() {
             "image" => "failed to push",
+            "stack" => "failed to record",
             kind if exists(kind, &error.name) => "failed to update",
             _ => "failed to create",
         };
@@ -84,7 +94,7 @@ pub(super) async fn against_swarm(
 /// Returns the daemon's validation errors, or `None` if the daemon is too old to have the endpoint.
 pub(super) async fn validate_on_daemon(
     ctx: &dyn Context,
-    changes: &ValidateRequest,
+    changes: &StackChanges,
 ) -> Result<Option<Vec<ValidationError>>, ClientError> {
     match ctx.client().post(PATH, &[], changes).await {
         Ok(body) => Ok(Some(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors)),
@@ -94,15 +104,15 @@ pub(super) async fn validate_on_daemon(
 }
 
 /// Returns `changes` with each service as the files define it, without the ids and digests that came from the daemon.
-fn as_written(stack: &Stack, changes: &ValidateRequest) -> ValidateRequest {
+fn as_written(stack: &Stack, changes: &StackChanges) -> StackChanges {
     let changed: BTreeSet<&String> = changes.services.iter().map(|spec| &spec.name).collect_set();
     let services = stack.services.iter().map(|service| &service.spec).filter(|spec| changed.contains(&spec.name));
-    ValidateRequest { services: services.cloned().collect(), ..changes.clone() }
+    StackChanges { services: services.cloned().collect(), ..changes.clone() }
 }
 
 /// Shrinks the request. Secrets and configs that already exist are omitted, and new ones get placeholder data. To
 /// validate services, the daemon only needs to know that these objects will exist.
-fn without_data(mut changes: ValidateRequest, exists: impl Fn(&str, &str) -> bool) -> ValidateRequest {
+fn without_data(mut changes: StackChanges, exists: impl Fn(&str, &str) -> bool) -> StackChanges {
     for (kind, objects) in [("secret", &mut changes.secrets), ("config", &mut changes.configs)] {
         *objects = objects.iter().filter(|object| !exists(kind, &object.name)).map(placeholder).collect();
     }
@@ -151,7 +161,7 @@ mod tests {
     fn placeholder_stays_in_its_stack() {
         let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
         let secret = SecretOrConfigSpec { name: "shop_db".into(), labels, ..Default::default() };
-        let changes = ValidateRequest { secrets: vec![secret.clone()], ..Default::default() };
+        let changes = StackChanges { secrets: vec![secret.clone()], ..Default::default() };
         assert_eq!(without_data(changes, |_, _| false).secrets[0].labels, secret.labels);
     }
 }

@@ -109,6 +109,18 @@ impl ClientError {
         ClientError::Daemon { status: status.as_u16(), message }
     }
 
+    /// Returns true if the error may end with an election or with the restart of a manager.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            ClientError::Daemon { status, .. } => matches!(status, 500 | 502..=504),
+            ClientError::NoDaemon(_)
+            | ClientError::Ssh(_)
+            | ClientError::Timeout { .. }
+            | ClientError::Connection { .. } => true,
+            ClientError::Denied(_) | ClientError::Tls { .. } | ClientError::InvalidResponse { .. } => false,
+        }
+    }
+
     /// Creates the error for a failed connection.
     pub fn connection(host: impl Display, operation: &str, reason: impl Display) -> ClientError {
         ClientError::Connection { host: host.to_string(), operation: operation.to_owned(), reason: reason.to_string() }

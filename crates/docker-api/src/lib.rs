@@ -29,6 +29,7 @@ mod alert;
 mod autoscale;
 mod canary;
 mod container;
+mod deployment;
 mod doctor;
 mod drill;
 mod exec;
@@ -53,6 +54,7 @@ mod stack_copy;
 mod stack_deploy;
 mod stack_history;
 mod stats;
+mod status;
 mod swarm;
 mod system;
 mod task;
@@ -73,6 +75,10 @@ pub use container::{
     AppArmorOptions, BindOptions, ClusterOptions, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig,
     FileTarget, HealthConfig, ImageOptions, Mount, MountDriver, Privileges, SeLinuxContext, SeccompOptions,
     SecretReference, TmpfsOptions, Ulimit, VolumeOptions,
+};
+pub use deployment::{
+    CommitResponse, DeploymentFailure, DeploymentProgress, DeploymentRequest, ExplicitOptions, KeptObject,
+    ServiceRolloutProgress, StackState,
 };
 pub use doctor::{DoctorFinding, DoctorHost, DoctorReport, FirewallChange, FirewallRule};
 pub use drill::{DrillSummary, PassedDrill};
@@ -120,6 +126,7 @@ pub use stats::{
     NodeStats, ResourceTotals, RouteStats, ServiceStats, Stats, StatsDeployment, StatsHistory, StatsPoint, SwarmStats,
     TaskStats, TrafficStats, UsageStats,
 };
+pub use status::{NodeReport, ServiceReport, StackReport, StatusReport, VolumeReport};
 pub use swarm::{
     CaConfig, ClusterInfo, DispatcherConfig, EncryptionConfig, ExternalCa, InitRequest, JoinRequest, JoinTokens,
     OrchestrationConfig, RaftConfig, Swarm, SwarmSpec, SwarmUpdate, TaskDefaults, UnlockKey,
@@ -136,7 +143,7 @@ pub use unsupported::{
     Unsupported, unsupported_in_attachment, unsupported_in_endpoint, unsupported_in_network,
     unsupported_in_service_spec,
 };
-pub use validation::{ValidateRequest, ValidateResponse, ValidationError};
+pub use validation::{StackChanges, ValidateResponse, ValidationError};
 pub use volume::{
     BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, StackVolume, StackVolumeList, SwarmVolume,
     UnsearchedNode, VolumeBackup, VolumeCopy, VolumeMovePlan, VolumeMoveRequest, VolumeNode, VolumeOperation,

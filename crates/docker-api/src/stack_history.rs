@@ -1,6 +1,7 @@
 //! The bodies of `GET /swarmlite/stacks/{name}/history` and `POST /swarmlite/stacks/{name}/rollback`.
 
 use crate::GoTime;
+use crate::go::omit;
 
 bodies! {
     /// A recorded version of a stack.
@@ -21,6 +22,12 @@ bodies! {
         "Previous" previous: Option<u64>;
         /// The differences from `Previous`, one line for each object. The oldest version lists its objects.
         "Changes" changes: Vec<String>;
+        /// The state of the version's deployment, or empty if no leader has judged it.
+        "Outcome" outcome: String, "omit";
+        /// Why the deployment failed, or empty.
+        "Cause" cause: String, "omit";
+        /// The Git commit that the deploying client reported, or empty.
+        "Commit" commit: String, "omit";
     }
 
     /// A request to roll back a stack. The response is a [`crate::StackDeployResponse`].

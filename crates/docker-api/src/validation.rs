@@ -1,12 +1,14 @@
-//! The bodies of `POST /swarmlite/validate`, which checks a whole stack deployment without changing anything.
+//! A set of changes, which `POST /swarmlite/validate` checks, `POST /swarmlite/plan` simulates and
+//! `POST /swarmlite/commit` applies.
 
 use crate::go::omit;
-use crate::{NetworkCreate, SecretOrConfigSpec, ServiceSpec, StackCopyRequest};
+use crate::{DeploymentRequest, NetworkCreate, Secret, SecretOrConfigSpec, ServiceSpec, StackCopyRequest};
+use std::collections::BTreeMap;
 
 bodies! {
     /// The changes of a deployment. They are checked in the order of the fields below. Each check assumes that the
     /// earlier changes have been applied.
-    pub struct ValidateRequest {
+    pub struct StackChanges {
         /// The name of the stack that `Copy` is about.
         "CopyName" copy_name: String, "omit";
         /// The request that begins the deployment of a stack copy. If it is refused, the whole validation fails.
@@ -31,9 +33,15 @@ bodies! {
         "RemovedNetworks" removed_networks: Vec<String>, "omit";
         /// Whether the services are updated with `canary=skip`, which bypasses canary deployments.
         "SkipCanaries" skip_canaries: bool, "omit";
+        /// Names of those `Services` that return to their previous spec, as with `rollback=previous`.
+        "RolledBackServices" rolled_back_services: Vec<String>, "omit";
+        /// The `X-Registry-Auth` value for each service, by name. One that is not in `Services` gets only the login.
+        "Logins" logins: BTreeMap<String, Secret>, "omit";
+        /// Present if the changes deploy a version of a stack.
+        "Deployment" deployment: Option<DeploymentRequest>, "omit";
     }
 
-    /// The result of a [`ValidateRequest`].
+    /// The result of a [`StackChanges`].
     pub struct ValidateResponse {
         /// The changes that would be rejected, in the order checked. The list may be truncated, and is empty if all
         /// changes are valid.

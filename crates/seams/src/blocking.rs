@@ -1,11 +1,22 @@
 //! Work on tokio's blocking pool.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use tokio::task::{JoinError, JoinHandle};
 
 type Output = Box<dyn Any + Send>;
+
+thread_local! {
+    static IS_INLINE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes this thread run its blocking work as ordinary tasks. In a simulation, a real thread would finish at a
+/// simulated time that differs between runs.
+pub fn run_blocking_work_inline() {
+    IS_INLINE.set(true);
+}
 
 /// Like `tokio::task::spawn_blocking`, and equally outside the simulation. The types are erased, so that tokio's code for
 /// tasks is compiled once and not for each caller.
@@ -20,5 +31,5 @@ pub fn spawn_blocking<T: Send + 'static>(
 
 #[allow(clippy::disallowed_methods)] // the callers of `spawn_blocking` are checked instead
 fn spawn_erased(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
-    tokio::task::spawn_blocking(work)
+    if IS_INLINE.get() { tokio::spawn(async move { work() }) } else { tokio::task::spawn_blocking(work) }
 }

@@ -25,7 +25,7 @@ mod threads;
 mod watch;
 
 pub use backoff::Backoff;
-pub use blocking::spawn_blocking;
+pub use blocking::{run_blocking_work_inline, spawn_blocking};
 pub use clock::Clock;
 pub use dedicated_runtime::DedicatedRuntime;
 pub use disk::Disk;

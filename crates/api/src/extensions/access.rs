@@ -24,14 +24,19 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
 
 /// `GET /swarmlite/whoami`. It needs no quorum.
 pub(crate) fn whoami(api: &Api) -> Reply {
+    json(&own_grant(api))
+}
+
+/// Returns the client's name and rights.
+pub(super) fn own_grant(api: &Api) -> AccessGrant {
     let user = &api.caller().name;
     let with_role = |role: &str| AccessGrant { user: user.clone(), role: role.to_owned(), ..AccessGrant::default() };
-    json(&match &api.1.rights {
+    match &api.1.rights {
         Rights::Limited(grant) => convert::access::grant(user, grant),
         Rights::Admin => with_role(AccessRole::Admin.as_str()),
         Rights::Viewer => with_role("viewer"),
         Rights::None => with_role(AccessRole::Revoked.as_str()),
-    })
+    }
 }
 
 /// `POST /swarmlite/access/{user}/grant`

@@ -53,8 +53,7 @@ fn last_failure<'a>(
     snapshot: &Snapshot,
     tasks: impl IntoIterator<Item = &'a Arc<Task>>,
 ) -> Option<FailureOutput> {
-    let may_read_logs = api.is_admin() || api.grant().is_some_and(|grant| grant.logs);
-    if !(may_read_logs && request.query.is_on("logs")) {
+    if !(api.may_read_logs() && request.query.is_on("logs")) {
         return None;
     }
     let why::FailureOutput { task, message, lines } = why::last_failure(snapshot, tasks, api.now())?;

@@ -8,7 +8,6 @@ mod evidence;
 mod rebuilds;
 
 use crate::Api;
-use crate::handlers::services::parse_registry_auth;
 use crate::state::repository::repository;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
@@ -69,7 +68,7 @@ pub(crate) async fn resolve(api: &Api, mut request: Request) -> Result<Reply, Fa
     // A repeated tag is looked up once, so that its services get the same digest.
     let (mut wanted, mut positions): (Vec<Wanted>, Vec<usize>) = Default::default();
     for image in sent.images {
-        let image: Wanted = (image.name, parse_registry_auth(&image.auth.0)?);
+        let image: Wanted = (image.name, convert::registry_auth::parse(&image.auth.0)?);
         let known = wanted.iter().position(|other| *other == image);
         positions.push(known.unwrap_or(wanted.len()));
         wanted.extend(known.is_none().then_some(image));

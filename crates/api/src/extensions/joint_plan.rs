@@ -1,57 +1,41 @@
 //! `POST /swarmlite/plan`: one dry run of all the changes of a deployment, which compete for the same nodes.
 
 use crate::Api;
-use crate::access::changes;
-use crate::extensions::{bulk, dry_run, stack_copies};
+use crate::extensions::{change_set, dry_run, stack_copies};
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use diagnostics::dry_run::DryRunOptions;
-use docker_api::{Failure, ValidateRequest};
+use docker_api::{Failure, StackChanges};
 use features::access::Purpose;
 use features::stack_copies::stopped_services;
 use model::{AccessRole, Cluster, CopiedData, CopyPhase, ServiceName};
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use store::{Change, Object, Snapshot, Transaction};
+use store::{Change, Snapshot, Transaction};
 
 /// `POST /swarmlite/plan`
 pub(crate) async fn plan(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    let mut sent: ValidateRequest = request.json().await?;
-    let (_, mut state) = api.read_for_write().await?;
-    if let Some(copy) = &sent.copy {
-        state = stack_copies::assume_prepared(api, state, &sent.copy_name, copy.clone())?;
-    }
-    if api.grant().is_some() {
-        sent = bulk::without_hidden(sent, &state, &api.view(state.clone(), Purpose::Listing).await?);
-    }
-    let (copy_name, now) = (sent.copy.is_some().then(|| sent.copy_name.clone()), api.now());
-    let (whole, limited) = (state.clone(), api.grant().is_some().then(|| api.caller().clone()));
+    let sent: StackChanges = request.json().await?;
+    let (_, state) = api.read_for_write().await?;
+    let copy_name = sent.copy.is_some().then(|| sent.copy_name.clone());
     let fresh_copy = copy_name.clone().filter(|_| sent.copy.as_ref().is_some_and(|copy| copy.fresh));
-    let record = move || {
-        let (recorded, stopped) = (RefCell::new(Vec::new()), RefCell::new(BTreeSet::new()));
-        let authorize = |state: &Snapshot, change: &Transaction| {
-            // Validation authorizes a push without applying it, and the later changes rely on the resulting versions.
-            if !matches!(change.changes.as_slice(), [Change::Put(Object::Image(_))]) {
-                recorded.borrow_mut().push(change.clone());
-            }
-            // This needs the whole state, because a service that the client does not see can decide the backup method.
-            if let Some(copy) = fresh_copy.as_ref().and_then(|stack| stack_copies::stored_record(change, stack)) {
-                *stopped.borrow_mut() = stopped_services(state, copy);
-            }
-            limited.as_ref().map_or(Ok(()), |caller| changes::authorize(caller, AccessRole::Plan, state, change))
-        };
-        convert::validate::against(whole, sent, now, &authorize).is_empty().then(|| (recorded.take(), stopped.take()))
-    };
-    // Only validation knows which reasons the client may see.
+    let stack = sent.deployment.as_ref().map(|deployment| deployment.stack.clone());
     let rejected = "the swarm would reject one of the changes; `POST /swarmlite/validate` reports which one, and why";
-    let (mut changes, stopped) = api.compute(record).await?.ok_or_else(|| Failure::new(409, rejected))?;
-    let view = api.view(state, Purpose::Diagnosis).await?;
+    let applied =
+        change_set::apply(api, state, sent, AccessRole::Plan).await?.map_err(|_| Failure::new(409, rejected))?;
+    let (mut changes, after) = (change_set::visible_steps(&applied, stack.as_deref()), applied.draft.snapshot());
+    // This needs the whole state, because a service that the client does not see can decide the backup method.
+    let started = fresh_copy.and_then(|stack| after.cluster()?.stack_copies.get(&stack));
+    let stopped = started.map(|copy| stopped_services(&after, copy)).unwrap_or_default();
+    let view = api.view(applied.draft.base().clone(), Purpose::Diagnosis).await?;
+    let removed = stack.map(|stack| convert::rollout::removed_routes(&view, &after, &stack)).unwrap_or_default();
     if let Some((stack, cluster)) = copy_name.zip(view.cluster()) {
         assume_filled(&mut changes, cluster, &stack, api);
     }
     let warning = backup_warning(&stopped, &view);
     let mut report = dry_run::predict(api, view, changes, DryRunOptions::default()).await?;
     report.warnings.extend(warning);
+    report.warnings.extend(removed.iter().map(|route| convert::rollout::removed_route_warning(route)));
+    report.notes.extend(applied.notes);
     Ok(json(&report))
 }
 

@@ -1,7 +1,7 @@
 //! `POST /swarmlite/stacks/{name}/deploy` and `rollback`: for a client that cannot run the CLI, such as the dashboard.
 //!
-//! A deployment is a sequence of API requests, which the `deploy` crate sends. The handler connects that crate to the
-//! API in memory. The requests carry the original client's identity.
+//! The `deploy` crate builds the change set and commits it through the API. The handler connects that crate to the API
+//! in memory. The requests carry the original client's identity.
 
 use crate::Api;
 use crate::state::compute::run_bounded;

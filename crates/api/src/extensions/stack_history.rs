@@ -8,6 +8,7 @@ use convert::validate::comparable;
 use deploy::{DeployedSpecs, RecordedVersion, VersionKind};
 use diagnostics::dry_run::{service_changes, service_summary};
 use docker_api::{Failure, NetworkCreate, StackVersion};
+use model::{Dependency, PayloadId, StackRollouts, VersionOutcome};
 use std::collections::BTreeMap;
 use store::{Kind, Snapshot};
 
@@ -25,18 +26,24 @@ struct Difference<'a> {
 
 /// `GET /swarmlite/stacks/{name}/history`
 pub(crate) async fn list(api: &Api, request: &Request, stack: &str) -> Result<Reply, Failure> {
-    let wanted = match request.query.get("version") {
-        "" => None,
-        text => Some(text.parse::<u64>().map_err(|_| {
-            Failure::bad_request(format_args!("invalid version `{text:.64}`: expected the number of a version"))
-        })?),
-    };
+    let wanted = requested_version(request)?;
     // The snapshot of a limited user has only the configs that the user may read.
     let snapshot = api.read(request).await?;
     let versions = read(&snapshot, stack)?;
     let listed = versions.iter().enumerate().filter(|(_, version)| wanted.is_none_or(|n| n == version.stamp.number));
-    let listed: Vec<StackVersion> =
-        listed.map(|(at, version)| describe(stack, version, versions.get(at + 1))).collect();
+    let rollouts =
+        control::stack_record(&snapshot, stack).and_then(|record| record.rollouts.clone()).unwrap_or_default();
+    // A version that was rolled back completely is not what the next one replaced.
+    let has_stayed = |version: &&RecordedVersion| {
+        rollouts
+            .versions
+            .get(&version.stamp.number)
+            .is_none_or(|outcome| outcome.restored.is_none() || !outcome.kept.is_empty())
+    };
+    let listed = listed.map(|(at, version)| {
+        describe(&snapshot, &rollouts, stack, version, versions[at + 1..].iter().find(has_stayed))
+    });
+    let listed: Vec<StackVersion> = listed.collect();
     match wanted {
         Some(number) if listed.is_empty() => {
             Err(Failure::new(404, format_args!("version {number} of stack {stack} is not recorded")))
@@ -45,22 +52,58 @@ pub(crate) async fn list(api: &Api, request: &Request, stack: &str) -> Result<Re
     }
 }
 
-fn read(snapshot: &Snapshot, stack: &str) -> Result<Vec<RecordedVersion>, Failure> {
+/// Parses the optional parameter `version`.
+pub(super) fn requested_version(request: &Request) -> Result<Option<u64>, Failure> {
+    match request.query.get("version") {
+        "" => Ok(None),
+        text => text.parse().map(Some).map_err(|_| {
+            Failure::bad_request(format_args!("invalid version `{text:.64}`: expected the number of a version"))
+        }),
+    }
+}
+
+pub(super) fn read(snapshot: &Snapshot, stack: &str) -> Result<Vec<RecordedVersion>, Failure> {
     let name = deploy::record_name(stack);
     let Some(config) = snapshot.named(Kind::Config, &name).and_then(|object| object.dependency()) else {
         return Ok(Vec::new());
     };
     let Some(payload) = snapshot.payload(&config.payload_id()) else { return Ok(Vec::new()) };
-    let written_at = convert::dependency(&config, None).updated_at;
+    let written_at = convert::time(payload.meta.created_at);
     deploy::recorded_versions(payload.data.expose(), config.data_version, written_at).map_err(|error| {
         let advice = format!("discard it with `swarmlite config rm {name}`");
         Failure::new(409, format_args!("cannot read the history of stack {stack}: {error}; {advice}"))
     })
 }
 
-fn describe(stack: &str, version: &RecordedVersion, previous: Option<&RecordedVersion>) -> StackVersion {
+/// Returns the secrets and configs whose data differs between two versions.
+fn changed_data(snapshot: &Snapshot, before: &VersionOutcome, after: &VersionOutcome) -> Vec<Dependency> {
+    let earlier = before.data.iter().map(|id| (&id.of, id)).collect_map();
+    let is_changed = |new: &&PayloadId| {
+        let is_equal =
+            |old: &PayloadId| snapshot.payload(old).zip(snapshot.payload(new)).is_some_and(|(a, b)| a.data == b.data);
+        earlier.get(&new.of).is_some_and(|old| old != new && !is_equal(old))
+    };
+    after.data.iter().filter(is_changed).filter_map(|id| snapshot.dependency(&id.of)).collect()
+}
+
+fn describe(
+    snapshot: &Snapshot,
+    rollouts: &StackRollouts,
+    stack: &str,
+    version: &RecordedVersion,
+    previous: Option<&RecordedVersion>,
+) -> StackVersion {
     let (stamp, none) = (&version.stamp, DeployedSpecs::default());
-    let differences = differences(previous.map_or(&none, |previous| &previous.specs), &version.specs);
+    let outcome = rollouts.versions.get(&stamp.number);
+    let both = previous.and_then(|previous| rollouts.versions.get(&previous.stamp.number)).zip(outcome);
+    let data = both.map(|(before, after)| changed_data(snapshot, before, after)).unwrap_or_default();
+    let mut differences = differences(previous.map_or(&none, |previous| &previous.specs), &version.specs);
+    differences.extend(data.iter().map(|object| Difference {
+        kind: object.id.kind().as_str(),
+        name: object.spec.name.as_str(),
+        verb: "changed",
+        details: "data".to_owned(),
+    }));
     let (kind, restores, origin) = match stamp.kind {
         VersionKind::Deploy => ("deploy", None, String::new()),
         VersionKind::Rollback(number) => ("rollback", Some(number), format!("rollback to {number}: ")),
@@ -83,18 +126,24 @@ fn describe(stack: &str, version: &RecordedVersion, previous: Option<&RecordedVe
         summary: printable(&format!("{origin}{summary}")),
         previous: previous.map(|previous| previous.stamp.number),
         changes: differences.iter().map(line).collect(),
+        outcome: outcome.and_then(|outcome| outcome.state).map_or("", |state| state.as_str()).to_owned(),
+        cause: outcome
+            .and_then(|outcome| outcome.failures.first())
+            .map(|failure| printable(&failure.cause))
+            .unwrap_or_default(),
+        commit: printable(&stamp.commit),
     }
 }
 
 /// Replaces control characters, because anyone who deploys the stack can write to its record.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
 fn summarize(stack: &str, differences: &[Difference<'_>]) -> String {
     let prefix = format!("{stack}_");
     let words = |difference: &Difference<'_>| {
-        let kind = if difference.kind == "network" { "network " } else { "" };
+        let kind = if difference.kind == "service" { String::new() } else { format!("{} ", difference.kind) };
         format!("{kind}{} {}", difference.name.strip_prefix(&prefix).unwrap_or(difference.name), difference.verb)
     };
     let named = differences.iter().take(SUMMARY_OBJECTS_MAX).map(words).collect::<Vec<_>>().join(", ");

@@ -70,7 +70,7 @@ pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>
     // Subscribe before taking the snapshot, so that no task is missed in between.
     let changes = store.changes();
     let snapshot = api.read(request).await?;
-    let (source, tty) = find(&snapshot, log_target)?;
+    let (source, tty) = find(&snapshot, log_target, query.get("services"))?;
     let format = LogFormat { tty, timestamps: query.is_on("timestamps"), details: query.is_on("details") };
     let (out, body) = mpsc::channel::<Bytes>(BACKLOG);
     let is_filtered = filter.is_active();
@@ -90,17 +90,20 @@ pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>
     Ok(reply)
 }
 
-fn find(snapshot: &Snapshot, log_target: LogTarget<'_>) -> Result<(LogSource, bool), Failure> {
+/// `selected` limits a stack to some of its services, by their comma-separated names.
+fn find(snapshot: &Snapshot, log_target: LogTarget<'_>, selected: &str) -> Result<(LogSource, bool), Failure> {
     match log_target {
         LogTarget::Service(target) => {
             let service = lookup::service(snapshot, target)?;
             Ok((LogSource::Services(compact::set([service.id.clone()])), tty(&service.spec.task)?))
         }
         LogTarget::Stack(stack) => {
+            let selected = selected.split_terminator(',').collect_set();
             let services: BTreeSet<ServiceId> = snapshot
                 .services()
                 .filter(|service| service.spec.labels.get(STACK_LABEL).is_some_and(|name| name == stack))
                 .filter(|service| service.spec.task.container().is_some())
+                .filter(|service| selected.is_empty() || selected.contains(service.spec.name.as_str()))
                 .map(|service| service.id.clone())
                 .collect_set();
             if services.is_empty() {

@@ -61,9 +61,22 @@ fn to_response<'a>(
         let served = hosts.get_or_init(|| HttpsHosts::new(snapshot)).served_by(&scope);
         users.extend(served.map(|(_, service)| service.id.to_string()));
     }
-    let is_stack_record = data.is_some() && object.spec.name.as_str().starts_with(&deploy::record_name(""));
-    let data_version = if is_stack_record { object.data_version } else { 0 };
-    SecretOrConfig { certificate_for: users.into_iter().collect(), data_version, ..convert::dependency(object, data) }
+    if data.is_some() && object.spec.name.as_str().starts_with(control::STACK_RECORD_PREFIX) {
+        return record_response(object, snapshot);
+    }
+    SecretOrConfig { certificate_for: users.into_iter().collect(), ..convert::dependency(object, data) }
+}
+
+/// Converts the config that is the record of a stack. Clients take its time for that of the last deployment, so the
+/// leader's verdict does not count as an update.
+pub(crate) fn record_response(record: &Dependency, snapshot: &Snapshot) -> SecretOrConfig {
+    let payload = snapshot.payload(&record.payload_id());
+    let updated_at = convert::time(payload.map_or(record.meta.updated_at, |payload| payload.meta.created_at));
+    SecretOrConfig {
+        data_version: record.data_version,
+        updated_at,
+        ..convert::dependency(record, payload.map(|p| &p.data))
+    }
 }
 
 fn matches(object: &Dependency, filters: &Filters) -> bool {

@@ -1,6 +1,6 @@
 //! Changes to an existing service: a new spec, a rollback, or new registry credentials.
 
-use crate::handlers::services::{add_warnings, local_state_with, registry_auth};
+use crate::handlers::services::{add_warnings, data_warnings, local_state_with, registry_auth};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, handlers::digests, handlers::versions};
@@ -8,8 +8,8 @@ use control::change::image;
 use control::change::registry_auth::renew;
 use control::change::service::{self, AuthFrom, ServiceUpdate};
 use convert::lookup;
+use convert::registry_auth::keeps_registry;
 use docker_api::{Failure, ServiceUpdateResponse};
-use model::{Service, familiar_name};
 use store::Transaction;
 
 /// `POST /services/{id}/update`
@@ -50,7 +50,6 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
                 Some(auth) => Some(auth.clone()),
                 None => {
                     let from = auth_from(&request)?;
-                    // The credentials may be another user's, and a node sends them to the image's registry.
                     service::kept_auth(service, from)?
                         .filter(|_| api.grant().is_none() || keeps_registry(service, from, &sent))
                 }
@@ -75,10 +74,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let state = api.store()?.local();
     if let Ok(service) = lookup::service(&state, id) {
         add_warnings(api, &service.id, &mut warnings).await?;
-        if let Some(warning) = control::anonymous_volumes::warning(&state, service) {
-            warnings.get_or_insert_default().push(warning);
-        }
-        for warning in control::anonymous_volumes::bind_warnings(&before, service) {
+        for warning in data_warnings(&before, &state, service) {
             warnings.get_or_insert_default().push(warning);
         }
     }
@@ -105,21 +101,6 @@ pub(crate) async fn renew_registry_auth(api: &Api, request: Request, id: &str) -
     Ok(empty())
 }
 
-/// Returns true if the image in `sent` has the registry of the spec that supplies the credentials.
-fn keeps_registry(service: &Service, from: AuthFrom, sent: &docker_api::ServiceSpec) -> bool {
-    let source = service.previous_spec.as_ref().filter(|_| from == AuthFrom::PreviousSpec).unwrap_or(&service.spec);
-    let container = sent.task_template.container_spec.as_ref();
-    container.is_some_and(|container| registry(&container.image) == registry(source.task.image_reference()))
-}
-
-/// Returns the registry of an image, or `None` for Docker Hub.
-fn registry(image: &str) -> Option<String> {
-    let name = familiar_name(image);
-    let (first, _) = name.split_once('/')?;
-    let is_host = first == "localhost" || first.contains(|c: char| c == '.' || c == ':' || c.is_ascii_uppercase());
-    is_host.then(|| first.to_owned())
-}
-
 fn auth_from(request: &Request) -> Result<AuthFrom, Failure> {
     match request.query.get("registryAuthFrom") {
         "" | "spec" => Ok(AuthFrom::Spec),
@@ -127,34 +108,5 @@ fn auth_from(request: &Request) -> Result<AuthFrom, Failure> {
         other => Err(Failure::bad_request(format_args!(
             "unsupported registryAuthFrom value {other:?}: use spec or previous-spec"
         ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::sync::Arc;
-
-    #[test]
-    fn credentials_stay_with_their_registry() {
-        let spec = |image: &str| {
-            let mut spec = model::testing::service("web").spec;
-            Arc::make_mut(&mut spec.task).container_mut().unwrap().image = image.to_owned();
-            spec
-        };
-        let (current, previous_spec) = (spec("example.org/shop/web:1"), Some(spec("shop/web:1")));
-        let service = Service { spec: current, previous_spec, ..model::testing::service("web") };
-        for (image, from, expected) in [
-            ("example.org/shop/api:2", AuthFrom::Spec, true),
-            ("example.org:5000/shop/web:1", AuthFrom::Spec, false),
-            ("shop/web:2", AuthFrom::Spec, false),
-            ("docker.io/library/nginx", AuthFrom::PreviousSpec, true),
-            ("example.org/shop/web:1", AuthFrom::PreviousSpec, false),
-            ("localhost/web", AuthFrom::PreviousSpec, false),
-        ] {
-            let mut sent = docker_api::ServiceSpec::default();
-            sent.task_template.container_spec.get_or_insert_default().image = image.to_owned();
-            assert_eq!(keeps_registry(&service, from, &sent), expected, "{image}");
-        }
     }
 }

@@ -3,7 +3,6 @@
 use crate::transport::reply::{Reply, empty, json, json_bytes, json_with};
 use crate::transport::request::{ApiVersion, Request};
 use crate::{Api, handlers::digests, handlers::versions, state::json_cache};
-use base64::Engine as _;
 use control::change;
 use convert::lookup;
 use docker_api::{Failure, Filters, ServiceCreateResponse, ServiceStatus};
@@ -115,7 +114,13 @@ pub(crate) async fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Optio
     Ok(())
 }
 
-fn warnings_about(state: &Snapshot, id: &ServiceId) -> Vec<String> {
+/// Returns the warnings about the data that the update of a service leaves behind.
+pub(crate) fn data_warnings(before: &Snapshot, after: &Snapshot, service: &Service) -> Vec<String> {
+    let of_binds = control::anonymous_volumes::bind_warnings(before, service);
+    control::anonymous_volumes::warning(after, service).into_iter().chain(of_binds).collect()
+}
+
+pub(crate) fn warnings_about(state: &Snapshot, id: &ServiceId) -> Vec<String> {
     let mut found = control::routing::warnings(state, id);
     let stopped = state.service(id).filter(|service| service.is_stopped()).map(|service| &service.spec.name);
     found.extend(stopped.map(|name| {
@@ -187,23 +192,5 @@ fn has_no_pushed_images(state: &Snapshot) -> bool {
 /// Reads the registry credentials from the `X-Registry-Auth` header, a base64-encoded JSON object. Returns `None` if
 /// the header is missing or all values in the object are empty.
 pub(crate) fn registry_auth(request: &Request) -> Result<Option<RegistryAuth>, Failure> {
-    parse_registry_auth(request.header("x-registry-auth"))
-}
-
-/// Like [`registry_auth`], for the value of the header.
-pub(crate) fn parse_registry_auth(encoded: &str) -> Result<Option<RegistryAuth>, Failure> {
-    if encoded.is_empty() {
-        return Ok(None);
-    }
-    // Some clients pad the base64 text and others do not.
-    let unpadded = encoded.trim_end_matches('=');
-    let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD
-        .decode(unpadded)
-        .or_else(|_| base64::engine::general_purpose::STANDARD_NO_PAD.decode(unpadded));
-    let object = bytes.ok().and_then(|b| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&b).ok());
-    let Some(object) = object else {
-        return Err(Failure::bad_request("invalid X-Registry-Auth header: it is not the base64 form of a JSON object"));
-    };
-    let has_value = object.values().any(|v| !v.is_null() && v.as_str() != Some(""));
-    Ok(has_value.then(|| RegistryAuth(encoded.to_owned())))
+    convert::registry_auth::parse(request.header("x-registry-auth"))
 }

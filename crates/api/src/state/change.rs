@@ -12,16 +12,17 @@ use model::{AccessRole, Timestamp};
 use seams::Backoff;
 use std::future::ready;
 use std::time::Duration;
-use store::{Check, Conflict, Kind, ProposeError, Snapshot, Transaction};
+use store::{Check, Conflict, Kind, ProposeError, Snapshot, StoreClient, Transaction};
 
 /// The maximum number of attempts per change. Conflicts are normal, because users and the swarm write to the same
 /// objects. For example, the swarm records the progress of an update in the service.
 const MAX_ATTEMPTS: u32 = 8;
 /// The number of additional attempts after a change of the cluster object. Unrelated requests depend on that object,
 /// and every step of every stack copy changes it, so these conflicts come in bursts.
-const MAX_CLUSTER_RETRIES: u32 = 40;
+pub(crate) const MAX_CLUSTER_RETRIES: u32 = 40;
 /// The pause before each of those attempts. All pauses together take less than 17 seconds.
-const CLUSTER_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(500) };
+pub(crate) const CLUSTER_BACKOFF: Backoff =
+    Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(500) };
 
 /// A function that builds a transaction. It is a trait object, so that the loop is not compiled again for each route.
 type Build<'a, 'f> = dyn FnMut(Snapshot, Timestamp) -> BoxFuture<'f, Result<Transaction, ChangeError>> + Send + 'a;
@@ -84,20 +85,10 @@ impl Api {
             if control::outdated_state::blocks(&state, &tx) {
                 return Err(Failure::new(503, control::outdated_state::MESSAGE));
             }
-            let outcome = if tx.is_empty() {
-                Ok(())
-            } else {
-                let node = self.own_hostname();
-                let audit = self.audit_entries(&state, &tx, node.as_deref().unwrap_or_default());
-                let (by, by_user) = self.author(node);
-                drop(state);
-                store.propose(Transaction { by, by_user, audit, ..tx }).await.map(drop)
-            };
-            match outcome {
-                Ok(()) => {
-                    self.1.audit.lock().is_committed = true;
-                    return Ok(());
-                }
+            let audit = self.audit_entries(&state, &tx);
+            drop(state);
+            match self.propose(&*store, Transaction { audit, ..tx }).await {
+                Ok(()) => return Ok(()),
                 Err(ProposeError::Conflict(Conflict::Changed { id, .. }))
                     if id.kind() == Kind::Cluster && cluster_retries < MAX_CLUSTER_RETRIES =>
                 {
@@ -107,13 +98,34 @@ impl Api {
                 }
                 Err(ProposeError::Conflict(conflict))
                     if attempt < MAX_ATTEMPTS + cluster_retries && is_retryable(&conflict) => {}
-                Err(e) => {
-                    self.1.audit.lock().is_unknown = matches!(e, ProposeError::Unknown { .. });
-                    return Err(propose_failure(e));
-                }
+                Err(e) => return Err(propose_failure(e)),
             }
         }
         unreachable!("the last attempt returns")
+    }
+
+    /// Proposes an authorized transaction in the client's name, unless it is empty.
+    pub(crate) async fn propose(&self, store: &dyn StoreClient, tx: Transaction) -> Result<(), ProposeError> {
+        let (by, by_user) = self.author(self.own_hostname());
+        let outcome =
+            if tx.is_empty() { Ok(()) } else { store.propose(Transaction { by, by_user, ..tx }).await.map(drop) };
+        let mut audit = self.1.audit.lock();
+        audit.is_committed |= outcome.is_ok();
+        audit.is_unknown = matches!(outcome, Err(ProposeError::Unknown { .. }));
+        outcome
+    }
+
+    /// Returns true if the client's rights depend on the state. An administrator's grant may have been revoked since
+    /// this manager last heard from the leader.
+    fn depends_on_grant(&self, state: &Snapshot) -> bool {
+        let caller = self.caller();
+        caller.access != AccessLevel::Admin || caller.can_have_grant() && grants::find(state, &caller.name).is_some()
+    }
+
+    /// Returns the check that the client's grant is unchanged at the commit, if it needs one.
+    pub(crate) fn grant_check(&self, state: &Snapshot) -> Option<Check> {
+        let cluster = state.cluster().filter(|_| self.depends_on_grant(state))?;
+        Some(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version })
     }
 
     /// Checks a limited user's transaction against the grant in `state`. The transaction then commits only if the
@@ -125,12 +137,9 @@ impl Api {
         role: AccessRole,
     ) -> Result<Transaction, Refusal> {
         let mut tx = built.map_err(Refusal::Invalid)?;
-        // An administrator's grant may have been revoked since this manager last heard from the leader.
-        let caller = self.caller();
-        let has_grant = caller.can_have_grant() && grants::find(state, &caller.name).is_some();
-        if has_grant || caller.access != AccessLevel::Admin {
-            changes::authorize(caller, role, state, &tx).map_err(Refusal::Denied)?;
-            tx.checks.extend(state.cluster().map(|c| Check::Unchanged { id: (&c.id).into(), version: c.meta.version }));
+        if self.depends_on_grant(state) {
+            changes::authorize(self.caller(), role, state, &tx).map_err(Refusal::Denied)?;
+            tx.checks.extend(self.grant_check(state));
         }
         Ok(tx)
     }
@@ -167,7 +176,7 @@ impl Api {
     }
 
     /// Returns this node's hostname, if it is known yet.
-    pub(super) fn own_hostname(&self) -> Option<String> {
+    pub(crate) fn own_hostname(&self) -> Option<String> {
         let swarm = &self.deps().swarm;
         let described = || {
             let id = swarm.local().node_id?;
@@ -179,6 +188,6 @@ impl Api {
 }
 
 /// Returns whether a retry with a newer state could succeed. Retrying does not help when the store is full.
-fn is_retryable(conflict: &Conflict) -> bool {
+pub(crate) fn is_retryable(conflict: &Conflict) -> bool {
     !matches!(conflict, Conflict::Full { .. })
 }

@@ -43,6 +43,10 @@ impl Api {
         self.1.rights == Rights::Admin
     }
 
+    pub(crate) fn may_read_logs(&self) -> bool {
+        self.is_admin() || self.grant().is_some_and(|grant| grant.logs)
+    }
+
     /// Returns the client's grant if it limits the client to some stacks.
     pub(crate) fn grant(&self) -> Option<&Arc<Grant>> {
         if let Rights::Limited(grant) = &self.1.rights { Some(grant) } else { None }
@@ -91,18 +95,23 @@ impl Api {
     }
 
     /// Returns the audit entries that a transaction of this request carries.
-    pub(crate) fn audit_entries(&self, state: &Snapshot, tx: &Transaction, node: &str) -> Vec<PackedAuditEntry> {
-        if !features::audit::is_kept(state) || features::one_off::is_renewal(state, tx) {
+    pub(crate) fn audit_entries(&self, state: &Snapshot, tx: &Transaction) -> Vec<PackedAuditEntry> {
+        let action = self.1.audit.lock().action.clone();
+        self.audit_entries_as(&action, state, tx)
+    }
+
+    /// Like [`Api::audit_entries`], for a part of the request that has its own name.
+    pub(crate) fn audit_entries_as(&self, action: &str, state: &Snapshot, tx: &Transaction) -> Vec<PackedAuditEntry> {
+        if tx.is_empty() || !features::audit::is_kept(state) || features::one_off::is_renewal(state, tx) {
             return Vec::new();
         }
-        let request = self.1.audit.lock();
-        let mut subjects = features::audit::subjects(state, tx);
+        let (node, mut subjects) = (self.own_hostname().unwrap_or_default(), features::audit::subjects(state, tx));
         if subjects.is_empty() {
-            subjects.push(request.subject.clone());
+            subjects.push(self.1.audit.lock().subject.clone());
         }
         subjects
             .into_iter()
-            .map(|subject| audit::entry(self.caller(), node.to_owned(), &request.action, subject, tx.at).pack())
+            .map(|subject| audit::entry(self.caller(), node.clone(), action, subject, tx.at).pack())
             .collect()
     }
 

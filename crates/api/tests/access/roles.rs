@@ -13,7 +13,7 @@ const VIEW: &str = "
         /swarmlite/stats/history /swarmlite/routes /swarmlite/volumes /swarmlite/volumes/X /swarmlite/volume-operations
         /swarmlite/volume-operations/X /swarmlite/images /swarmlite/images/multi-platform /swarmlite/services/X/why
         /swarmlite/services/X/way /swarmlite/services/X/canary /swarmlite/tasks/X/why
-        /swarmlite/stack-copies /swarmlite/stack-copies/X
+        /swarmlite/stack-copies /swarmlite/stack-copies/X /swarmlite/status /swarmlite/stacks/X/deployment
     HEAD /_ping";
 /// A read-only credential without a grant also reads these.
 const VIEWER: &str = "
@@ -21,7 +21,7 @@ const VIEWER: &str = "
         /containers/X/stats /images/json /images/X/json /images/X/history /volumes /volumes/X /plugins /plugins/X/json
         /system/df /swarmlite/routes/dns";
 const PLAN: &str = "
-    GET /configs /configs/X /distribution/X/json /swarmlite/stacks/X/history
+    GET /configs /configs/X /distribution/X/json /swarmlite/stacks/X/history /swarmlite/stacks/X/state
     POST /swarmlite/validate /swarmlite/plan /swarmlite/stacks/X/deploy /swarmlite/stacks/X/rollback
          /swarmlite/images/known-layers /swarmlite/images/resolve";
 /// The changes for which `plan` may request a dry run.
@@ -31,7 +31,7 @@ const PLANNABLE: &str = "
          /swarmlite/services/X/stop /swarmlite/services/X/start /swarmlite/stacks/X/stop /swarmlite/stacks/X/start
     DELETE /services/X /secrets/X /configs/X";
 const DEPLOY: &str = "
-    POST /networks/create /swarmlite/images /swarmlite/images/missing-chunks
+    POST /networks/create /swarmlite/images /swarmlite/images/missing-chunks /swarmlite/commit
     POST /swarmlite/stack-copies/X/prepare /swarmlite/stack-copies/X/start
     DELETE /swarmlite/stack-copies/X
     PUT /swarmlite/images/chunks/X

@@ -1,6 +1,6 @@
 //! Tests that a command with several steps learns of a denied or impossible one before it changes anything.
 
-use super::{OTHER, Team, assert_names, bind_mount, compose, merged, object, text};
+use super::{OTHER, Team, assert_names, bind_mount, compose, merged, object, service, text};
 use serde_json::json;
 
 // Promise: access-roles
@@ -64,5 +64,19 @@ async fn deployment_whose_record_would_be_denied_creates_nothing() {
     let response = team.user("ci").post("/swarmlite/stacks/shop/deploy", &request).await.ok(200).json();
     let error = response["Error"].as_str().unwrap_or_default();
     assert!(error.contains("bind mount") && error.ends_with("Nothing was changed."), "{response}");
+    assert!(team.objects() == before);
+}
+
+#[tokio::test]
+async fn commit_with_one_denied_step_changes_nothing() {
+    let (team, ..) = Team::with_stacks().await;
+    let (ci, before) = (team.user("ci"), team.objects());
+    let changes = json!({"Services": [service("shop_a", json!({})), service("shop_b", bind_mount())]});
+    let response = ci.post("/swarmlite/commit", &changes).await.ok(200).json();
+    assert!(response["Errors"][0]["Message"].as_str().unwrap().contains("bind mount"), "{response}");
+    ci.post("/swarmlite/commit", &json!({"Deployment": {"Stack": OTHER}})).await.ok(403);
+    ci.post("/swarmlite/commit", &json!({"RemovedServices": [format!("{OTHER}_web")]})).await.ok(200);
+    let outdated = json!({"RemovedServices": ["shop_web"], "Deployment": {"Stack": "shop", "Revision": "1.1"}});
+    assert_eq!(ci.post("/swarmlite/commit", &outdated).await.ok(200).json()["Outdated"], true);
     assert!(team.objects() == before);
 }

@@ -24,6 +24,15 @@ const fn example(command: &'static str, purpose: &'static str, arguments: &'stat
 
 /// All examples. A command shows its examples in this order.
 pub(super) const EXAMPLES: &[Example] = &[
+    example("deploy", "Build and deploy the project in this directory", ""),
+    example(
+        "deploy",
+        "Deploy it as the stack staging, with an override file",
+        "-c compose.yaml -c staging.yaml staging",
+    ),
+    example("status", "Check the stack shop from any directory", "shop"),
+    example("logs", "Follow the logs of two services", "--follow --tail 20 web worker"),
+    example("rollback", "Return to the previous good version; repeat it to go further back", ""),
     example("dev up", "Start three managers and two workers on this host", ""),
     example("dev up", "Try Swarmlite without Docker, with simulated containers", "--engine embedded"),
     example("dev kill", "Test failover by simulating a power failure of the leader", "leader --containers"),

@@ -8,26 +8,17 @@ use crate::grant::is_limited;
 use crate::record::DeploymentRecord;
 use crate::{plan, validate};
 use docker_api::client::ClientError;
-use docker_api::{ServiceSpec, ValidateRequest, ValidationError};
+use docker_api::{ServiceSpec, StackChanges, ValidationError};
 use stack::Stack;
 
 impl Deployment<'_> {
-    /// Fails if the swarm would reject one of the steps. Returns the changes that it checked.
-    pub(super) async fn validate(
-        &self,
-        stack: &Stack,
-        steps: &DeploySteps<'_>,
-    ) -> Result<ValidateRequest, CommandError> {
+    /// Returns the changes that the steps make, in the form that every release since 0.2.0 validates.
+    pub(super) fn changes(&self, stack: &Stack, steps: &DeploySteps<'_>) -> StackChanges {
         let is_unchanged =
             |spec: &ServiceSpec| self.existing.get(&spec.name).is_some_and(|s| is_equivalent(&s.spec, spec));
         let changed = steps.order.iter().map(|at| &steps.resolved[*at].spec).filter(|spec| !is_unchanged(spec));
-        let new = new_objects(&steps.new_networks, &steps.files);
-        let exists = |kind: &str, name: &str| match kind {
-            "service" => self.existing.contains_key(name),
-            ValidationError::STACK_COPY => !self.existing.is_empty(),
-            _ => !new.contains(&(kind, name)),
-        };
-        let changes = ValidateRequest {
+        let exists = self.existence(steps);
+        StackChanges {
             networks: steps.new_networks.iter().map(|network| (*network).clone()).collect(),
             secrets: validate::secrets_to_check(stack, |name| exists("secret", name)),
             configs: stack.configs.clone(),
@@ -37,11 +28,29 @@ impl Deployment<'_> {
             copy_name: self.copy.as_ref().map(|_| self.stack.to_owned()).unwrap_or_default(),
             copy: self.copy.as_ref().map(|copy| copy.request.clone()),
             images: validate::built_images(stack),
-            ..ValidateRequest::default()
-        };
-        validate::against_swarm(self.ctx, stack, changes.clone(), exists).await?;
-        self.check_grant(steps).await?;
-        Ok(changes)
+            ..StackChanges::default()
+        }
+    }
+
+    /// Returns a function that tells whether an object of a kind and name exists already.
+    pub(super) fn existence(&self, steps: &DeploySteps<'_>) -> impl Fn(&str, &str) -> bool {
+        let new = new_objects(&steps.new_networks, &steps.files);
+        move |kind, name| match kind {
+            "service" => self.existing.contains_key(name),
+            ValidationError::STACK_COPY => !self.existing.is_empty(),
+            _ => !new.contains(&(kind, name)),
+        }
+    }
+
+    /// Fails if the swarm would reject one of the changes.
+    pub(super) async fn validate(
+        &self,
+        stack: &Stack,
+        steps: &DeploySteps<'_>,
+        changes: &StackChanges,
+    ) -> Result<(), CommandError> {
+        validate::against_swarm(self.ctx, stack, changes.clone(), self.existence(steps)).await?;
+        if changes.deployment.is_some() { Ok(()) } else { self.check_grant(steps).await }
     }
 
     /// Fails if a grant denies a step that the validation of the changes leaves out, because it concerns services that
@@ -68,7 +77,7 @@ impl Deployment<'_> {
         }
         let mut record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
         let live = LiveStack::read(self.ctx, &self.existing).await?;
-        if self.is_rollback() || !self.add_deployment(&mut record, &live, "", &steps.deployed) {
+        if self.is_rollback() || self.add_version(&mut record, &live, "", &steps.deployed).is_some() {
             return Ok(());
         }
         unless_denied(format!("record stack {}", self.stack), record.check_write(self.ctx, self.stack).await)

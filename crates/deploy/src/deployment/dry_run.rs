@@ -1,4 +1,4 @@
-//! `stack deploy --plan`, which merges the dry runs of a deployment's steps into one plan.
+//! The plan of a deployment that is applied in sequence, which merges the dry runs of its steps.
 
 use super::{DeploySteps, Deployment, ResolvedService, is_equivalent, names, new_objects, ports, remove_references};
 use crate::error::CommandError;
@@ -6,19 +6,18 @@ use crate::report::merge;
 use crate::update::ServiceUpdate;
 use crate::{plan, references, secrets};
 use convert::validate::summarize_service;
-use docker_api::{DryRunReport, ValidateRequest};
+use docker_api::{DryRunReport, StackChanges};
 use stack::{DEPENDS_ON_LABEL, Stack};
-use std::collections::BTreeSet;
 
 impl Deployment<'_> {
     /// Returns the plan for a deployment.
-    pub(super) async fn plan(
+    pub(super) async fn plan_steps(
         &self,
         stack: &Stack,
         steps: DeploySteps<'_>,
-        changes: &ValidateRequest,
+        changes: &StackChanges,
     ) -> Result<DryRunReport, CommandError> {
-        let (mut merged, mut notes) = (DryRunReport::default(), Vec::new());
+        let mut merged = DryRunReport::default();
         let mut needs_new_record = false;
         if let Some(copy) = &self.copy {
             needs_new_record = copy.needs_new_record(self.ctx).await?;
@@ -31,23 +30,14 @@ impl Deployment<'_> {
                 merged.objects.push(format!("{kind} {}: new", object.name));
                 continue;
             };
-            // Without data, the dry run compares only the labels.
-            if kind == "secret" && stack.secret_commands.contains_key(&object.name) {
-                notes.push(format!(
-                    "secret {} was not compared, because its command did not run: add --run-secret-commands if you \
-                     trust the Compose file",
-                    object.name
-                ));
-            }
             let (path, version) = (format!("/{kind}s/{}/update", existing.id), existing.version.index.to_string());
             merge(&mut merged, plan::request(self.ctx, &path, &[("version", version)], object, &[]).await?);
         }
-        let mut changed = BTreeSet::new();
         // A service may take over another service's published port, but only if this deployment updates or removes that
         // other service.
         let affected = &names(stack.services.iter().map(|service| &service.spec)) | &self.to_remove;
         let holders = ports::PortHolders::of(self.existing.values().filter(|s| affected.contains(&s.spec.name)));
-        for (service, ResolvedService { mut spec, auth, warning, .. }) in stack.services.iter().zip(steps.resolved) {
+        for (service, ResolvedService { mut spec, auth, .. }) in stack.services.iter().zip(steps.resolved) {
             // A dry run cannot refer to networks, secrets or configs that do not exist yet. Removing these references
             // does not affect placement.
             if remove_references(&mut spec.task_template, &new) {
@@ -65,10 +55,6 @@ impl Deployment<'_> {
             if service.depends_on.keys().any(|name| !self.existing.contains_key(name)) {
                 spec.labels.remove(DEPENDS_ON_LABEL);
             }
-            if let Some(first) = service.depends_on.keys().find(|name| changed.contains(*name)) {
-                notes.push(format!("service {} waits for its dependency {first}", spec.name));
-            }
-            warning.iter().for_each(|warning| self.ctx.warn(warning));
             let conflicting = holders.in_conflict_with(&spec);
             ports::unpin_released_ports(&mut spec, conflicting.into_iter());
             let dry_run = match self.existing.get(&spec.name) {
@@ -94,15 +80,12 @@ impl Deployment<'_> {
                         .await?
                 }
             };
-            changed.insert(service.spec.name.clone());
             merge(&mut merged, dry_run);
         }
         for service in self.services_to_remove() {
             merge(&mut merged, plan::request_delete(self.ctx, &format!("/services/{}", service.id), &[]).await?);
         }
         merged.changes |= !merged.objects.is_empty();
-        let mut report = plan::combine(self.ctx, [merged], changes).await?;
-        report.notes.extend(notes);
-        Ok(report)
+        plan::combine(self.ctx, [merged], changes).await
     }
 }

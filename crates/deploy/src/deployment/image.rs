@@ -1,60 +1,193 @@
-//! Images in `stack deploy`: pins tags to digests, renews registry credentials, and detects local rebuilds.
+//! Images in a deployment: resolves each tag once, chooses the logins to send, and detects local rebuilds.
 
 use super::{Deployment, ResolveImage};
 use crate::error::CommandError;
 use crate::{grant, plan, resolve};
-use docker_api::client::{ClientError, filters_query};
-use docker_api::{Service, ServiceSpec};
+use compact::Collect;
+use docker_api::client::{ClientError, decode, filters_query};
+use docker_api::{ImageLookup, ImageLookupRequest, ResolvedImage, Secret, Service, ServiceSpec};
+use logins::{is_login, registry_of};
+use model::familiar_name;
 use serde_json::Value;
-use stack::IMAGE_LABEL;
+use stack::{IMAGE_LABEL, Stack};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+const LOOKUP_PATH: &str = "/swarmlite/images/resolve";
+/// The number of images in one request.
+const LOOKUP_BATCH: usize = 200;
 /// How long the manager's engine may take to tell whether an image was rebuilt.
 const REBUILD_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What a deployment knows about its images, by their familiar names. It does not change if the deployment starts over.
+#[derive(Default)]
+pub(super) struct KnownImages {
+    found: BTreeMap<String, ResolvedImage>,
+    /// The `X-Registry-Auth` values that the services receive.
+    logins: BTreeMap<String, String>,
+}
+
+pub(super) fn image_of(spec: &ServiceSpec) -> &str {
+    spec.task_template.container_spec.as_ref().map_or("", |container| &container.image)
+}
+
+impl KnownImages {
+    /// Returns the headers with the login for an image.
+    pub(super) fn auth(&self, image: &str) -> Vec<(&'static str, String)> {
+        Vec::from_iter(self.logins.get(&familiar_name(image)).map(|login| ("X-Registry-Auth", login.clone())))
+    }
+}
+
 impl Deployment<'_> {
-    /// Pins a service's image according to `--resolve-image`, and returns any warning.
-    pub(super) async fn pin(
-        &self,
-        spec: &mut ServiceSpec,
-        image: &str,
-        auth: &[(&'static str, String)],
-    ) -> Option<String> {
+    /// Looks up the stack's images, and fails if the services cannot all get the release.
+    pub(super) async fn look_up_images(&mut self, stack: &Stack) -> Result<(), CommandError> {
+        let specs = || stack.services.iter().map(|service| &service.spec);
+        for name in specs().map(|spec| familiar_name(image_of(spec))).collect_set() {
+            if let Some(images) = self.images.filter(|_| self.options.sends_logins == Some(true)) {
+                self.known.logins.insert(name.clone(), images.registry_auth(&name).await?);
+            }
+        }
+        let built = stack.services.iter().filter(|s| s.build.is_some()).map(|s| image_of(&s.spec)).collect_set();
+        let wanted = specs().filter(|spec| !built.contains(image_of(spec)) && self.needs_lookup(spec));
+        let mut names = wanted.map(|spec| familiar_name(image_of(spec))).collect_set();
+        names.retain(|name| !self.known.found.contains_key(name));
+        let with_login = |name: String| ImageLookup {
+            auth: Secret(self.known.logins.get(&name).cloned().unwrap_or_default()),
+            name,
+        };
+        let found = self.look_up(names.into_iter().map(with_login).collect()).await?;
+        let private = Vec::from_iter(found.iter().filter(|image| image.needs_login).map(|image| image.name.clone()));
+        self.known.found.extend(found.into_iter().map(|image| (image.name.clone(), image)));
+        self.try_logins(private).await?;
+        self.check_release()
+    }
+
+    fn needs_lookup(&self, spec: &ServiceSpec) -> bool {
+        let image = image_of(spec);
+        if !image.contains('@') {
+            return self.should_resolve(spec, image);
+        }
+        // A digest needs no resolution, but its image may be gone or private.
+        let is_new = self.existing.get(&spec.name).is_none_or(|old| image_of(&old.spec) != familiar_name(image));
+        let may_need_login = self.options.sends_logins.is_none() && self.options.resolve_image != ResolveImage::Never;
+        may_need_login || is_new && self.is_rollback() && self.ctx.state().is_some()
+    }
+
+    async fn look_up(&self, images: Vec<ImageLookup>) -> Result<Vec<ResolvedImage>, CommandError> {
+        let mut found = Vec::new();
+        if self.ctx.state().is_none() {
+            for ImageLookup { name, auth } in images {
+                let auth = Vec::from_iter((!auth.0.is_empty()).then_some(("X-Registry-Auth", auth.0)));
+                found.push(resolve::look_up(self.ctx, &self.registry_timeouts, &auth, &name).await);
+            }
+            return Ok(found);
+        }
+        for batch in images.chunks(LOOKUP_BATCH) {
+            let request = ImageLookupRequest { stack: self.stack.to_owned(), images: batch.to_vec() };
+            let response = self.ctx.client().post(LOOKUP_PATH, &[], &request).await?;
+            found.extend(decode::<Vec<ResolvedImage>>(&format!("POST {LOOKUP_PATH}"), &response)?);
+        }
+        Ok(found)
+    }
+
+    /// Tries the user's logins for images that the nodes cannot pull without one, and keeps those that work.
+    async fn try_logins(&mut self, private: Vec<String>) -> Result<(), CommandError> {
+        let Some(images) = self.images.filter(|_| self.options.sends_logins.is_none()) else { return Ok(()) };
+        let mut lookups = Vec::new();
+        for name in private {
+            match images.registry_auth(&name).await {
+                Ok(login) if is_login(&login) => lookups.push(ImageLookup { name, auth: Secret(login) }),
+                Ok(_) => {}
+                Err(error) => self.ctx.warn(&format!("Note: cannot read your login for image {name}: {error}")),
+            }
+        }
+        for (found, ImageLookup { name, auth }) in self.look_up(lookups.clone()).await?.into_iter().zip(lookups) {
+            let registry = registry_of(&name);
+            if found.is_login_accepted {
+                self.ctx
+                    .warn(&format!("Sending your login for {registry} to the swarm, because image {name} needs it"));
+                self.known.logins.insert(name.clone(), auth.0);
+                self.known.found.insert(name, found);
+            } else {
+                self.ctx.warn(&format!("Note: the swarm tried your login for {registry}, which gives no access to {name}, and did not store it"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a service that runs a digest of this tag, with that digest.
+    fn pinned(&self, tag: &str) -> Option<(&ServiceSpec, &str)> {
+        self.existing
+            .values()
+            .find_map(|old| Some((&old.spec, image_of(&old.spec).strip_prefix(tag)?.strip_prefix('@')?)))
+    }
+
+    /// Fails if an image is gone, or if a service would stay on an old digest although its tag may have moved.
+    fn check_release(&self) -> Result<(), CommandError> {
+        let all = || self.known.found.values();
+        if let Some((number, gone)) = self.restores.zip(all().find(|image| image.is_gone)) {
+            return Err(CommandError::text(format!(
+                "cannot roll back stack {} to version {number}: its image {} no longer exists, neither on a manager nor \
+                 in a registry; deploy the files of that version instead\nNothing was changed.",
+                self.stack, gone.name
+            )));
+        }
+        let deployed = || all().filter_map(|image| Some((image, self.pinned(&image.name)?.1)));
+        let moved = deployed().filter(|(image, digest)| !image.digest.is_empty() && image.digest != *digest);
+        let moved = moved.map(|(image, _)| registry_of(&image.name)).collect_set();
+        let is_fatal =
+            |image: &ResolvedImage| self.options.has_safe_defaults || moved.contains(&registry_of(&image.name));
+        let Some((image, _)) = deployed().find(|(image, _)| image.digest.is_empty() && is_fatal(image)) else {
+            return Ok(());
+        };
+        let remedy = if image.is_denied { "Run `docker login`" } else { "Try again later" };
+        Err(CommandError::text(format!(
+            "cannot tell whether image {} has a new version: {}\n{remedy}, or keep the running version of each tag with \
+             `--resolve-image changed`.\nNothing was changed.",
+            image.name, image.error
+        )))
+    }
+
+    /// Returns the service as it runs, if its file named the same image.
+    fn with_same_image(&self, spec: &ServiceSpec, image: &str) -> Option<&ServiceSpec> {
         let existing = self.existing.get(&spec.name).map(|existing| &existing.spec);
         let same = existing.filter(|existing| existing.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));
         // `service update --image` does not change the label, and a rollback must replace such an image.
-        let has_tag = |existing: &&ServiceSpec| {
-            let container = existing.task_template.container_spec.as_ref();
-            container.is_some_and(|container| container.image.split('@').next() == Some(image))
-        };
-        let same = same.filter(|existing| !self.is_rollback() || has_tag(existing));
-        let should_resolve = match self.options.resolve_image {
+        same.filter(|existing| !self.is_rollback() || image_of(existing).split('@').next() == Some(image))
+    }
+
+    fn should_resolve(&self, spec: &ServiceSpec, image: &str) -> bool {
+        match self.options.resolve_image {
             ResolveImage::Always => true,
-            ResolveImage::Changed => same.is_none(),
+            ResolveImage::Changed => self.with_same_image(spec, image).is_none(),
             ResolveImage::Never => false,
-        };
-        if !should_resolve {
-            if let Some(existing) = same {
-                resolve::keep_image(spec, existing);
-            }
+        }
+    }
+
+    /// Pins a service's image according to `--resolve-image`, and returns any warning.
+    pub(super) fn pin(&self, spec: &mut ServiceSpec, image: &str, auth: &[(&'static str, String)]) -> Option<String> {
+        let same = self.with_same_image(spec, image);
+        if !self.should_resolve(spec, image) {
+            resolve::keep_image(spec, same?);
             return None;
         }
+        let found = self.known.found.get(&familiar_name(image))?;
         let platforms = spec.task_template.placement.as_ref().map(|at| at.platforms.clone()).unwrap_or_default();
-        let pinned = resolve::pin_image(self.ctx, &self.registry_timeouts, auth, spec).await;
+        let pinned = resolve::pin_to(found, spec);
         if !platforms.is_empty() {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
-        let unpinned = pinned.err()?;
-        if let Some(kept) = same.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {
-            return Some(kept);
+        let (unpinned, ResolvedImage { name, error, .. }) = (pinned.err()?, found);
+        if self.options.has_safe_defaults {
+            return Some(format!("Note: image {name} is not pinned to a digest, so each node uses its own: {error}"));
+        }
+        let running = same.or(self.pinned(name).map(|(spec, _)| spec));
+        if let Some(kept) = running.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {
+            return Some(format!("{kept} ({error})"));
         }
         let retry = if auth.is_empty() { "deploy with --with-registry-auth" } else { "deploy again" };
-        Some(match unpinned.is_unauthorized {
-            true => {
-                format!("{unpinned}The registry denied access: for a private image, run `docker login` and {retry}.\n")
-            }
-            false => unpinned.to_string(),
-        })
+        let advice = format!("The registry denied access: for a private image, run `docker login` and {retry}.\n");
+        Some(format!("{unpinned}Reason: {error}\n{}", if unpinned.is_unauthorized { &advice } else { "" }))
     }
 
     /// Sends the credentials of `--with-registry-auth` to a service that needs no update. With `--plan`, only
@@ -90,10 +223,7 @@ impl Deployment<'_> {
             }
             result => return result,
         };
-        self.ctx.warn(&format!(
-            "service {name} keeps its old registry credentials: {reason}; to replace them anyway, run `swarmlite \
-             service update --with-registry-auth {name}`"
-        ));
+        self.ctx.warn(&convert::registry_auth::kept_warning(name, &reason));
         Ok(Vec::new())
     }
 
@@ -115,8 +245,11 @@ impl Deployment<'_> {
         if self.has_engine_timed_out.get() || grant::is_limited(self.ctx).await {
             return None;
         }
-        let checked = tokio::time::timeout(REBUILD_CHECK_TIMEOUT, self.runs_earlier_build(existing, image)).await;
-        checked.unwrap_or_else(|_| {
+        let checked = match self.known.found.get(image).filter(|_| self.ctx.state().is_some()) {
+            Some(found) => (!found.is_rebuild_unknown).then(|| Some(found.rebuilt_for.contains(&existing.id))),
+            None => tokio::time::timeout(REBUILD_CHECK_TIMEOUT, self.runs_earlier_build(existing, image)).await.ok(),
+        };
+        checked.unwrap_or_else(|| {
             self.has_engine_timed_out.set(true);
             self.ctx.warn(&format!(
                 "Note: cannot check whether images were rebuilt on the manager, because its container engine did not \
@@ -133,12 +266,6 @@ impl Deployment<'_> {
             self.ctx.client().get(&format!("/images/{image}/json"), &[("manifests", "1".into())]).await.ok()?;
         let filter = filters_query(&[("label".into(), format!("com.docker.swarm.service.id={}", existing.id))]);
         let running: Vec<Value> = self.ctx.client().get("/containers/json", &filter).await.ok()?;
-        let Some(older) = running.iter().find(|container| container["ImageID"] != current["Id"]) else {
-            return Some(false);
-        };
-        // Compare manifests too. With the containerd image store, even a fully cached build gets a new image ID, but
-        // the manifest for its platform stays the same.
-        let manifest = &older["ImageManifestDescriptor"]["digest"];
-        Some(!current["Manifests"].as_array().is_some_and(|all| all.iter().any(|entry| entry["ID"] == *manifest)))
+        Some(docker_api::is_earlier_build(&current, &running))
     }
 }

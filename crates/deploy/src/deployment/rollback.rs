@@ -7,37 +7,39 @@ use crate::copy::{CopyDeployment, CopyFlags};
 use crate::drift::LiveStack;
 use crate::error::CommandError;
 use crate::grant::{hidden_object_advice, user_name};
-use crate::lookup::find_secret_or_config;
-use crate::record::{RecordedVersion, VersionKind};
+use crate::lookup::{find_secret_or_config, stack_services};
+use crate::record::{RecordedVersion, VersionKind, VersionStamp};
+use crate::session::StackSession;
 use compact::Collect;
+use docker_api::Network;
 use docker_api::client::{ClientError, escape};
-use docker_api::{Network, StackRollbackRequest};
 use futures::future::LocalBoxFuture;
 use std::collections::BTreeSet;
 
-/// Redeploys a recorded version, by default the previous one.
+/// Redeploys a recorded version. The default is the previous one, or with safe defaults the previous good one.
 ///
 /// # Errors
 /// Fails if the version is not recorded, if it needs an object that was removed, if other clients changed the stack, or
 /// if a step fails.
 pub fn rollback<'a>(
-    ctx: &'a dyn Context,
-    stack: &'a str,
-    request: &'a StackRollbackRequest,
+    session: &'a StackSession<'a>,
+    version: Option<u64>,
+    options: Options,
 ) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
     Box::pin(async move {
-        let record = DeploymentRecord::read(ctx, stack).await?.unwrap_or_default();
-        let at = position(stack, &record.versions, request.version)?;
-        let target = &record.versions[at];
-        let options = Options { plan: request.plan, prune: false, resolve_image: ResolveImage::Never };
-        let new = Deployment::new(ctx, stack, options).await?;
-        LiveStack::read(ctx, &new.existing).await?.check_rollback(ctx, stack, &record, target, request.force)?;
-        check_references(ctx, stack, target).await?;
-        let mut to_remove = &added_later(&record.versions[..=at]) - &names(&target.specs.services);
-        to_remove.retain(|name| new.existing.contains_key(name));
+        let record = DeploymentRecord::read(session, session.stack).await?.unwrap_or_default();
+        let number = match version {
+            Some(number) => number,
+            None => default_target(session, &record, &options).await?,
+        };
+        let target = &record.versions[position(session.stack, &record.versions, number)?];
+        if options.has_safe_defaults {
+            session.step(&format!("Restoring version {number}"))?;
+        }
+        let options = Options { resolve_image: ResolveImage::Never, commit: target.stamp.commit.clone(), ..options };
         // The recorded services of a copy are already isolated.
-        let copy = CopyDeployment::find(ctx, stack, &CopyFlags::default()).await?;
-        Deployment { to_remove, restores: Some(target.stamp.number), copy, ..new }
+        let copy = CopyDeployment::find(session, session.stack, &CopyFlags::default()).await?;
+        Deployment { restores: Some(number), copy, ..Deployment::new(session, options) }
             .run(target.specs.clone().into())
             .await
     })
@@ -50,20 +52,46 @@ fn added_later(versions: &[RecordedVersion]) -> BTreeSet<String> {
     steps.flat_map(|pair| &names(&pair[0].specs.services) - &names(&pair[1].specs.services)).collect_set()
 }
 
-/// Returns the index of the version `number`, or else of the previous version.
-fn position(stack: &str, versions: &[RecordedVersion], number: Option<u64>) -> Result<usize, CommandError> {
-    match number {
-        Some(number) => versions.iter().position(|version| version.stamp.number == number).ok_or_else(|| {
-            CommandError::text(format!(
-                "version {number} of stack {stack} is not recorded: run `swarmlite stack history {stack}` to list the \
-                 versions, or deploy the earlier Compose file"
-            ))
-        }),
-        None if versions.len() > 1 => Ok(1),
-        None => Err(CommandError::text(format!(
-            "no previous deployment of stack {stack} is recorded: `swarmlite stack deploy` has not updated the stack, or could not record the update; deploy the earlier Compose file instead"
-        ))),
-    }
+/// Returns the index of the version `number`.
+fn position(stack: &str, versions: &[RecordedVersion], number: u64) -> Result<usize, CommandError> {
+    versions.iter().position(|version| version.stamp.number == number).ok_or_else(|| {
+        CommandError::text(format!(
+            "version {number} of stack {stack} is not recorded: run `swarmlite stack history {stack}` to list the \
+             versions, or deploy the earlier Compose file"
+        ))
+    })
+}
+
+async fn default_target(
+    session: &StackSession<'_>,
+    record: &DeploymentRecord,
+    options: &Options,
+) -> Result<u64, CommandError> {
+    let stack = session.stack;
+    // `stack rollback` undoes the last deployment, which the leader may have done already.
+    let previous = record.effective().find(|version| version.stamp.number < record.versions[0].stamp.number);
+    let target = if options.has_safe_defaults {
+        let services =
+            stack_services(session, stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
+        if services.is_empty() && record.versions.is_empty() {
+            return Err(CommandError::text(format!("stack {stack} is not deployed: see `swarmlite stack ls`")));
+        }
+        // Changes by another client are newer than any recorded version.
+        let is_changed = !LiveStack::read(session, &services).await?.changed(record).is_empty();
+        if is_changed { record.good().next() } else { record.previous_good() }
+    } else {
+        previous
+    };
+    target.map(|version| version.stamp.number).ok_or_else(|| match options.has_safe_defaults {
+        true => CommandError::text(format!(
+            "stack {stack} has no earlier good version: run `swarmlite stack history {stack}` to list the versions, and \
+             choose one with --to"
+        )),
+        false => CommandError::text(format!(
+            "no previous deployment of stack {stack} is recorded: `swarmlite stack deploy` has not updated the stack, or \
+             could not record the update; deploy the earlier Compose file instead"
+        )),
+    })
 }
 
 /// Fails if a version uses a secret, config or external network that no longer exists. The record cannot restore those.
@@ -112,34 +140,59 @@ impl Deployment<'_> {
         self.restores.is_some()
     }
 
-    /// Records a deployment.
-    pub(super) async fn record_deployment(&self, now: DeployedSpecs) -> Result<(), CommandError> {
-        let user = user_name(self.ctx).await;
-        let live = LiveStack::read(self.ctx, &self.existing).await?;
-        self.update_record(|record| self.add_deployment(record, &live, &user, &now)).await
+    /// Fails unless the stack can return to the version `number`. Returns the services that the rollback removes.
+    pub(super) async fn check_rollback(&self, number: u64) -> Result<BTreeSet<String>, CommandError> {
+        let (ctx, stack) = (self.ctx, self.stack);
+        let record = DeploymentRecord::read(ctx, stack).await?.unwrap_or_default();
+        let at = position(stack, &record.versions, number)?;
+        let target = &record.versions[at];
+        LiveStack::read(ctx, &self.existing).await?.check_rollback(ctx, stack, &record, target, self.options.force)?;
+        check_references(ctx, stack, target).await?;
+        let mut to_remove = &added_later(&record.versions[..=at]) - &names(&target.specs.services);
+        to_remove.retain(|name| self.existing.contains_key(name));
+        Ok(to_remove)
     }
 
-    /// Adds a deployment to the record, after the state that it replaces if the record lacks that. A repeated
-    /// deployment is added only if it undoes the change of another client. Returns whether the record changed.
-    pub(super) fn add_deployment(
+    /// Records a deployment or a rollback with a request of its own.
+    pub(super) async fn record_version(&self, now: &DeployedSpecs) -> Result<(), CommandError> {
+        let user = user_name(self.ctx).await;
+        let live = LiveStack::read(self.ctx, &self.existing).await?;
+        self.update_record(|record| self.add_version(record, &live, &user, now).is_none()).await
+    }
+
+    /// Adds a version to the record, after the state that a deployment replaces if the record lacks that. Returns the
+    /// number of the current version if the new one only repeats it, and undoes no change of another client.
+    pub(super) fn add_version(
         &self,
         record: &mut DeploymentRecord,
         live: &LiveStack,
         user: &str,
         now: &DeployedSpecs,
-    ) -> bool {
-        if let Some(last) = record.now() {
-            let changed = live.changed(record);
-            if last == now && !now.services.iter().any(|spec| changed.contains(spec.name.as_str())) {
-                return false;
+    ) -> Option<u64> {
+        let kind = self.restores.map_or(VersionKind::Deploy, VersionKind::Rollback);
+        let is_repeat = |current: &&RecordedVersion| match self.restores {
+            // The next `swarmlite rollback` starts from this one's target, even if only a secret differs.
+            Some(number) => {
+                !self.options.has_safe_defaults || current.stamp.number == number || current.stamp.kind == kind
             }
+            None => {
+                let changed = live.changed(record);
+                !now.services.iter().any(|spec| changed.contains(spec.name.as_str()))
+            }
+        };
+        let repeats =
+            record.effective().next().filter(|current| current.specs == *now).filter(is_repeat).map(|v| v.stamp.number);
+        // The first `swarmlite deploy` of another client's stack may have to return to what it found.
+        let last = record.now().cloned().or_else(|| self.options.has_safe_defaults.then(DeployedSpecs::default));
+        if let Some(last) = last.filter(|_| !self.is_rollback()) {
             let found = live.replaced_by(last.clone(), &(&names(&now.services) | &self.to_remove));
-            if found != *last {
-                record.push(self.ctx, VersionKind::Found, String::new(), found);
+            if found != last {
+                record.push(self.ctx, VersionStamp { kind: VersionKind::Found, ..VersionStamp::default() }, found);
             }
         }
-        record.push(self.ctx, VersionKind::Deploy, user.to_owned(), now.clone());
-        true
+        let (user, commit) = (user.to_owned(), self.options.commit.clone());
+        record.push(self.ctx, VersionStamp { kind, user, commit, ..VersionStamp::default() }, now.clone());
+        repeats
     }
 
     /// Applies `change` to the record, and stores it if that returns true. Starts over if another client wrote first.
@@ -157,19 +210,11 @@ impl Deployment<'_> {
         }
     }
 
-    /// Records a rollback to the version `number` after all its changes were applied. If it were recorded first,
-    /// retrying a failed rollback would restore the version that it replaces.
-    pub(super) async fn record_rollback(&self, number: u64, restored: DeployedSpecs) -> Result<(), CommandError> {
-        let user = user_name(self.ctx).await;
-        let save = self.update_record(|record| {
-            let is_new = record.now() != Some(&restored);
-            if is_new {
-                record.push(self.ctx, VersionKind::Rollback(number), user.clone(), restored.clone());
-            }
-            is_new
-        });
+    /// Records a rollback after all its changes were applied. If it were recorded first, retrying a failed rollback
+    /// would restore the version that it replaces.
+    pub(super) async fn record_rollback(&self, restored: &DeployedSpecs) -> Result<(), CommandError> {
         // The write may have been applied despite an error, so do not suggest a retry.
-        save.await.map_err(|error| {
+        self.record_version(restored).await.map_err(|error| {
             CommandError::text(format!(
                 "stack {} was rolled back, but saving its history failed: {error}\nDo not repeat the rollback, which \
                  could undo it.",

@@ -3,11 +3,10 @@
 
 use super::{DeploySteps, Deployment, DeploymentRecord};
 use crate::error::CommandError;
+use crate::lookup::{stack_configs, stack_services};
 use compact::Collect;
-use docker_api::client::filters_query;
 use docker_api::{SecretOrConfig, Service};
 use labels::RELATIVE_MOUNT;
-use stack::STACK_LABEL;
 
 impl Deployment<'_> {
     /// Returns the existing configs of relative mounts, if the deployment adds another one.
@@ -16,8 +15,9 @@ impl Deployment<'_> {
         {
             return Ok(Vec::new());
         }
-        let filters = [self.stack_filter(), ("label".to_owned(), RELATIVE_MOUNT.to_owned())];
-        Ok(self.ctx.client().get("/configs", &filters_query(&filters)).await?)
+        let mut configs = stack_configs(self.ctx, self.stack).await?;
+        configs.retain(|config| config.spec.labels.contains_key(RELATIVE_MOUNT));
+        Ok(configs)
     }
 
     /// Removes those of the configs to which neither the stack nor one of its services can roll back.
@@ -26,7 +26,7 @@ impl Deployment<'_> {
             return Ok(());
         }
         let record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
-        let services: Vec<Service> = self.ctx.client().get("/services", &filters_query(&[self.stack_filter()])).await?;
+        let services: Vec<Service> = stack_services(self.ctx, self.stack).await?;
         let recorded = record.versions.iter().flat_map(|version| &version.specs.services);
         let live = services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
         let references =
@@ -36,9 +36,5 @@ impl Deployment<'_> {
             self.ctx.client().delete(&format!("/configs/{}", config.id), &[]).await?;
         }
         Ok(())
-    }
-
-    fn stack_filter(&self) -> (String, String) {
-        ("label".to_owned(), format!("{STACK_LABEL}={}", self.stack))
     }
 }

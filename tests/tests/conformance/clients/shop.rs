@@ -20,7 +20,7 @@ use swarmlite_tests::{Cli, Cluster, Outcome, node, programs, wait};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 const HOST: &str = "shop.example.org";
-const DEPLOY: &str = "swarmlite stack deploy --build --wait -c compose.yml shop";
+const DEPLOY: &str = "swarmlite deploy shop";
 const HEADING: &str = "Welcome to Corner Shop";
 const ORDER: &str = "Order 1: Tea, shipped";
 /// Prints whether a one-off container of the database has the data.
@@ -88,7 +88,7 @@ async fn update_and_roll_back(cluster: &Cluster, developer: &Developer) -> Outco
     log_step("a changed configuration file reaches the shop, and a rollback returns the old content");
     developer.ok("sed -i 's/Corner Shop/Night Market/' shop.toml").await?;
     developer.update(DEPLOY, "Welcome to Night Market").await?;
-    developer.update("swarmlite stack rollback --wait shop", HEADING).await?;
+    developer.update("swarmlite rollback shop", HEADING).await?;
 
     log_step("a changed line of the application reaches the shop");
     developer.ok("sed -i 's/Welcome to/Hello from/' app/templates/index.html").await?;

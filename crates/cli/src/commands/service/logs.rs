@@ -62,12 +62,17 @@ pub(crate) struct LogFlags {
 }
 
 /// The endpoint that streams the logs.
+#[derive(Default)]
 pub(crate) struct LogSource {
     pub(crate) path: String,
     /// Whether the stream is the raw output of a terminal.
     pub(crate) tty: bool,
     /// The highest slot number.
     pub(crate) slots: u64,
+    /// The services of a stack to show, or none for all.
+    pub(crate) services: Vec<String>,
+    /// The start of the services' names that the lines omit.
+    pub(crate) hidden_prefix: String,
 }
 
 impl LogsArgs {
@@ -108,13 +113,14 @@ struct LogPrinter<'a> {
     /// The line prefix for each task ID.
     prefixes: BTreeMap<String, String>,
     padding: usize,
+    hidden_prefix: &'a str,
 }
 
 /// Prints the output of a service's tasks, or of one task.
 pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
     let times = args.flags.times(ctx)?;
     let (path, tty, slots) = source(ctx, &args.name).await?;
-    print(ctx, &args.flags, times, &LogSource { path, tty, slots }).await
+    print(ctx, &args.flags, times, &LogSource { path, tty, slots, ..LogSource::default() }).await
 }
 
 /// Requests logs and prints them. `since` and `until` come from [`LogFlags::times`].
@@ -139,7 +145,8 @@ pub(crate) async fn print(
     ];
     // Without details, the daemon includes removed tasks by default.
     query.extend(has_details.then(|| ("removed", flag(true))));
-    query.extend([("since", since), ("until", until), ("grep", grep)].into_iter().filter(|(_, v)| !v.is_empty()));
+    let filters = [("since", since), ("until", until), ("grep", grep), ("services", source.services.join(","))];
+    query.extend(filters.into_iter().filter(|(_, v)| !v.is_empty()));
     let stream = ctx.client.stream(&source.path, &query).await?;
     if is_filtered && !stream.is_filtered {
         return Err(CliError::text(
@@ -147,7 +154,13 @@ pub(crate) async fn print(
              flags",
         ));
     }
-    let printer = LogPrinter { ctx, args, prefixes: BTreeMap::new(), padding: digits(source.slots) };
+    let printer = LogPrinter {
+        ctx,
+        args,
+        prefixes: BTreeMap::new(),
+        padding: digits(source.slots),
+        hidden_prefix: &source.hidden_prefix,
+    };
     printer.print(stream, source.tty).await
 }
 
@@ -241,6 +254,7 @@ impl LogPrinter<'_> {
             _ => format!(".{}", short_id(&line.task)),
         };
         let padding = " ".repeat(self.padding.saturating_sub(digits(slot)));
+        let service = service.strip_prefix(self.hidden_prefix).unwrap_or(&service);
         let prefix = format!("{service}.{slot_text}{id}@{node}{padding}");
         self.prefixes.insert(line.task.clone(), prefix.clone());
         prefix

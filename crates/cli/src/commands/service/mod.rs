@@ -301,7 +301,7 @@ async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
         };
         targets.push((name, replicas));
     }
-    let (mut scaled, mut plans, mut changes) = (Vec::new(), Vec::new(), docker_api::ValidateRequest::default());
+    let (mut scaled, mut plans, mut changes) = (Vec::new(), Vec::new(), docker_api::StackChanges::default());
     let result = each!(ctx, targets, async |(name, replicas): (&str, &str)| {
         let scale_one = async {
             let invalid = |e| CliError::text(format!("invalid replicas value {replicas}: {e}"));

@@ -1,32 +1,53 @@
-//! The `stack deploy` and `stack rollback` commands. The `deploy` crate makes the changes. This module adds the user's
-//! files, images and credentials, and waits for the services to converge.
+//! The commands that deploy and roll back stacks. The `deploy` crate makes the changes. This module adds the user's
+//! files, images and credentials, and waits for the outcome.
 
+mod converge;
 mod copy;
+mod follow;
 
-use super::files::{self, FileFlags};
-use super::stack_name;
-use crate::client::ClientError;
+use super::files::{ConvertedProject, FileFlags, Project};
+use super::{git, relative_mounts, secret_commands, stack_name};
 use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
-use crate::commands::service::{auth, logs, progress};
-use crate::commands::why;
-use crate::context::{Context, each};
+use crate::commands::service::auth;
+use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
+use crate::format::short_id;
 use crate::opts;
 use async_trait::async_trait;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use deploy::{AppliedStack, LocalImages, Options, Outcome, ResolveImage};
-use docker_api::{GoDuration, StackRollbackRequest};
-use stack::{BuildMode, Stack, StackService};
+use deploy::{AppliedStack, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
+use docker_api::{CommitResponse, DeploymentProgress, DryRunReport, GoDuration};
+use serde::Serialize;
+use stack::{BuildMode, Stack};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 
-/// How many log lines to show for a service that fails to converge.
-const LOG_TAIL_LINES: usize = 10;
+/// Arguments of `stack deploy` and `stack rollback`.
+#[derive(Args, Debug)]
+pub(crate) struct StackArgs<T: Args> {
+    #[command(flatten)]
+    flags: T,
+    /// Stack name
+    #[arg(value_parser = stack_name)]
+    stack: String,
+}
 
-/// Arguments of `stack deploy`.
+/// Arguments of `swarmlite deploy` and `swarmlite rollback`.
+#[derive(Args, Debug)]
+pub(crate) struct ProjectArgs<T: Args> {
+    #[command(flatten)]
+    flags: T,
+    /// Print the outcome as JSON, and all other output to stderr
+    #[arg(long, value_name = "string", value_parser = ["json"])]
+    format: Option<String>,
+    /// Stack name (default: the name of the Compose project)
+    #[arg(value_parser = stack_name)]
+    stack: Option<String>,
+}
+
+/// The flags of a deployment.
 #[derive(Args, Debug)]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
@@ -35,9 +56,10 @@ pub(crate) struct DeployArgs {
     flags: DeployFlags,
     #[command(flatten)]
     copy: copy::CopyArgs,
-    /// Build the images of services that have a build section, and push them to the swarm
-    #[arg(long)]
-    build: bool,
+    /// Build the images of services that have a build section, and push them (default for `swarmlite deploy`)
+    #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
+    build: Option<bool>,
     /// Prune services that are no longer referenced
     #[arg(long)]
     prune: bool,
@@ -47,12 +69,10 @@ pub(crate) struct DeployArgs {
     /// With --plan, also run the x-command of secrets, to compare their data (only for files that you trust)
     #[arg(long)]
     run_secret_commands: bool,
-    /// Send registry authentication details to Swarm agents
-    #[arg(long)]
-    with_registry_auth: bool,
-    /// Stack name
-    #[arg(value_parser = stack_name)]
-    stack: String,
+    /// Send registry authentication details to Swarm agents (`swarmlite deploy` sends those that an image needs)
+    #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
+    with_registry_auth: Option<bool>,
 }
 
 /// The flags that control planning and waiting.
@@ -60,14 +80,14 @@ pub(crate) struct DeployArgs {
 struct DeployFlags {
     #[command(flatten)]
     plan: PlanFlag,
-    /// Exit immediately instead of waiting for the stack services to converge (default true, except for a copy)
+    /// Exit without waiting for the services to converge (default for the `stack` commands, except for a copy)
     #[arg(short, long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
     detach: Option<bool>,
     /// Wait until all services converge, and report those that do not (same as --detach=false)
     #[arg(long)]
     wait: bool,
-    /// Maximum time to wait for each service, and for the data of a copy
+    /// Maximum time to wait for a service that makes no progress, and for the data of a copy
     #[arg(long, default_value = "10m", value_parser = opts::duration, value_name = "duration")]
     timeout: GoDuration,
     /// Suppress progress output
@@ -75,7 +95,7 @@ struct DeployFlags {
     quiet: bool,
 }
 
-/// Arguments of `stack rollback`.
+/// The flags of a rollback.
 #[derive(Args, Debug)]
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
@@ -83,27 +103,40 @@ pub(crate) struct RollbackArgs {
     /// Roll back even if services were changed after the last deployment, and discard those changes
     #[arg(long)]
     force: bool,
-    /// Version to restore, as listed by `stack history` (default: the previous one)
+    /// Version to restore, as listed by `stack history` (default: the previous one, or the previous good one)
     #[arg(long, value_name = "version")]
     to: Option<u64>,
-    /// Stack name
-    #[arg(value_parser = stack_name)]
-    stack: String,
 }
 
 /// The user's Docker Engine and registry credentials.
 struct UserImages<'a> {
     ctx: &'a Context,
-    args: &'a DeployArgs,
+    quiet: bool,
     /// The images to push before any service changes.
     built: RefCell<Vec<ExportedImage>>,
 }
 
-/// Waits for the services of a deployment.
-struct Waiter<'a> {
-    ctx: &'a Context,
+/// One run of a command.
+struct Invocation<'a> {
+    ctx: Context,
     flags: &'a DeployFlags,
-    stack: AppliedStack,
+    /// Whether the command is `swarmlite deploy` or `swarmlite rollback`.
+    has_safe_defaults: bool,
+    report: JsonReport,
+}
+
+/// The output of `--format json`.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct JsonReport {
+    #[serde(flatten)]
+    progress: DeploymentProgress,
+    changes: Vec<String>,
+    removed_routes: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<Box<DryRunReport>>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    error: String,
 }
 
 fn resolve_image_parser() -> impl TypedValueParser<Value = ResolveImage> {
@@ -119,44 +152,32 @@ fn resolve_image_parser() -> impl TypedValueParser<Value = ResolveImage> {
     })
 }
 
-pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError> {
-    let builds = if args.build { BuildMode::Always } else { BuildMode::Never };
-    let run_commands = !args.flags.plan.plan || args.run_secret_commands;
-    let copy = args.copy.flags();
-    let stack = files::read(ctx, &args.stack, &args.files, &copy, builds, run_commands).await?;
-    let options = Options { plan: args.flags.plan.plan, prune: args.prune, resolve_image: args.resolve_image };
-    let images: &dyn LocalImages = &UserImages { ctx, args, built: RefCell::default() };
-    let outcome = deploy::deploy(ctx, &args.stack, stack, options, &copy, Some(images)).await?;
-    finish(ctx, &args.stack, &args.flags, outcome).await
+fn is_deployed(session: &StackSession<'_>) -> bool {
+    session.state().is_some_and(|state| !state.services.is_empty())
 }
 
-pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
-    let request = StackRollbackRequest { version: args.to, force: args.force, plan: args.flags.plan.plan };
-    let outcome = deploy::rollback(ctx, &args.stack, &request).await?;
-    finish(ctx, &args.stack, &args.flags, outcome).await
+/// Runs `stack deploy`.
+pub(super) async fn stack_deploy(ctx: &Context, args: &StackArgs<DeployArgs>) -> Result<(), CliError> {
+    Invocation::new(ctx, &args.flags.flags, false, false).deploy(&args.flags, Some(&args.stack)).await
 }
 
-/// Prints the plan, or waits for a copy, or for the services if the flags ask for that.
-async fn finish(ctx: &Context, name: &str, flags: &DeployFlags, outcome: Outcome) -> Result<(), CliError> {
-    let waiter = match outcome {
-        Outcome::Planned(report) => return plan::show(ctx, &report),
-        Outcome::Applied(stack) if !stack.is_copy && !flags.waits(&stack) => return Ok(()),
-        Outcome::Applied(stack) => Waiter { ctx, flags, stack },
-    };
-    let waited = until_interrupted(waiter.run(name)).await;
-    if matches!(waited, Err(CliError::Silent(EXIT_INTERRUPTED))) {
-        ctx.note(format_args!("The deployment continues in the background: see `swarmlite stack ps {name}`."));
-    }
-    waited
+/// Runs `stack rollback`.
+pub(super) async fn stack_rollback(ctx: &Context, args: &StackArgs<RollbackArgs>) -> Result<(), CliError> {
+    Invocation::new(ctx, &args.flags.flags, false, false).rollback(&args.flags, Some(&args.stack)).await
 }
 
-// === impl DeployFlags ===
+/// Runs `swarmlite deploy`.
+pub(crate) async fn deploy(ctx: &Context, args: &ProjectArgs<DeployArgs>) -> Result<(), CliError> {
+    let mut invocation = Invocation::new(ctx, &args.flags.flags, true, args.format.is_some());
+    let result = invocation.deploy(&args.flags, args.stack.as_deref()).await;
+    invocation.print_json(ctx, result)
+}
 
-impl DeployFlags {
-    /// Returns whether to wait for the services. For a copy, that is the default.
-    fn waits(&self, stack: &AppliedStack) -> bool {
-        self.wait || !self.detach.unwrap_or(!stack.is_copy)
-    }
+/// Runs `swarmlite rollback`.
+pub(crate) async fn rollback(ctx: &Context, args: &ProjectArgs<RollbackArgs>) -> Result<(), CliError> {
+    let mut invocation = Invocation::new(ctx, &args.flags.flags, true, args.format.is_some());
+    let result = invocation.rollback(&args.flags, args.stack.as_deref()).await;
+    invocation.print_json(ctx, result)
 }
 
 // === impl UserImages ===
@@ -164,88 +185,197 @@ impl DeployFlags {
 #[async_trait(?Send)]
 impl LocalImages for UserImages<'_> {
     async fn build(&self, stack: &mut Stack) -> Result<(), CliError> {
-        let built = super::build::build_images(self.ctx, stack, self.args.flags.quiet).await?;
+        let built = super::build::build_images(self.ctx, stack, self.quiet).await?;
         *self.built.borrow_mut() = built;
         Ok(())
     }
 
     async fn push(&self) -> Result<(), CliError> {
         for image in self.built.take() {
-            push(self.ctx, &image, self.args.flags.quiet).await?;
+            push(self.ctx, &image, self.quiet).await?;
         }
         Ok(())
     }
 
-    async fn registry_auth(&self, image: &str) -> Result<Option<String>, CliError> {
-        Ok(if self.args.with_registry_auth { Some(auth::header(self.ctx, image).await?) } else { None })
+    async fn registry_auth(&self, image: &str) -> Result<String, CliError> {
+        auth::header(self.ctx, image).await
     }
 }
 
-// === impl Waiter ===
+// === impl Invocation ===
 
-impl Waiter<'_> {
-    /// Waits for the stack `name`. For a copy, first waits for the data, and ends the output with the URLs.
-    async fn run(&self, name: &str) -> Result<(), CliError> {
-        if !self.stack.is_copy {
-            return self.wait().await;
-        }
-        copy::wait_for_data(self.ctx, name, self.flags.timeout, self.flags.quiet).await?;
-        if self.flags.waits(&self.stack) {
-            self.wait().await?;
-        }
-        deploy::copy_urls(self.ctx, &self.stack.services).await?.iter().try_for_each(|url| self.ctx.line(url))
+impl<'a> Invocation<'a> {
+    fn new(ctx: &Context, flags: &'a DeployFlags, has_safe_defaults: bool, is_json: bool) -> Invocation<'a> {
+        let mut report = JsonReport::default();
+        report.progress.state = "error".to_owned();
+        Invocation { ctx: Context { is_redirected: is_json, ..ctx.clone() }, flags, has_safe_defaults, report }
     }
 
-    /// Waits for each service to converge.
-    async fn wait(&self) -> Result<(), CliError> {
-        let mut failed: BTreeSet<String> = BTreeSet::new();
-        each!(self.ctx, &self.stack.services, async |service: &StackService| {
-            let name = &service.spec.name;
-            let Some(id) = self.stack.ids.get(name) else { return Ok(()) };
-            let settled = match service.depends_on.keys().find(|before| failed.contains(*before)) {
-                Some(before) => Err(CliError::text(format!(
-                    "skipped waiting for service {name} because its dependency {before} did not converge"
-                ))),
-                None => self.wait_for_service(name, id).await,
-            };
-            if settled.is_err() {
-                failed.insert(name.clone());
-            }
-            settled
-        })
+    fn options(&self) -> Options {
+        let (plan, timeout) = (self.flags.plan.plan, self.flags.timeout);
+        let waits = self.flags.wait || !self.flags.detach.unwrap_or(!self.has_safe_defaults);
+        Options { plan, timeout, waits, has_safe_defaults: self.has_safe_defaults, ..Options::default() }
     }
 
-    /// Waits for a service to converge. On failure, returns the reason and prints its last log lines.
-    async fn wait_for_service(&self, name: &str, id: &str) -> Result<(), CliError> {
-        let (ctx, limit) = (self.ctx, self.flags.timeout.to_std().unwrap_or_default());
-        if !self.flags.quiet {
-            ctx.line(format!("{name}:"))?;
+    /// Reads the stack, and names it and the swarm, because neither is on the command line.
+    async fn open<'s>(&'s self, verb: &str, name: &'s str) -> Result<StackSession<'s>, CliError> {
+        let session = StackSession::open(&self.ctx, name).await?;
+        if self.has_safe_defaults {
+            let swarm =
+                session.state().map(|state| format!("swarm {} (manager {})", short_id(&state.swarm_id), state.manager));
+            let verb = if self.flags.plan.plan { "Planning" } else { verb };
+            self.ctx.line(format!(
+                "{verb} stack {name} on {} at {}",
+                swarm.as_deref().unwrap_or("the swarm"),
+                self.ctx.client.host()
+            ))?;
         }
-        let wait = async {
-            progress::wait_for_all(ctx, id, self.flags.quiet).await?;
-            self.stack.check_not_rolled_back(ctx, name, id).await?;
-            super::route_check::wait(ctx, name, id).await
-        };
-        let error = match tokio::time::timeout(limit, wait).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(CliError::Client(ClientError::Daemon { status: 404, .. }))) => {
-                return Err(CliError::text(format!(
-                    "service {name} was removed before it converged, by another command or because its stack copy \
-                     expired; deploy the stack again, and give a copy a longer --ttl"
-                )));
-            }
-            Ok(Err(error)) => error,
-            Err(_) => {
-                let why = why::request_summary(&ctx.client, id)
-                    .await
-                    .unwrap_or_else(|| format!("see `swarmlite service ps {name}`"));
-                CliError::text(format!("service {name} did not converge within {}: {why}", self.flags.timeout))
-            }
-        };
-        ctx.note(format_args!("Last log lines of {name}, if any:"));
-        if let Err(error) = logs::run(ctx, logs::LogsArgs::last(name, LOG_TAIL_LINES)).await {
-            ctx.note(error);
+        Ok(session)
+    }
+
+    async fn deploy(&mut self, args: &DeployArgs, named: Option<&str>) -> Result<(), CliError> {
+        let (ctx, copy) = (&self.ctx, args.copy.flags());
+        let project = Project::open(ctx, &args.files).await?;
+        let name = project.name(named, "name the file with --compose-file")?;
+        self.report.progress.stack.clone_from(&name);
+        let builds = if args.build.unwrap_or(self.has_safe_defaults) { BuildMode::Always } else { BuildMode::Never };
+        let ConvertedProject { mut stack, directory, variables } = project.convert(ctx, &name, &copy, builds).await?;
+        if !self.flags.plan.plan || args.run_secret_commands {
+            secret_commands::run_all(&mut stack, &directory, &variables).await?;
         }
-        Err(error)
+        let (session, commit) = tokio::join!(self.open("Deploying", &name), git::commit(&directory));
+        let session = session?;
+        // The argument of `docker compose up` is a service.
+        let is_service = stack.services.iter().any(|service| service.spec.name == format!("{name}_{name}"));
+        if self.has_safe_defaults
+            && is_service
+            && !is_deployed(&session)
+            && let Ok(Some(own)) = project.find_name(None)
+            && StackSession::open(ctx, &own).await.is_ok_and(|own| is_deployed(&own))
+        {
+            return Err(CliError::text(format!(
+                "{name} is a service of stack {own}, but the argument names a stack: omit it to update the changed \
+                 services, or set COMPOSE_PROJECT_NAME={name} to deploy a second stack"
+            )));
+        }
+        relative_mounts::replace(&session, &name, &mut stack).await?;
+        let sends_logins = args.with_registry_auth.or((!self.has_safe_defaults).then_some(false));
+        let options =
+            Options { prune: args.prune, resolve_image: args.resolve_image, sends_logins, commit, ..self.options() };
+        let images = UserImages { ctx, quiet: self.flags.quiet, built: RefCell::default() };
+        let outcome = deploy::deploy(&session, stack, options, &copy, Some(&images)).await?;
+        self.finish(&name, outcome).await
+    }
+
+    async fn rollback(&mut self, args: &RollbackArgs, named: Option<&str>) -> Result<(), CliError> {
+        let name = Project::open(&self.ctx, &FileFlags::default()).await?.name(named, "name the stack")?;
+        self.report.progress.stack.clone_from(&name);
+        let options = Options { force: args.force, ..self.options() };
+        let outcome = deploy::rollback(&self.open("Rolling back", &name).await?, args.to, options).await?;
+        self.finish(&name, outcome).await
+    }
+
+    /// Prints the plan, or waits as far as the flags ask for that.
+    async fn finish(&mut self, name: &str, outcome: Outcome) -> Result<(), CliError> {
+        let mut stack = match outcome {
+            Outcome::Planned(plan) => {
+                self.report.progress.state = "planned".to_owned();
+                return plan::show(&self.ctx, self.report.plan.insert(plan));
+            }
+            Outcome::Applied(stack) => stack,
+        };
+        let is_atomic = stack.committed.is_some();
+        let CommitResponse { changes, removed_routes, deployment, .. } = *stack.committed.take().unwrap_or_default();
+        if self.has_safe_defaults && is_atomic && changes.is_empty() {
+            self.ctx.line("Nothing changed")?;
+        }
+        let is_judged = deployment.is_some();
+        let unjudged =
+            || DeploymentProgress { stack: name.to_owned(), state: "applied".to_owned(), ..Default::default() };
+        self.report = JsonReport {
+            progress: deployment.unwrap_or_else(unjudged),
+            changes,
+            removed_routes,
+            ..JsonReport::default()
+        };
+        let waited = until_interrupted(self.wait(name, &stack, is_judged)).await;
+        if matches!(waited, Err(CliError::Silent(EXIT_INTERRUPTED))) {
+            let command = if is_judged { "status" } else { "stack ps" };
+            self.ctx
+                .note(format_args!("The deployment continues in the background: see `swarmlite {command} {name}`."));
+        }
+        waited
+    }
+
+    /// Waits for the data of a copy and for the services, and ends the output with the URLs.
+    async fn wait(&mut self, name: &str, stack: &AppliedStack, is_judged: bool) -> Result<(), CliError> {
+        let (ctx, &DeployFlags { timeout, quiet, wait, detach, .. }) = (&self.ctx, self.flags);
+        if stack.is_copy {
+            copy::wait_for_data(ctx, name, timeout, quiet).await?;
+        }
+        let waits = wait || !detach.unwrap_or(!stack.is_copy && !self.has_safe_defaults);
+        if waits && is_judged {
+            // The leader also allows for an update's delay and for canary analysis, unlike `stack deploy --timeout`.
+            let limit = (!self.has_safe_defaults).then(|| timeout.to_std().unwrap_or_default());
+            follow::wait(ctx, &mut self.report.progress, limit, quiet).await?;
+            // Like Docker's, `stack deploy` waits for whatever the services run by now.
+            if !self.has_safe_defaults && follow::state(&self.report.progress) == Some(model::RolloutState::Superseded)
+            {
+                converge::wait(ctx, stack, timeout, quiet).await?;
+            } else {
+                follow::check(ctx, &self.report.progress, self.has_safe_defaults).await?;
+            }
+        } else if waits {
+            converge::wait(ctx, stack, timeout, quiet).await?;
+        }
+        for retired in &stack.retired {
+            ctx.client.delete(&format!("/services/{retired}"), &[]).await?;
+            ctx.line(format!("service {retired}: removed"))?;
+        }
+        if is_judged {
+            self.print_summary(stack, waits)?;
+        }
+        if stack.is_copy || self.has_safe_defaults && !is_judged {
+            self.report.progress.urls = deploy::copy_urls(ctx, &stack.services).await?;
+        } else if !self.has_safe_defaults {
+            return Ok(());
+        }
+        self.report.progress.urls.iter().try_for_each(|url| ctx.line(url))
+    }
+
+    fn print_summary(&self, applied: &AppliedStack, has_waited: bool) -> Result<(), CliError> {
+        let (ctx, progress @ DeploymentProgress { stack, version, .. }) = (&self.ctx, &self.report.progress);
+        let has_succeeded = follow::state(progress) == Some(model::RolloutState::Succeeded);
+        if !self.has_safe_defaults {
+            // Scripts look for Docker's last line about each service.
+            let ids = applied.services.iter().filter_map(|service| applied.ids.get(&service.spec.name));
+            let mut converged = ids.filter(|_| has_waited && has_succeeded && !self.flags.quiet);
+            return converged.try_for_each(|id| ctx.line(format!("verify: Service {id} converged")));
+        }
+        if has_waited {
+            self.report
+                .removed_routes
+                .iter()
+                .for_each(|route| ctx.note(format_args!("WARNING: the route {route} was removed")));
+        }
+        let state = if has_succeeded {
+            "is deployed".to_owned()
+        } else {
+            format!("is in progress: see `swarmlite status {stack}`")
+        };
+        ctx.line(format!("Version {version} of stack {stack} {state}"))?;
+        let mut published = progress.services.iter().filter(|service| !service.ports.is_empty());
+        published
+            .try_for_each(|service| ctx.line(format!("{} is published at {}", service.name, service.ports.join(", "))))
+    }
+
+    /// Prints the report to `ctx` if the user has asked for JSON, and returns `result`.
+    fn print_json(mut self, ctx: &Context, result: Result<(), CliError>) -> Result<(), CliError> {
+        if self.ctx.is_redirected {
+            let error = result.as_ref().err().filter(|error| !matches!(error, CliError::Silent(_)));
+            self.report.error = error.map(|error| error.to_string().trim().to_owned()).unwrap_or_default();
+            ctx.line(serde_json::json!(self.report))?;
+        }
+        result
     }
 }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt as _;
 
 /// The flags of every command that reads Compose files.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub(super) struct FileFlags {
     /// Path to a Compose file, or "-" to read from stdin
     #[arg(short, long, value_name = "strings", value_delimiter = ',')]
@@ -58,26 +58,64 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     Err(CliError::Silent(1))
 }
 
-/// Loads the files and converts them to a stack. With `run_commands`, also runs the commands of its secrets.
-pub(super) async fn read(
-    ctx: &Context,
-    name: &str,
-    flags: &FileFlags,
-    copy: &CopyFlags,
-    builds: BuildMode,
-    run_commands: bool,
-) -> Result<Stack, CliError> {
-    let files = DiskFiles::default();
-    let loaded = load_project(ctx, name, copy, &sources(ctx, flags).await?, &flags.profile, &files).await?;
-    print_notes(ctx, &loaded.notes);
-    let directory = directory(&loaded)?;
-    let (mut stack, notes) = stack::convert_with(name, &loaded, &directory, &files, builds)?;
-    print_notes(ctx, &notes);
-    super::relative_mounts::replace(ctx, name, &mut stack).await?;
-    if run_commands {
-        super::secret_commands::run_all(&mut stack, Path::new(&directory.path), loaded.default_variables()).await?;
+/// The Compose files of a command.
+pub(super) struct Project<'a> {
+    flags: &'a FileFlags,
+    sources: Vec<Source>,
+    files: DiskFiles,
+}
+
+/// The stack that a project defines, before its relative mounts and the commands of its secrets are resolved.
+pub(super) struct ConvertedProject {
+    pub(super) stack: Stack,
+    pub(super) directory: PathBuf,
+    /// The variables from `.env`.
+    pub(super) variables: BTreeMap<String, String>,
+}
+
+impl<'a> Project<'a> {
+    pub(super) async fn open(ctx: &Context, flags: &'a FileFlags) -> Result<Project<'a>, CliError> {
+        Ok(Project { flags, sources: sources(ctx, flags).await?, files: DiskFiles::default() })
     }
-    Ok(stack)
+
+    /// Returns the stack that the user has named, or else the project's name. Returns `None` outside a project.
+    pub(super) fn find_name(&self, named: Option<&str>) -> Result<Option<String>, CliError> {
+        if let Some(named) = named {
+            return Ok(Some(named.to_owned()));
+        }
+        let name = stack::project_name(&self.sources, &working_directory()?.display().to_string(), &self.files)?;
+        if name.as_deref() == Some("") {
+            return Err(CliError::text(
+                "the project's name has no ASCII letter or digit: set `name` in the Compose file",
+            ));
+        }
+        Ok(name)
+    }
+
+    /// Like [`Project::find_name`], but fails outside a project. `alternative` is the other remedy.
+    pub(super) fn name(&self, named: Option<&str>, alternative: &str) -> Result<String, CliError> {
+        self.find_name(named)?.ok_or_else(|| {
+            CliError::text(format!(
+                "no compose.yaml found in this directory: change to the project's directory, or {alternative}"
+            ))
+        })
+    }
+
+    /// Loads the files and converts them to the stack `name`.
+    pub(super) async fn convert(
+        &self,
+        ctx: &Context,
+        name: &str,
+        copy: &CopyFlags,
+        builds: BuildMode,
+    ) -> Result<ConvertedProject, CliError> {
+        let loaded = load_project(ctx, name, copy, &self.sources, &self.flags.profile, &self.files).await?;
+        print_notes(ctx, &loaded.notes);
+        let directory = directory(&loaded)?;
+        let (stack, notes) = stack::convert_with(name, &loaded, &directory, &self.files, builds)?;
+        print_notes(ctx, &notes);
+        Ok(ConvertedProject { stack, directory: directory.path.into(), variables: loaded.default_variables().clone() })
+    }
 }
 
 async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliError> {
@@ -100,15 +138,14 @@ async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliErr
 /// Returns the absolute path of the first file's directory. Nodes cannot resolve relative paths.
 fn directory(loaded: &LoadedProject) -> Result<ProjectDirectory, CliError> {
     let parent = Path::new(&loaded.first_file).parent().map(Path::to_path_buf).unwrap_or_default();
-    let cwd =
-        working_directory().map_err(|error| CliError::text(format!("failed to get the working directory: {error}")))?;
-    let path = cwd.join(parent);
+    let path = working_directory()?.join(parent);
     Ok(ProjectDirectory { path: path.display().to_string(), home: std::env::var("HOME").unwrap_or_default() })
 }
 
 /// Returns the working directory, keeping symlinks as the user's shell does (`$PWD`).
-fn working_directory() -> std::io::Result<PathBuf> {
-    let real = std::env::current_dir()?;
+fn working_directory() -> Result<PathBuf, CliError> {
+    let real = std::env::current_dir()
+        .map_err(|error| CliError::text(format!("failed to get the working directory: {error}")))?;
     let logical = std::env::var_os("PWD").map(PathBuf::from).filter(|logical| logical.is_absolute());
     let is_same_dir = |logical: &PathBuf| logical.canonicalize().is_ok_and(|path| path == real);
     Ok(logical.filter(is_same_dir).unwrap_or(real))

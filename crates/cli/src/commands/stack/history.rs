@@ -32,10 +32,20 @@ const VIEW: TableView = TableView {
         ("CreatedAt", "CREATED AT"),
         ("User", "USER"),
         ("Kind", "KIND"),
+        ("Outcome", "OUTCOME"),
+        ("Cause", "CAUSE"),
+        ("Commit", "COMMIT"),
         ("Summary", "SUMMARY"),
         ("Changes", "CHANGES"),
     ],
 };
+
+/// Returns the summary for the default table, whose columns scripts rely on.
+fn with_outcome(version: &StackVersion) -> String {
+    let details = [version.outcome.clone(), super::git::short(&version.commit)];
+    let details = Vec::from_iter(details.into_iter().filter(|detail| !detail.is_empty())).join(", ");
+    if details.is_empty() { version.summary.clone() } else { format!("{} ({details})", version.summary) }
+}
 
 pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliError> {
     let stack = &args.stack;
@@ -77,7 +87,10 @@ pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliErro
             "CreatedAt": version.created_at.map(duration::whole_seconds).unwrap_or_default(),
             "User": version.user.as_str(),
             "Kind": version.kind.as_str(),
-            "Summary": version.summary.as_str(),
+            "Outcome": version.outcome.as_str(),
+            "Cause": version.cause.as_str(),
+            "Commit": version.commit.as_str(),
+            "Summary": if args.format.is_none() { with_outcome(version) } else { version.summary.clone() },
             "Changes": version.changes.clone(),
         }
     };

@@ -1,5 +1,7 @@
-//! The `stack logs` command, which streams the output of all services of a stack.
+//! The `stack logs` and `logs` commands, which stream the output of a stack's services.
 
+use super::files::{FileFlags, Project};
+use super::status::{self, short_name};
 use crate::client::{ClientError, escape};
 use crate::commands::service::logs::{LogFlags, LogSource, print};
 use crate::context::Context;
@@ -20,17 +22,58 @@ pub(crate) struct StackLogsArgs {
     stack: String,
 }
 
+/// Arguments of `logs`.
+#[derive(Args, Debug)]
+pub(crate) struct ProjectLogsArgs {
+    #[command(flatten)]
+    flags: LogFlags,
+    /// Stack name (default: the name of the Compose project)
+    #[arg(long, value_name = "string", value_parser = stack_name)]
+    stack: Option<String>,
+    /// Services, by their names in the Compose file (default: all)
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
 /// Prints the output of the stack's tasks.
 pub(super) async fn run(ctx: &Context, args: &StackLogsArgs) -> Result<(), CliError> {
-    let source = LogSource { path: format!("/swarmlite/stacks/{}/logs", escape(&args.stack)), tty: false, slots: 1 };
-    match print(ctx, &args.flags, args.flags.times(ctx)?, &source).await {
+    print_stack(ctx, &args.flags, &args.stack, LogSource::default()).await
+}
+
+/// Prints the output of the project's services.
+pub(crate) async fn run_project(ctx: &Context, args: &ProjectLogsArgs) -> Result<(), CliError> {
+    let stack =
+        Project::open(ctx, &FileFlags::default()).await?.name(args.stack.as_deref(), "name the stack with --stack")?;
+    let mut services = Vec::new();
+    if !args.services.is_empty() {
+        let report = status::request(ctx, Some(&stack)).await?;
+        let known = || report.stacks.iter().flat_map(|stack| &stack.services).map(|service| service.name.as_str());
+        for name in &args.services {
+            let found = known().find(|known| short_name(&stack, known) == name).or(known().find(|known| known == name));
+            services.push(found.map(str::to_owned).ok_or_else(|| {
+                let known = Vec::from_iter(known().map(|known| short_name(&stack, known))).join(", ");
+                CliError::text(format!("stack {stack} has no service {name}: choose from {known}"))
+            })?);
+        }
+    }
+    print_stack(
+        ctx,
+        &args.flags,
+        &stack,
+        LogSource { services, hidden_prefix: format!("{stack}_"), ..LogSource::default() },
+    )
+    .await
+}
+
+async fn print_stack(ctx: &Context, flags: &LogFlags, stack: &str, source: LogSource) -> Result<(), CliError> {
+    let source = LogSource { path: format!("/swarmlite/stacks/{}/logs", escape(stack)), ..source };
+    match print(ctx, flags, flags.times(ctx)?, &source).await {
         Err(CliError::Client(ClientError::Daemon { status: 404, message }))
             if message.starts_with(RELEASED_UNKNOWN_ROUTE) =>
         {
             Err(CliError::text(format!(
-                "cannot read the logs of stack {}: the daemon is Docker's or of an earlier release; upgrade it, or run \
-                 `swarmlite service logs` for each service",
-                args.stack
+                "cannot read the logs of stack {stack}: the daemon is Docker's or of an earlier release; upgrade it, or \
+                 run `swarmlite service logs` for each service"
             )))
         }
         printed => printed,

@@ -1,15 +1,17 @@
-//! The `swarmlite stack` command.
+//! The `swarmlite stack` command, and the top-level commands that act on the stack of a project.
 
 mod build;
-mod deploy;
+pub(crate) mod deploy;
 mod files;
+mod git;
 mod history;
 mod list;
-mod logs;
+pub(crate) mod logs;
 mod relative_mounts;
 mod remove;
 mod route_check;
 mod secret_commands;
+pub(crate) mod status;
 
 use crate::client::ClientError;
 use crate::commands::LsArgs;
@@ -30,7 +32,7 @@ pub(crate) enum StackCommand {
     Config(files::ConfigArgs),
     /// Deploy a new stack or update an existing stack
     #[command(visible_alias = "up")]
-    Deploy(deploy::DeployArgs),
+    Deploy(deploy::StackArgs<deploy::DeployArgs>),
     /// List the last versions of a stack, or show what one of them changed
     History(history::HistoryArgs),
     /// Fetch the logs of all services in the stack
@@ -44,7 +46,7 @@ pub(crate) enum StackCommand {
     #[command(visible_aliases = ["remove", "down"])]
     Rm(remove::RmArgs),
     /// Roll back a stack to its previous version, or to an earlier one
-    Rollback(deploy::RollbackArgs),
+    Rollback(deploy::StackArgs<deploy::RollbackArgs>),
     /// List the services in the stack
     Services(ServicesArgs),
     /// Start a stopped stack, in the order of its dependencies
@@ -77,7 +79,7 @@ pub(crate) struct ServicesArgs {
 pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliError> {
     match command {
         StackCommand::Config(args) => files::config(ctx, &args).await,
-        StackCommand::Deploy(args) => deploy::run(ctx, &args).await,
+        StackCommand::Deploy(args) => deploy::stack_deploy(ctx, &args).await,
         StackCommand::History(args) => history::run(ctx, &args).await,
         StackCommand::Logs(args) => logs::run(ctx, &args).await,
         StackCommand::Ls(args) => list::run(ctx, &args).await,
@@ -89,7 +91,7 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
             tasks::list(ctx, &args.flags, &opts::filters_query(&filters)).await
         }
         StackCommand::Rm(args) => remove::run(ctx, &args).await,
-        StackCommand::Rollback(args) => deploy::rollback(ctx, &args).await,
+        StackCommand::Rollback(args) => deploy::stack_rollback(ctx, &args).await,
         StackCommand::Start(args) => stop::start(ctx, Scope::Stack, &args).await,
         StackCommand::Stop(args) => stop::stop(ctx, Scope::Stack, &args).await,
         StackCommand::Services(args) => {

@@ -9,9 +9,9 @@ mod rule;
 mod tests;
 
 use crate::client::{ClientError, decode, escape};
-use crate::context::Context;
 use crate::error::CliError;
 use content::Content;
+use deploy::Context;
 use docker_api::{
     BindOptions, ConfigReference, ContainerSpec, Data, FileTarget, HostPaths, HostPathsRequest, Mount, SecretOrConfig,
     SecretOrConfigSpec, Service, ServiceSpec, SwarmVolume, VolumeOptions,
@@ -44,19 +44,19 @@ struct Source<'a> {
 }
 
 /// Replaces the stack's relative mounts, and prints a note for each that the user should know about.
-pub(super) async fn replace(ctx: &Context, name: &str, stack: &mut Stack) -> Result<(), CliError> {
-    if stack.relative_sources.is_empty() || !ctx.client.is_swarmlite().await? {
+pub(super) async fn replace(ctx: &dyn Context, name: &str, stack: &mut Stack) -> Result<(), CliError> {
+    if stack.relative_sources.is_empty() || !deploy::is_swarmlite(ctx).await? {
         return Ok(());
     }
-    let running: Vec<Service> = super::list_in_stack(ctx, "/services", name).await?;
+    let running: Vec<Service> = deploy::stack_services(ctx, name).await?;
     let running: Vec<ServiceSpec> = running.into_iter().map(|service| service.spec).collect();
-    let configs: Vec<SecretOrConfig> = super::list_in_stack(ctx, "/configs", name).await?;
+    let configs: Vec<SecretOrConfig> = deploy::stack_configs(ctx, name).await?;
     let sources = sources(name, stack, &running, &Vec::from_iter(configs.into_iter().map(|config| config.spec)));
     let undecided = sources.iter().filter(|source| source.earlier.is_none());
     let paths = undecided.flat_map(|source| source.earlier_binds.iter().chain([&source.absolute])).cloned().collect();
     let Some(on_nodes) = find_on_nodes(ctx, paths).await? else {
         if sources.iter().all(|source| source.earlier.is_none()) {
-            ctx.note("Note: relative mounts need their paths on the nodes until all nodes run this release");
+            ctx.warn("Note: relative mounts need their paths on the nodes until all nodes run this release");
             return Ok(());
         }
         return Err(CliError::text(
@@ -71,11 +71,11 @@ pub(super) async fn replace(ctx: &Context, name: &str, stack: &mut Stack) -> Res
 }
 
 /// Points out the volume of a removed stack that a new bind mount takes the place of.
-async fn note_unused_volumes(ctx: &Context, sources: &[Source<'_>], on_nodes: &HostPaths) -> Result<(), CliError> {
+async fn note_unused_volumes(ctx: &dyn Context, sources: &[Source<'_>], on_nodes: &HostPaths) -> Result<(), CliError> {
     for source in sources.iter().filter(|source| source.stays_bind(on_nodes) && source.earlier_binds.is_empty()) {
         let (name, Source { path, absolute, .. }) = (source.name(), source);
-        match ctx.client.get::<SwarmVolume>(&format!("/swarmlite/volumes/{}", escape(&name)), &[]).await {
-            Ok(volume) if volume.services.is_empty() => ctx.note(format_args!(
+        match ctx.client().get::<SwarmVolume>(&format!("/swarmlite/volumes/{}", escape(&name)), &[]).await {
+            Ok(volume) if volume.services.is_empty() => ctx.warn(&format!(
                 "Note: `{path}` mounts {absolute}, which exists on a node, and not the earlier volume {name}; for that \
                  volume's data, mount the named volume `{}` instead",
                 source.key()
@@ -99,12 +99,12 @@ fn format_errors(errors: &[Diagnostic]) -> String {
 }
 
 /// Looks for paths on the nodes. Returns `None` if a node runs an earlier release.
-async fn find_on_nodes(ctx: &Context, paths: Vec<String>) -> Result<Option<HostPaths>, CliError> {
+async fn find_on_nodes(ctx: &dyn Context, paths: Vec<String>) -> Result<Option<HostPaths>, CliError> {
     // A limited user can neither bind the paths of a node, nor learn about them.
     if paths.is_empty() || deploy::is_limited(ctx).await {
         return Ok(Some(HostPaths::default()));
     }
-    match ctx.client.post("/swarmlite/host-paths", &[], &HostPathsRequest { paths }).await {
+    match ctx.client().post("/swarmlite/host-paths", &[], &HostPathsRequest { paths }).await {
         Ok(body) => Ok(Some(decode("POST /swarmlite/host-paths", &body)?)),
         Err(ClientError::Daemon { status: 404 | 501, .. }) => Ok(None),
         Err(error) => Err(error.into()),

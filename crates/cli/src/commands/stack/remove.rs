@@ -14,8 +14,7 @@ use clap::Args;
 use compact::{Collect, Sort};
 use docker_api::client::{filters_query, without_rpc_prefix};
 use docker_api::{
-    GoDuration, Network, Node, SecretOrConfig, Service, StackCopy, Task, ValidateRequest, ValidateResponse,
-    ValidationError,
+    CommitResponse, GoDuration, Network, Node, SecretOrConfig, Service, StackChanges, StackCopy, Task, ValidationError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -71,18 +70,21 @@ pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
     let mut objects: Vec<&StackObject> = removals.iter().flat_map(|removal| &removal.objects).collect();
     // A service may use an object of another of the stacks.
     objects.sort_compact_by_key(|object| object.kind != "service");
-    validate(ctx, &objects).await?;
+    send(ctx, "/swarmlite/validate", &objects).await?;
     for Removal { stack, volumes, copy, .. } in &removals {
         let of_copy = copy.iter().flat_map(|copy| &copy.volumes).map(|volume| volume.name.as_str());
         let names = volumes.names.iter().map(String::as_str).chain(of_copy);
         confirm(ctx, stack, names.collect(), args).await?;
     }
 
+    let is_removed = send(ctx, "/swarmlite/commit", &objects).await?;
     let mut remaining: BTreeSet<String> = objects.iter().map(|object| object.id.clone()).collect_set();
     let mut result = each!(ctx, objects, async |StackObject { kind, name, id }: &StackObject| {
         ctx.line(format!("Removing {kind} {name}"))?;
         let failed = |error| CliError::text(format!("failed to remove {kind} {name}: {error}"));
-        ctx.client.delete(&format!("/{kind}s/{id}"), &[]).await.map_err(failed)?;
+        if !is_removed {
+            ctx.client.delete(&format!("/{kind}s/{id}"), &[]).await.map_err(failed)?;
+        }
         remaining.remove(id);
         Ok::<_, CliError>(())
     });
@@ -126,26 +128,27 @@ async fn find<'a>(ctx: &Context, stack: &'a str, args: &RmArgs) -> Result<Remova
     Ok(removal)
 }
 
-/// Fails if the swarm would refuse to remove one of the objects.
-async fn validate(ctx: &Context, objects: &[&StackObject]) -> Result<(), CliError> {
+/// Asks the daemon to validate or to commit the removal of the objects, and fails if it refuses one. Returns false if
+/// the daemon cannot handle them in one request.
+async fn send(ctx: &Context, path: &str, objects: &[&StackObject]) -> Result<bool, CliError> {
     if objects.is_empty() {
-        return Ok(());
+        return Ok(true);
     }
     let names = |kind: &str| objects.iter().filter(|object| object.kind == kind).map(|o| o.name.clone()).collect();
-    let request = ValidateRequest {
+    let request = StackChanges {
         removed_services: names("service"),
         removed_secrets: names("secret"),
         removed_configs: names("config"),
         removed_networks: names("network"),
-        ..ValidateRequest::default()
+        ..StackChanges::default()
     };
-    let errors = match ctx.client.post("/swarmlite/validate", &[], &request).await {
-        // Docker has no such endpoint.
-        Err(ClientError::Daemon { status: 404, .. }) => return Ok(()),
-        response => decode::<ValidateResponse>("POST /swarmlite/validate", &response?)?.errors,
+    let CommitResponse { errors, is_too_large, .. } = match ctx.client.post(path, &[], &request).await {
+        // Docker has neither endpoint, and releases up to 0.4.0 cannot commit.
+        Err(ClientError::Daemon { status: 404, .. }) => return Ok(false),
+        response => decode(&format!("POST {path}"), &response?)?,
     };
     if errors.is_empty() {
-        return Ok(());
+        return Ok(!is_too_large);
     }
     let line = |ValidationError { kind, name, message }: ValidationError| {
         format!("failed to remove {kind} {name}: {}\n", without_rpc_prefix(&message))

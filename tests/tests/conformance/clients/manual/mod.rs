@@ -109,7 +109,7 @@ async fn follow_getting_started(cluster: &Cluster, layers: &Path, pebble: &Path)
         ("10.0.0.1".into(), cluster.nodes[0].address.clone()),
         ("20.10.24+dfsg1".into(), version.into()),
         // The developer's commands already run in a copy of the example.
-        ("cd examples/shop".into(), "cd .".into()),
+        ("cd examples/shop".into(), "export COMPOSE_PROJECT_NAME=shop".into()),
         ("--acme-server letsencrypt".into(), acme_flags),
         ("curl -sS https://".into(), format!("{} https://", developer.curl)),
     ];

@@ -228,7 +228,7 @@ impl Rival {
         self.output.require_end()?;
         let is_right = match (self.output.code, text(&self.report["State"])) {
             (code, "succeeded") => code == Some(0) && self.release.broken.is_none(),
-            (Some(1), "superseded" | "rejected") => true,
+            (Some(1), "superseded" | "error") => true,
             (Some(1), "failed" | "rolled-back") => self.release.broken.is_some(),
             (code, _) => code == Some(1) && has_lost_leader,
         };

@@ -1,10 +1,13 @@
 //! Shows a service's convergence as Docker does: an overall line, a line per task, and a countdown during which the
 //! tasks must stay up. If the service does not converge, an extra line explains why.
 
+mod live;
 mod modes;
 mod painter;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use live::LiveLines;
 
 use crate::commands::why;
 use crate::context::Context;

@@ -1,0 +1,161 @@
+//! `POST /swarmlite/commit`: applies a set of changes in one transaction.
+
+use crate::Api;
+use crate::extensions::change_set;
+use crate::handlers::services::{data_warnings, warnings_about};
+use crate::state::change::{CLUSTER_BACKOFF, MAX_CLUSTER_RETRIES, is_retryable};
+use crate::transport::reply::{Reply, json};
+use crate::transport::request::Request;
+use compact::Collect;
+use control::change::stop::services_of;
+use convert::rollout::{progress, removed_routes, revision};
+use convert::validate::AppliedChanges;
+use docker_api::{CommitResponse, Failure, StackChanges};
+use features::access::Purpose;
+use model::{AccessRole, PackedAuditEntry};
+use store::{Change, Check, Kind, Object, ProposeError, Snapshot, Transaction};
+
+/// `POST /swarmlite/commit`
+pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let mut changes: StackChanges = request.json().await?;
+    if changes.copy.is_some() || !changes.images.is_empty() {
+        return Err(Failure::bad_request("a commit cannot prepare a copy or push images: omit Copy and Images"));
+    }
+    api.set_audit_action(if changes.deployment.is_some() { "stack deploy" } else { "stack change" });
+    let has_removals =
+        changes.removed_secrets.len() + changes.removed_configs.len() + changes.removed_networks.len() > 0;
+    if !has_removals {
+        return Ok(json(&commit_all(api, changes).await?));
+    }
+    let (_, state) = api.read_for_write().await?;
+    if let Err(errors) = change_set::apply(api, state, changes.clone(), AccessRole::Deploy).await? {
+        return Ok(json(&CommitResponse { errors, ..CommitResponse::default() }));
+    }
+    // The store can check that nothing refers to an object only once the services are gone. Unused ones are harmless.
+    let unused = StackChanges {
+        removed_secrets: std::mem::take(&mut changes.removed_secrets),
+        removed_configs: std::mem::take(&mut changes.removed_configs),
+        removed_networks: std::mem::take(&mut changes.removed_networks),
+        ..StackChanges::default()
+    };
+    let mut response = commit_all(api, changes).await?;
+    if response.errors.is_empty() && !response.is_outdated && !response.is_too_large {
+        let cleanup = commit_all(api, unused).await?;
+        let reason = cleanup.errors.first().map(|error| format!("{} {}: {}", error.kind, error.name, error.message));
+        if let Some(reason) = reason.or(cleanup.is_too_large.then(|| "so many objects at once".to_owned())) {
+            return Err(Failure::new(409, format_args!("changed the services, but failed to remove {reason}")));
+        }
+        response.changes.extend(cleanup.changes);
+    }
+    Ok(json(&response))
+}
+
+async fn commit_all(api: &Api, changes: StackChanges) -> Result<CommitResponse, Failure> {
+    let (stack, mut conflicts) = (changes.deployment.as_ref().map(|deployment| deployment.stack.as_str()), 0);
+    loop {
+        let (store, state) = api.read_for_write().await?;
+        if let Some(deployment) = &changes.deployment {
+            change_set::require_stack(api, &state, &deployment.stack)?;
+            if revision(&state, &deployment.stack) != deployment.revision {
+                return Ok(CommitResponse { is_outdated: true, ..CommitResponse::default() });
+            }
+        }
+        let applied = match change_set::apply(api, state.clone(), changes.clone(), AccessRole::Deploy).await? {
+            Ok(applied) => applied,
+            Err(errors) => return Ok(CommitResponse { errors, ..CommitResponse::default() }),
+        };
+        let mut tx = applied.draft.merged(api.now());
+        tx.checks
+            .extend(stack.into_iter().flat_map(|stack| revision_checks(&state, stack)).chain(api.grant_check(&state)));
+        tx.audit = audit_entries(api, &applied);
+        if control::outdated_state::blocks(&state, &tx) {
+            return Err(Failure::new(503, control::outdated_state::MESSAGE));
+        }
+        match api.propose(&*store, tx).await {
+            Ok(()) => return describe(api, applied, stack).await,
+            Err(ProposeError::TooLarge(_)) => {
+                return Ok(CommitResponse { is_too_large: true, ..CommitResponse::default() });
+            }
+            // The control loops write the services too, in bursts while an earlier deployment rolls out.
+            Err(ProposeError::Conflict(conflict)) if is_retryable(&conflict) && conflicts < MAX_CLUSTER_RETRIES => {
+                conflicts += 1;
+                tokio::time::sleep(CLUSTER_BACKOFF.jittered_delay(conflicts, &*api.deps().env.rand)).await;
+            }
+            Err(error) => return Err(convert::rejection::propose_failure(error)),
+        }
+    }
+}
+
+/// Returns the checks that the stack is still as in `state`, including the services that the deployment leaves alone.
+fn revision_checks(state: &Snapshot, stack: &str) -> Vec<Check> {
+    let services = services_of(state, stack).map(|s| Check::Unchanged { id: (&s.id).into(), version: s.meta.version });
+    let record =
+        control::stack_record(state, stack).map(|r| Check::Unchanged { id: (&r.id).into(), version: r.meta.version });
+    services.chain(record).collect()
+}
+
+/// Returns the entries that the steps would leave as separate requests.
+fn audit_entries(api: &Api, applied: &AppliedChanges) -> Vec<PackedAuditEntry> {
+    let before = applied.draft.base();
+    let action = |step: &Transaction| {
+        step.changes.iter().find_map(|change| {
+            let (kind, verb) = match change {
+                Change::Remove(id) => (id.kind(), "remove"),
+                Change::Put(new) => match (before.get(&new.id()), new) {
+                    (None, _) => (new.kind(), "create"),
+                    (Some(Object::Service(old)), Object::Service(new)) if old.spec_version == new.spec_version => {
+                        (Kind::Service, "registry-auth")
+                    }
+                    (Some(_), _) => (new.kind(), "update"),
+                },
+            };
+            matches!(kind, Kind::Service | Kind::Secret | Kind::Config | Kind::Network)
+                .then(|| format!("{kind} {verb}"))
+        })
+    };
+    let requested = applied.draft.steps().iter().take(applied.requested_steps);
+    requested.filter_map(|step| Some(api.audit_entries_as(&action(step)?, before, step))).flatten().collect()
+}
+
+/// Describes committed changes.
+async fn describe(api: &Api, applied: AppliedChanges, stack: Option<&str>) -> Result<CommitResponse, Failure> {
+    let (steps, before) = (change_set::visible_steps(&applied, stack), applied.draft.base().clone());
+    let after = api.view(applied.draft.snapshot(), Purpose::Diagnosis).await?;
+    let is_new =
+        |network: &&std::sync::Arc<model::Network>| network.spec.attachable && before.network(&network.id).is_none();
+    for id in Vec::from_iter(after.networks().filter(is_new).map(|network| network.id.clone())) {
+        api.wait_for_backing_network(&id).await;
+    }
+    let (load, now, may_read_logs) = (api.deps().swarm.load().unwrap_or_default(), api.now(), api.may_read_logs());
+    let stack = stack.map(str::to_owned);
+    api.compute(move || {
+        let changes = diagnostics::dry_run::describe_objects(&before, &after, &steps, |_| false);
+        let mut warnings = applied.warnings;
+        warnings.extend(applied.notes.iter().map(|note| format!("Note: {note}")));
+        let Some(stack) = stack else { return CommitResponse { changes, warnings, ..CommitResponse::default() } };
+        let pruned = services_of(&before, &stack).filter(|old| after.service(&old.id).is_none());
+        warnings.extend(pruned.filter(|old| before.tasks_of_service(&old.id).any(|t| t.has_anonymous_volumes())).map(
+            |old| {
+                format!("service {} is removed with its anonymous volumes, which no rollback restores", old.spec.name)
+            },
+        ));
+        for service in services_of(&after, &stack) {
+            let old = before.service(&service.id);
+            if old.is_none_or(|old| old.spec_version != service.spec_version) {
+                warnings.extend(warnings_about(&after, &service.id));
+                warnings.extend(old.into_iter().flat_map(|_| data_warnings(&before, &after, service)));
+            }
+        }
+        CommitResponse {
+            changes,
+            warnings,
+            removed_routes: removed_routes(&before, &after, &stack),
+            service_ids: services_of(&after, &stack).map(|s| (s.spec.name.to_string(), s.id.to_string())).collect_map(),
+            deployment: applied
+                .version
+                .and_then(|version| progress(&after, &stack, Some(version), may_read_logs, &load, now)),
+            ..CommitResponse::default()
+        }
+    })
+    .await
+}

@@ -1,0 +1,56 @@
+//! One progress line for each service of a deployment.
+
+use super::painter::Painter;
+use super::{MAX_WHY_CHARS, ProgressLines, truncate, without_numbers};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::terminal;
+use compact::Collect;
+
+/// Named lines that are redrawn on a terminal, and otherwise printed when their words change.
+pub(crate) struct LiveLines {
+    lines: ProgressLines,
+    painter: Option<Painter>,
+    /// The terminal's rows and columns.
+    size: Option<[usize; 2]>,
+    quiet: bool,
+}
+
+/// Returns the part of a line that does not change as time passes.
+fn words(text: &str) -> String {
+    without_numbers(text).replace("  ms", "  s")
+}
+
+impl LiveLines {
+    pub(crate) fn new(ctx: &Context, quiet: bool) -> LiveLines {
+        let size = terminal::size().filter(|_| ctx.is_terminal()).map(|size| size.map(usize::from));
+        LiveLines { lines: ProgressLines::default(), painter: None, size, quiet }
+    }
+
+    /// Shows the lines in the order of their names. Returns whether any of them changed in more than its numbers.
+    pub(crate) fn show<'a>(
+        &mut self,
+        ctx: &Context,
+        lines: impl Iterator<Item = (&'a str, &'a str)>,
+    ) -> Result<bool, CliError> {
+        let (lines, mut is_changed) = (lines.collect_map(), false);
+        // Lines that scroll or wrap cannot be redrawn.
+        self.size = self.size.filter(|[rows, _]| lines.len() < *rows);
+        for (name, text) in lines {
+            let text =
+                truncate(text, self.size.map_or(MAX_WHY_CHARS, |[_, columns]| columns.saturating_sub(name.len() + 3)));
+            let is_new = self.lines.lines.get(name).is_none_or(|old| words(&old.text) != words(&text));
+            if is_new || self.size.is_some() {
+                self.lines.set(name, text, None);
+            }
+            is_changed |= is_new;
+        }
+        let text = self.painter.get_or_insert_with(|| Painter::new(self.size.is_some())).paint(&mut self.lines);
+        if self.quiet { Ok(is_changed) } else { ctx.out(&text).map(|()| is_changed) }
+    }
+
+    /// Leaves the lines where they are, because other output follows.
+    pub(crate) fn interrupt(&mut self) {
+        self.painter = None;
+    }
+}

@@ -1,0 +1,129 @@
+//! Shows the progress of a deployment that the leader judges, and its outcome.
+
+use super::converge;
+use crate::client::{ClientError, escape};
+use crate::commands::service::progress::LiveLines;
+use crate::commands::stack::status::{service_table, short_name};
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::{DeploymentFailure, DeploymentProgress, ServiceRolloutProgress};
+use model::RolloutState;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The pause between two requests is a hundredth of the wait so far, within these limits.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(150);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long the managers may fail to answer, which covers an election and the restart of a daemon.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How much longer than the leader the command waits for progress.
+const VERDICT_MARGIN: Duration = Duration::from_secs(30);
+
+pub(super) fn state(progress: &DeploymentProgress) -> Option<RolloutState> {
+    RolloutState::parse(&progress.state)
+}
+
+/// Updates `progress` until the deployment has ended or needs a user, or has made no progress for `timeout`.
+pub(super) async fn wait(
+    ctx: &Context,
+    progress: &mut DeploymentProgress,
+    timeout: Option<Duration>,
+    quiet: bool,
+) -> Result<(), CliError> {
+    let (stack, version) = (progress.stack.clone(), [("version", progress.version.to_string())]);
+    let path = format!("/swarmlite/stacks/{}/deployment", escape(&stack));
+    let undecided = |reason: String| {
+        CliError::text(format!("{reason}\nThe managers continue the deployment: see `swarmlite status {stack}`."))
+    };
+    let (mut lines, mut reported, mut is_rolling_back) = (LiveLines::new(ctx, quiet), BTreeSet::new(), false);
+    let [started, mut answered_at, mut changed_at] = [Instant::now(); 3];
+    let mut pending = ServiceRolloutProgress::default();
+    loop {
+        if progress.restored.is_some() && !std::mem::replace(&mut is_rolling_back, true) {
+            lines.interrupt();
+            progress.failures.iter().for_each(|failure| ctx.note(&failure.cause));
+            ctx.note("Rolling back");
+        }
+        let rows =
+            progress.progress.iter().map(|service| (short_name(&stack, &service.name), service.message.as_str()));
+        if lines.show(ctx, rows)? {
+            changed_at = Instant::now();
+        }
+        if !state(progress).is_some_and(RolloutState::is_active) || !progress.awaiting_promotion.is_empty() {
+            return Ok(());
+        }
+        for failure in progress.progress.iter().flat_map(|service| &service.last_failure) {
+            if reported.insert((failure.service.clone(), is_rolling_back)) {
+                lines.interrupt();
+                print_failure(ctx, failure);
+            }
+        }
+        let listed = progress.progress.iter().find(|service| !service.is_ready).or(progress.progress.first());
+        pending = listed.cloned().unwrap_or(pending);
+        if timeout.is_some_and(|timeout| changed_at.elapsed() > timeout.saturating_add(VERDICT_MARGIN)) {
+            return Err(undecided(format!(
+                "service {} did not converge within --timeout: {}",
+                pending.name, pending.message
+            )));
+        }
+        sleep((started.elapsed() / 100).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+        match ctx.client.get(&path, &version).await {
+            Ok(next) => (*progress, answered_at) = (next, Instant::now()),
+            Err(ClientError::Daemon { status: 404, .. }) => return Err(converge::removed(&pending.name)),
+            Err(error) if error.is_transient() && answered_at.elapsed() < OUTAGE_TIMEOUT => {}
+            Err(error) => return Err(undecided(error.to_string())),
+        }
+    }
+}
+
+fn print_failure(ctx: &Context, failure: &DeploymentFailure) {
+    ctx.note(&failure.cause);
+    if !failure.lines.is_empty() {
+        ctx.note(format_args!("Last log lines of {}:\n  {}", failure.service, failure.lines.join("\n  ")));
+    }
+}
+
+/// Prints the warnings, and fails with the cause unless the deployment has succeeded or waits for a promotion.
+pub(super) async fn check(ctx: &Context, progress: &DeploymentProgress, shows_services: bool) -> Result<(), CliError> {
+    let DeploymentProgress { stack, version, .. } = progress;
+    progress.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
+    for name in &progress.awaiting_promotion {
+        ctx.line(format!("Run `swarmlite service promote {name}` or `swarmlite service rollback {name}`."))?;
+    }
+    let good = progress
+        .restored
+        .map(|number| if number == 0 { "its earlier state".to_owned() } else { format!("version {number}") });
+    let summary = match (state(progress), good) {
+        (Some(RolloutState::Succeeded | RolloutState::InProgress), _) => return Ok(()),
+        (Some(RolloutState::Superseded), _) => {
+            "was superseded by another deployment before it had an outcome".to_owned()
+        }
+        (Some(RolloutState::RolledBack), Some(good)) => format!("failed, and the stack was rolled back to {good}"),
+        (_, Some(good)) => format!("failed, and so did the rollback to {good}"),
+        (_, None) => format!("failed, and the stack was not rolled back: see `swarmlite logs --stack {stack}`"),
+    };
+    for failure in &progress.failures {
+        ctx.note("");
+        print_failure(ctx, failure);
+        // After a rollback, the service's log ends with the lines of the good version.
+        let source =
+            if failure.task_id.is_empty() && progress.restored.is_none() { &failure.service } else { &failure.task_id };
+        let exists = progress.services.iter().any(|service| service.name == failure.service);
+        if failure.lines.is_empty() && exists && !source.is_empty() {
+            converge::print_logs(ctx, &failure.service, source).await;
+        }
+    }
+    let mut message = format!("\nVersion {version} of stack {stack} {summary}.");
+    for kept in &progress.kept {
+        message += &format!("\n{} was not rolled back: {}.", kept.name, kept.reason);
+    }
+    let has_kept_service = progress.kept.iter().any(|kept| progress.services.iter().any(|s| s.name == kept.name));
+    if let Some(number) = progress.restored.filter(|number| *number > 0 && has_kept_service) {
+        message += &format!("\nTo roll that back too, run `swarmlite rollback --to {number} {stack}`.");
+    }
+    if shows_services && !progress.services.is_empty() {
+        message += &format!("\n\n{}", service_table(stack, &progress.services).trim_end());
+    }
+    Err(CliError::Text(message))
+}

@@ -1,0 +1,135 @@
+//! The `status` command.
+
+use super::files::{FileFlags, Project};
+use super::git;
+use crate::client::ClientError;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::format::duration;
+use clap::Args;
+use deploy::stack_name;
+use docker_api::{GoTime, ServiceReport, StackReport, StatusReport};
+use std::time::Duration;
+use text::table;
+
+/// The number of addresses that a row shows.
+const ADDRESSES_MAX: usize = 3;
+
+/// Arguments of `status`.
+#[derive(Args, Debug)]
+pub(crate) struct StatusArgs {
+    /// Print the status as JSON
+    #[arg(long, value_name = "string", value_parser = ["json"])]
+    format: Option<String>,
+    /// Stack name (default: the Compose project in this directory, or else all stacks)
+    #[arg(value_parser = stack_name)]
+    stack: Option<String>,
+}
+
+/// Prints the status, and exits with 1 if something is down.
+pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError> {
+    let name = Project::open(ctx, &FileFlags::default()).await?.find_name(args.stack.as_deref())?;
+    let report = request(ctx, name.as_deref()).await?;
+    let text = match report.stacks.first().filter(|_| name.is_some()) {
+        _ if args.format.is_some() => format!("{}\n", serde_json::json!(report)),
+        Some(stack) => format_stack(stack, ctx.now()) + &format_problems(&report),
+        None => format_swarm(&report) + &format_problems(&report),
+    };
+    ctx.out(&text)?;
+    if report.is_down { Err(CliError::Silent(1)) } else { Ok(()) }
+}
+
+/// Requests the status of a stack, which must exist, or of the swarm.
+pub(super) async fn request(ctx: &Context, stack: Option<&str>) -> Result<StatusReport, CliError> {
+    let query = Vec::from_iter(stack.map(|stack| ("stack", stack.to_owned())));
+    match (ctx.client.get::<StatusReport>("/swarmlite/status", &query).await, stack) {
+        (Err(ClientError::Daemon { status: 404, .. }), _) => Err(CliError::text(
+            "this command needs a manager of Swarmlite 0.5.0 or later: upgrade it, or use the `swarmlite service` commands",
+        )),
+        (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(CliError::text(format!(
+            "stack {stack} is not deployed at {}: run `swarmlite deploy`, or list the stacks with `swarmlite stack ls`",
+            ctx.client.host()
+        ))),
+        (result, _) => Ok(result?),
+    }
+}
+
+/// Returns the name that an object has in the Compose file.
+pub(super) fn short_name<'a>(stack: &str, name: &'a str) -> &'a str {
+    name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
+}
+
+/// Aligns tab-separated rows below a header. Returns nothing if there are no rows.
+fn aligned(header: &str, rows: impl Iterator<Item = String>) -> Option<String> {
+    let rows: String = rows.map(|row| row + "\n").collect();
+    (!rows.is_empty()).then(|| table::align(&format!("{header}\n{rows}"), table::MIN_WIDTH, table::PADDING))
+}
+
+fn addresses<'a>(services: impl Iterator<Item = &'a ServiceReport> + Clone) -> String {
+    let all = services.clone().flat_map(|service| &service.urls).chain(services.flat_map(|service| &service.ports));
+    let mut all: Vec<String> = all.cloned().collect();
+    let more = all.split_off(all.len().min(ADDRESSES_MAX)).len();
+    all.extend((more > 0).then(|| format!("and {more} more")));
+    all.join(", ")
+}
+
+pub(super) fn service_table(stack: &str, services: &[ServiceReport]) -> String {
+    let row = |service: &ServiceReport| {
+        let ServiceReport { name, health, reason, serving, desired, image, .. } = service;
+        let health = if reason.is_empty() { health.clone() } else { format!("{health} ({reason})") };
+        let image = image.split_once("@sha256:").map_or(image.clone(), |(tag, digest)| format!("{tag}@{digest:.12}"));
+        format!(
+            "{}\t{health}\t{serving}/{desired}\t{image}\t{}",
+            short_name(stack, name),
+            addresses([service].into_iter())
+        )
+    };
+    aligned("SERVICE\tHEALTH\tTASKS\tIMAGE\tURLS", services.iter().map(row)).unwrap_or_default()
+}
+
+fn version(stack: &StackReport) -> Option<String> {
+    let outcome = Some(stack.outcome.clone()).filter(|outcome| outcome != model::RolloutState::Succeeded.as_str());
+    let details =
+        Vec::from_iter([git::short(&stack.commit)].into_iter().chain(outcome).filter(|text| !text.is_empty()));
+    let number = stack.version?;
+    Some(if details.is_empty() { number.to_string() } else { format!("{number} ({})", details.join(", ")) })
+}
+
+fn format_stack(stack: &StackReport, now: Duration) -> String {
+    let ago = |at: GoTime| duration::lowercase_first(&duration::ago(at, now));
+    let version = version(stack).map(|version| format!(", version {version}")).unwrap_or_default();
+    let deployed = stack.deployed_at.map(|at| format!(", deployed {}", ago(at))).unwrap_or_default();
+    let certificates = stack.certificates.iter().map(|certificate| {
+        let expiry = certificate.expires_at.map_or("no certificate".to_owned(), |at| duration::expiry(Some(at), now));
+        format!("{}\t{expiry}", certificate.host)
+    });
+    let volumes = stack.volumes.iter().map(|volume| {
+        format!("{}\t{}\t{}", volume.name, volume.backed_up_at.map_or("never".to_owned(), ago), volume.backup_health)
+    });
+    let mut parts =
+        vec![format!("Stack {}{version}{deployed}\n", stack.name), service_table(&stack.name, &stack.services)];
+    parts.extend(aligned("HOST\tCERTIFICATE EXPIRES", certificates));
+    parts.extend(aligned("VOLUME\tLAST BACKUP\tBACKUPS", volumes));
+    parts.join("\n")
+}
+
+fn format_swarm(report: &StatusReport) -> String {
+    let stacks = report.stacks.iter().map(|stack| {
+        let mut counts: std::collections::BTreeMap<&str, usize> = std::collections::BTreeMap::new();
+        stack.services.iter().for_each(|service| *counts.entry(&service.health).or_default() += 1);
+        let health = Vec::from_iter(counts.iter().map(|(health, count)| format!("{count} {health}"))).join(", ");
+        let name = if stack.name.is_empty() { "(none)" } else { &stack.name };
+        format!("{name}\t{}\t{health}\t{}", version(stack).unwrap_or_default(), addresses(stack.services.iter()))
+    });
+    let nodes =
+        report.nodes.iter().map(|node| format!("{}\t{}\t{}\t{}", node.name, node.role, node.state, node.availability));
+    let none = "No stack is deployed: run `swarmlite deploy` in the directory of a Compose file.\n";
+    let stacks = aligned("STACK\tVERSION\tSERVICES\tURLS", stacks).unwrap_or(none.to_owned());
+    format!("{stacks}\n{}", aligned("NODE\tROLE\tSTATUS\tAVAILABILITY", nodes).unwrap_or_default())
+}
+
+fn format_problems(report: &StatusReport) -> String {
+    let lines: String =
+        report.problems.iter().map(|problem| format!("  {}\n", problem.replace(char::is_control, " "))).collect();
+    if lines.is_empty() { lines } else { format!("\nProblems:\n{lines}") }
+}

@@ -1,0 +1,171 @@
+//! Builds the report of `swarmlite status`.
+
+use crate::secrets::certificate_scope;
+use compact::{Collect, Sort};
+use control::load::SharedLoad;
+use control::traffic_ports::serving_tasks;
+use control::volume_location::node_name;
+use diagnostics::alerts::{self, AlertInputs, AlertKind, AlertSettings};
+use diagnostics::service_health::{Health, ServiceHealth};
+use diagnostics::why::RouteHealth;
+use diagnostics::why::route_list::{self, RouteStatus};
+use docker_api::{NodeReport, RouteCertificate, ServiceReport, StackReport, StatusReport, VolumeReport};
+use model::{Availability, NodeState, Protocol, STACK_LABEL, Service, ServiceId, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use store::Snapshot;
+
+/// The maximum number of problems that come from the alert rules.
+const PROBLEMS_MAX: usize = 20;
+
+/// Describes the services of one snapshot.
+pub(crate) struct Reporter<'a> {
+    state: &'a Snapshot,
+    load: &'a SharedLoad,
+    now: Timestamp,
+    health: RouteHealth<'a>,
+    routes: BTreeMap<ServiceId, Vec<RouteStatus>>,
+}
+
+/// Reports one stack, or else all stacks and nodes. The caller adds the versions.
+pub fn report(state: &Snapshot, only: Option<&str>, inputs: &AlertInputs, now: Timestamp) -> StatusReport {
+    let mut stacks: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
+    for service in state.services().filter(|service| service.progress.one_off.is_none()) {
+        stacks.entry(service.spec.labels.get(STACK_LABEL).map_or("", String::as_str)).or_default().push(service);
+    }
+    stacks.retain(|name, _| only.map_or(!name.starts_with(model::StackCopy::DRILL_PREFIX), |only| only == *name));
+    let reporter = Reporter::new(state, &inputs.load, now);
+    let stacks: Vec<StackReport> = stacks.into_iter().map(|(name, services)| reporter.stack(name, &services)).collect();
+    let listed = || state.nodes().filter(|_| only.is_none());
+    let mut nodes = Vec::from_iter(listed().map(|node| NodeReport {
+        name: node_name(state, &node.id).to_owned(),
+        role: node.spec.role.as_str().to_owned(),
+        state: node.status.state.as_str().to_owned(),
+        availability: node.spec.availability.as_str().to_owned(),
+    }));
+    nodes.sort_compact_by_key(|node| node.name.clone());
+    let is_down = stacks.iter().flat_map(|stack| &stack.services).any(|service| service.is_down)
+        || listed().any(|node| node.status.state == NodeState::Down && node.spec.availability != Availability::Drain);
+    let problems = problems(state, &stacks, only.is_none() && !state.is_restricted(), inputs, now);
+    StatusReport { is_down, stacks, nodes, problems }
+}
+
+/// Returns the problems of the stacks, and with `is_whole_swarm` all others too.
+fn problems(
+    state: &Snapshot,
+    stacks: &[StackReport],
+    is_whole_swarm: bool,
+    inputs: &AlertInputs,
+    now: Timestamp,
+) -> Vec<String> {
+    let services = || stacks.iter().flat_map(|stack| &stack.services);
+    let unhealthy = services().filter(|s| !s.problem.is_empty()).map(|s| (&s.name, &s.problem)).collect_map();
+    let mut subjects: BTreeSet<&String> = services().map(|service| &service.name).collect_set();
+    subjects.extend(stacks.iter().flat_map(|stack| &stack.volumes).map(|volume| &volume.name));
+    subjects.extend(stacks.iter().flat_map(|stack| &stack.certificates).map(|certificate| &certificate.host));
+    let mut conditions = alerts::problems(state, inputs, AlertSettings::of(state).delay, now);
+    conditions.retain(|condition| {
+        let (kind, subject) = (AlertKind::parse(&condition.key.kind), &condition.key.subject);
+        let is_of_health =
+            matches!(kind, Some(AlertKind::ServiceDegraded | AlertKind::RouteFailing | AlertKind::JobFailed));
+        (is_whole_swarm || subjects.contains(subject)) && !(is_of_health && unhealthy.contains_key(subject))
+    });
+    let more = conditions.len().saturating_sub(PROBLEMS_MAX);
+    let of_services = unhealthy.iter().map(|(name, problem)| format!("{name}: {problem}"));
+    let of_rules = conditions.iter().take(PROBLEMS_MAX).map(|condition| condition.message(state, now));
+    of_services.chain(of_rules).chain((more > 0).then(|| format!("{more} more: see `swarmlite doctor`"))).collect()
+}
+
+impl<'a> Reporter<'a> {
+    pub(crate) fn new(state: &'a Snapshot, load: &'a SharedLoad, now: Timestamp) -> Reporter<'a> {
+        let mut routes: BTreeMap<ServiceId, Vec<RouteStatus>> = BTreeMap::new();
+        for route in route_list::list(state, certificate_scope, now) {
+            routes.entry(route.service.id.clone()).or_default().push(route);
+        }
+        Reporter { state, load, now, health: RouteHealth::new(state, now), routes }
+    }
+
+    fn routes_of(&self, service: &Service) -> &[RouteStatus] {
+        self.routes.get(&service.id).map_or(&[], Vec::as_slice)
+    }
+
+    fn stack(&self, name: &str, services: &[&Service]) -> StackReport {
+        let routes = services.iter().flat_map(|service| self.routes_of(service));
+        let certificates = routes.flat_map(|route| route.certificates.iter().cloned()).collect_map();
+        let tasks =
+            services.iter().flat_map(|service| self.state.tasks_of_service(&service.id)).filter(|t| t.should_run());
+        let mounts =
+            services.iter().flat_map(|service| service.local_mounts(1)).chain(tasks.flat_map(|t| t.local_mounts()));
+        let volumes =
+            mounts.map(|mount| mount.name).collect_set().into_iter().filter_map(|name| self.state.volume(&name));
+        let volumes = volumes.map(|volume| VolumeReport {
+            name: volume.id.to_string(),
+            backup_health: features::backup_health::of_volume(self.state, volume, self.now).as_str().to_owned(),
+            backed_up_at: volume.backup.last_success.as_ref().map(|backup| crate::time(backup.time)),
+        });
+        StackReport {
+            name: name.to_owned(),
+            services: self.services(services.iter().copied()),
+            certificates: certificates
+                .into_iter()
+                .map(|(host, at)| RouteCertificate { host, expires_at: at.map(crate::time) })
+                .collect(),
+            volumes: volumes.collect(),
+            ..StackReport::default()
+        }
+    }
+
+    /// Describes services, in the order of their names.
+    pub(crate) fn services<'s>(&self, services: impl Iterator<Item = &'s Service>) -> Vec<ServiceReport> {
+        let by_name = services.map(|service| (&service.spec.name, service)).collect_map();
+        by_name.into_values().map(|service| self.service(service)).collect()
+    }
+
+    fn service(&self, service: &Service) -> ServiceReport {
+        let own = ServiceHealth::of(self.state, service, &self.health, self.load, self.now);
+        let task = serving_tasks(self.state, service).min_by_key(|task| task.spec_version);
+        ServiceReport {
+            name: service.spec.name.to_string(),
+            health: own.health.as_str().to_owned(),
+            // A job that has yet to run is no outage.
+            is_down: own.health.is_down() && !(own.health == Health::Starting && service.spec.mode.is_job()),
+            reason: own.inactivity.map(|reason| reason.to_string()).unwrap_or_default(),
+            problem: own.problem.unwrap_or_default(),
+            serving: own.serving,
+            desired: own.desired,
+            image: task.map_or(&service.spec.task, |task| &task.spec).image_reference().to_owned(),
+            urls: self.urls(service),
+            ports: self.ports(service),
+        }
+    }
+
+    fn urls(&self, service: &Service) -> Vec<String> {
+        let has_acme = self.state.cluster().is_some_and(|cluster| cluster.spec.policy.acme.is_some());
+        let mut addresses: BTreeMap<String, bool> = BTreeMap::new();
+        for route in self.routes_of(service).iter().filter(|route| !route.is_tcp) {
+            let is_native = service.spec.routes.iter().any(|own| format!("{}{}", own.host, own.path) == route.name);
+            for host in &route.hosts {
+                let has_certificate = route.certificates.iter().any(|(name, expiry)| name == host && expiry.is_some());
+                let is_https = route.entry_points.https && (!route.entry_points.http || has_acme || has_certificate);
+                *addresses.entry(if is_native { &route.name } else { host }.clone()).or_default() |= is_https;
+            }
+        }
+        addresses
+            .into_iter()
+            .map(|(address, is_https)| format!("{}://{address}", if is_https { "https" } else { "http" }))
+            .collect()
+    }
+
+    fn ports(&self, service: &Service) -> Vec<String> {
+        let node = serving_tasks(self.state, service).find_map(|task| self.state.node(task.node_id.as_ref()?));
+        let address: Option<IpAddr> = node.and_then(|node| node.status.addr.parse().ok());
+        let in_mesh = service.endpoint.ports.iter().filter(|port| port.mode == model::PublishMode::Ingress).cloned();
+        let ports = in_mesh.chain(service.host_ports()).filter(|port| port.published_port != 0).map(|port| {
+            let (ip, number) =
+                (port.host_ips.iter().copied().find(|ip| !ip.is_unspecified()).or(address), port.published_port);
+            let address = ip.map_or(format!(":{number}"), |ip| SocketAddr::new(ip, number).to_string());
+            if port.protocol == Protocol::Tcp { address } else { format!("{address}/{}", port.protocol.as_str()) }
+        });
+        ports.collect()
+    }
+}

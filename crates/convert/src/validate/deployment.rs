@@ -1,0 +1,99 @@
+//! The steps that make a set of changes a version of a stack.
+
+use super::DryRun;
+use compact::Collect;
+use control::change::stop::services_of;
+use control::{STACK_RECORD_PREFIX, stack_record};
+use docker_api::{Data, DeploymentRequest, Failure, SecretOrConfigSpec};
+use model::{DependencyKind, Service};
+use rollouts::{RolloutRequest, UnsetOptions};
+use store::{Change, Object, Snapshot};
+
+impl DryRun<'_> {
+    /// Gives the stack's configs the data that they had in the version that a rollback restores. A secret keeps its
+    /// data, which may have replaced a leaked value, and so does a config that a user has updated by hand.
+    pub(super) fn restore_configs(&mut self, request: &DeploymentRequest) {
+        let state = self.store.snapshot();
+        let Some(all) = stack_record(&state, &request.stack).and_then(|record| record.rollouts.clone()) else { return };
+        let Some((number, version)) = request.restores.and_then(|number| all.versions.get_key_value(&number)) else {
+            return;
+        };
+        for id in &version.data {
+            let Some(current) = state.dependency(&id.of).filter(|current| current.data_version != id.version) else {
+                continue;
+            };
+            let (kind, name, data) = (id.of.kind(), current.spec.name.to_string(), state.payload(id).map(|p| &p.data));
+            let is_deployed = all.versions.values().any(|version| version.data.contains(&current.payload_id()));
+            match data {
+                _ if data == state.payload(&current.payload_id()).map(|payload| &payload.data) => {}
+                Some(data) if kind == DependencyKind::Config && is_deployed => {
+                    let (labels, data) = (current.spec.labels, Data(data.expose().to_vec()));
+                    let sent = SecretOrConfigSpec { name: name.clone(), labels, data, ..SecretOrConfigSpec::default() };
+                    self.check(kind.as_str(), name, |run| run.put_dependency(kind, sent));
+                }
+                _ => self.notes.push(format!(
+                    "{0} {name} has changed since version {number}, and keeps its current data: to change it, run \
+                     `swarmlite {0} update`",
+                    kind.as_str()
+                )),
+            }
+        }
+    }
+
+    /// Records the new version, unless the deployment only repeats the current one. Returns the version's number.
+    pub(super) fn record(&mut self, request: &DeploymentRequest) -> Option<u64> {
+        let (before, after) = (self.store.base(), self.store.snapshot());
+        let mut changes = self.store.steps().iter().flat_map(|step| &step.changes);
+        let has_new_data =
+            changes.any(|change| matches!(change, Change::Put(Object::Payload(data)) if data.id.version > 1));
+        let specs = |state: &Snapshot| {
+            Vec::from_iter(services_of(state, &request.stack).map(|s| (s.id.clone(), s.spec_version)))
+        };
+        // A change that can be rolled back needs a version of its own, to which its outcome belongs.
+        let is_new = has_new_data || request.has_safe_defaults && specs(before) != specs(&after);
+        if let Some(current) = request.repeats.filter(|_| !is_new) {
+            return Some(current);
+        }
+        let name = format!("{STACK_RECORD_PREFIX}{}", request.stack);
+        let record = SecretOrConfigSpec { name, ..request.record.clone()? };
+        self.check("stack", request.stack.clone(), |run| run.put_dependency(DependencyKind::Config, record));
+        request.versions.first().copied().filter(|_| self.errors.is_empty())
+    }
+
+    /// Asks the leader to judge `version`. Returns it, or `None` if the leader cannot.
+    pub(super) fn hand_over(&mut self, request: &DeploymentRequest, version: u64) -> Option<u64> {
+        let services = request.services.iter().filter_map(|(name, set)| {
+            let unset = UnsetOptions {
+                order: !set.order,
+                rollback_order: !set.rollback_order,
+                failure_action: !set.failure_action,
+            };
+            Some((name.parse().ok()?, unset))
+        });
+        let is_repeat = request.repeats == Some(version);
+        let rollout = RolloutRequest {
+            stack: &request.stack,
+            version,
+            replaces: if is_repeat { version } else { request.replaces },
+            recorded: (!is_repeat).then_some(&request.versions),
+            services: services.collect_map(),
+            has_safe_defaults: request.has_safe_defaults,
+            restores: request.restores,
+            timeout: request.timeout.to_std().unwrap_or_default(),
+            may_run: &|spec| self.authorize_spec(spec.clone()).is_ok(),
+        };
+        let (before, after) = (self.store.base(), self.store.snapshot());
+        let Some(step) = rollouts::begin(before, &after, &rollout, self.now) else {
+            let has_new_run = |job: &&Service| {
+                job.spec.cron.is_none() && job.progress.job != before.service(&job.id).and_then(|old| old.progress.job)
+            };
+            let job = services_of(&after, &request.stack)
+                .find(has_new_run)
+                .filter(|_| request.restores.is_some() && request.has_safe_defaults)?;
+            let (name, message) = (job.spec.name.to_string(), crate::rollout::old_job_error(job.spec.name.as_str()));
+            self.check("service", name, |_| Err(Failure::bad_request(message).into()));
+            return None;
+        };
+        self.store.apply(step).ok().map(|()| version)
+    }
+}

@@ -1,0 +1,147 @@
+//! The bodies with which a client reads a stack, commits its deployment, and follows the leader's verdict.
+
+use crate::go::omit;
+use crate::{
+    AccessGrant, GoDuration, Network, SecretOrConfig, SecretOrConfigSpec, Service, ServiceReport, ValidationError,
+};
+use std::collections::BTreeMap;
+
+bodies! {
+    /// `GET /swarmlite/stacks/{name}/state`: everything that a deployment compares with, from one snapshot.
+    pub struct StackState {
+        /// Changes whenever the stack's history or the spec of one of its services does.
+        "Revision" revision: String;
+        /// The swarm's ID.
+        "SwarmID" swarm_id: String;
+        /// The hostname of the manager that answers.
+        "Manager" manager: String;
+        /// The client's name and role.
+        "Client" client: AccessGrant;
+        /// Whether the stack is a copy.
+        "IsCopy" is_copy: bool;
+        /// The stack's services.
+        "Services" services: Vec<Service>;
+        /// All swarm networks that the client sees.
+        "Networks" networks: Vec<Network>;
+        /// All secrets that the client sees.
+        "Secrets" secrets: Vec<SecretOrConfig>;
+        /// All configs that the client sees. Only the stack's record has its data.
+        "Configs" configs: Vec<SecretOrConfig>;
+        /// The recorded versions that a leader has judged, and that have never worked.
+        "UnprovenVersions" unproven_versions: Vec<u64>;
+        /// The versions that were rolled back automatically, each with whether nothing of it stayed.
+        "RolledBackVersions" rolled_back_versions: BTreeMap<u64, bool>;
+    }
+
+    /// The part of a [`crate::StackChanges`] that makes them a version of a stack.
+    pub struct DeploymentRequest {
+        /// The stack.
+        "Stack" stack: String;
+        /// The revision from which the changes were computed. They are committed only if it is still current.
+        "Revision" revision: String;
+        /// The stack's record with the new version, or `null` if the stack can have no record.
+        "Record" record: Option<SecretOrConfigSpec>;
+        /// The numbers of the versions in `Record`, newest first.
+        "Versions" versions: Vec<u64>;
+        /// The number of the version that the new one replaces, or 0.
+        "Replaces" replaces: u64;
+        /// The number of the current version, if it has the same services. It stays current unless data changes.
+        "Repeats" repeats: Option<u64>;
+        /// The number of the version whose configs a rollback restores.
+        "Restores" restores: Option<u64>;
+        /// Whether the defaults of `swarmlite deploy` apply.
+        "SafeDefaults" has_safe_defaults: bool;
+        /// How long the services may go without progress.
+        "Timeout" timeout: GoDuration;
+        /// All services of the version, by name.
+        "Services" services: BTreeMap<String, ExplicitOptions>;
+    }
+
+    /// The update options that a service's Compose file sets, and that no default may override.
+    pub struct ExplicitOptions {
+        /// `update_config.order`
+        "Order" order: bool, "omit";
+        /// `rollback_config.order`
+        "RollbackOrder" rollback_order: bool, "omit";
+        /// `update_config.failure_action`
+        "FailureAction" failure_action: bool, "omit";
+    }
+
+    /// The response to `POST /swarmlite/commit`. Nothing was changed if one of the first three fields is set.
+    pub struct CommitResponse {
+        /// The changes that were rejected.
+        "Errors" errors: Vec<ValidationError>, "omit";
+        /// Whether the stack has changed since the request's revision.
+        "Outdated" is_outdated: bool, "omit";
+        /// Whether the changes exceed the size of a transaction.
+        "TooLarge" is_too_large: bool, "omit";
+        /// What changed, one line for each object.
+        "Changes" changes: Vec<String>, "omit";
+        /// Warnings for the user.
+        "Warnings" warnings: Vec<String>, "omit";
+        /// The routes that the swarm no longer serves.
+        "RemovedRoutes" removed_routes: Vec<String>, "omit";
+        /// The IDs of the stack's services, by name.
+        "ServiceIDs" service_ids: BTreeMap<String, String>, "omit";
+        /// The deployment, unless the leader cannot judge it.
+        "Deployment" deployment: Option<DeploymentProgress>, "omit";
+    }
+
+    /// `GET /swarmlite/stacks/{name}/deployment`: the progress or the outcome of a deployment.
+    pub struct DeploymentProgress {
+        /// The stack.
+        "Stack" stack: String;
+        /// The number of the deployed version.
+        "Version" version: u64;
+        /// `in-progress`, `succeeded`, `failed`, `rolling-back`, `rolled-back` or `superseded`.
+        "State" state: String;
+        /// The services whose canaries wait for a user, if nothing else holds the deployment up.
+        "AwaitingPromotion" awaiting_promotion: Vec<String>, "omit";
+        /// The services that the leader judges.
+        "Progress" progress: Vec<ServiceRolloutProgress>, "omit";
+        /// The services that failed.
+        "Failures" failures: Vec<DeploymentFailure>;
+        /// The version that the automatic rollback restores. It is 0 if that version was never recorded.
+        "Restored" restored: Option<u64>, "omit";
+        /// The objects that the automatic rollback left as they were.
+        "Kept" kept: Vec<KeptObject>;
+        /// Problems that do not fail the deployment.
+        "Warnings" warnings: Vec<String>, "omit";
+        /// What runs now, once the deployment has ended.
+        "Services" services: Vec<ServiceReport>;
+        /// The URLs of all routes, once the deployment has ended.
+        "URLs" urls: Vec<String>;
+    }
+
+    /// The progress of one service in a deployment.
+    pub struct ServiceRolloutProgress {
+        /// The service's name.
+        "Name" name: String;
+        /// Whether the service works.
+        "Ready" is_ready: bool;
+        /// What it is doing.
+        "Message" message: String;
+        /// Its latest failed task, which does not decide the outcome yet.
+        "LastFailure" last_failure: Option<DeploymentFailure>, "omit";
+    }
+
+    /// The failure of a service.
+    pub struct DeploymentFailure {
+        /// The service's name.
+        "Service" service: String;
+        /// The cause.
+        "Cause" cause: String;
+        /// The ID of the task that failed, or empty.
+        "TaskID" task_id: String, "omit";
+        /// The end of that task's output, if the client may read logs.
+        "Lines" lines: Vec<String>;
+    }
+
+    /// A service, secret or config that was not rolled back.
+    pub struct KeptObject {
+        /// Its name.
+        "Name" name: String;
+        /// The reason.
+        "Reason" reason: String;
+    }
+}

@@ -1,0 +1,84 @@
+//! The body of `GET /swarmlite/status`.
+
+use crate::go::omit;
+use crate::{GoTime, RouteCertificate};
+
+bodies! {
+    /// The state of one stack, or of the whole swarm.
+    pub struct StatusReport {
+        /// Whether one of the listed services or nodes is down.
+        "Down" is_down: bool;
+        /// The stacks. Services without a stack are in one with an empty name.
+        "Stacks" stacks: Vec<StackReport>;
+        /// The nodes, unless the request names a stack.
+        "Nodes" nodes: Vec<NodeReport>;
+        /// What is wrong, one line each.
+        "Problems" problems: Vec<String>;
+    }
+
+    /// The state of a stack.
+    pub struct StackReport {
+        /// The stack's name.
+        "Name" name: String;
+        /// The version that runs, if one is recorded.
+        "Version" version: Option<u64>;
+        /// The state of that version's deployment, or empty.
+        "Outcome" outcome: String;
+        /// Its Git commit, or empty.
+        "Commit" commit: String;
+        /// When it was deployed.
+        "DeployedAt" deployed_at: Option<GoTime>;
+        /// The services.
+        "Services" services: Vec<ServiceReport>;
+        /// The certificates of the routes' hosts.
+        "Certificates" certificates: Vec<RouteCertificate>;
+        /// The volumes that the services use.
+        "Volumes" volumes: Vec<VolumeReport>;
+    }
+
+    /// The state of a service.
+    pub struct ServiceReport {
+        /// The service's name.
+        "Name" name: String;
+        /// `healthy`, `degraded`, `starting`, `down`, `inactive`, `completed` or `failed`.
+        "Health" health: String;
+        /// Whether nothing serves although something should.
+        "Down" is_down: bool;
+        /// Why it does not run, or empty.
+        "Reason" reason: String, "omit";
+        /// What is wrong with it, or empty.
+        "Problem" problem: String, "omit";
+        /// The number of tasks that serve.
+        "Serving" serving: u64;
+        /// The desired number of tasks.
+        "Desired" desired: u64;
+        /// The image of its running tasks, or else of its spec.
+        "Image" image: String;
+        /// The URLs of its routes.
+        "URLs" urls: Vec<String>;
+        /// Its published ports, each with an address that has it, such as `10.0.0.1:8080`.
+        "Ports" ports: Vec<String>;
+    }
+
+    /// The backups of a volume.
+    pub struct VolumeReport {
+        /// The volume's name.
+        "Name" name: String;
+        /// `not-configured`, `pending`, `ok`, `overdue` or `failed`.
+        "BackupHealth" backup_health: String;
+        /// The time of the last backup.
+        "BackedUpAt" backed_up_at: Option<GoTime>;
+    }
+
+    /// The state of a node.
+    pub struct NodeReport {
+        /// The hostname.
+        "Name" name: String;
+        /// `manager` or `worker`.
+        "Role" role: String;
+        /// `ready`, `down` and so on.
+        "State" state: String;
+        /// `active`, `pause` or `drain`.
+        "Availability" availability: String;
+    }
+}
