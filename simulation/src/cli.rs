@@ -52,6 +52,9 @@ pub struct Args {
     /// Run the scenario with restored, cloned, missing, damaged, full and hung disks.
     #[arg(long, conflicts_with_all = ["expiry", "inject_bug"])]
     disks: bool,
+    /// Run the scenario in which clients and leaders are killed during concurrent deployments of a stack.
+    #[arg(long, conflicts_with_all = ["expiry", "disks", "inject_bug", "layer"])]
+    deployments: bool,
     /// Number of seeds to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
@@ -89,6 +92,15 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 impl Args {
     fn layer(&self) -> u8 {
         self.layer.unwrap_or_else(|| self.inject_bug.map_or(3, Bug::layer))
+    }
+
+    /// Returns the flag that selects the same kind of run.
+    fn scenario_flag(&self) -> String {
+        match (self.disks, self.deployments) {
+            (true, _) => "--disks".to_owned(),
+            (_, true) => "--deployments".to_owned(),
+            _ => format!("--layer={}", self.layer()),
+        }
     }
 }
 
@@ -182,7 +194,11 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     if args.layer() == 2 {
         return crate::layer2::run_seed(seed, RunOptions { print: args.trace, bug: args.inject_bug });
     }
-    match layer3::run(seed, RunOptions { print: args.trace, bug: args.inject_bug }) {
+    let outcome = match args.deployments {
+        true => layer3::run_deployment_scenario(seed, args.trace),
+        false => layer3::run(seed, RunOptions { print: args.trace, bug: args.inject_bug }),
+    };
+    match outcome {
         Ok(summary) => {
             eprintln!(
                 "seed {seed}: {} after {:.1} s, {} operations, {} leader changes, {} running nodes marked down, {:?}",
@@ -230,8 +246,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
                         return;
                     }
                     let mut command = Command::new(&executable);
-                    command.args(["--layer", &args.layer().to_string(), "--seed", &seed.to_string()]);
-                    command.args(args.disks.then_some("--disks"));
+                    command.args([&args.scenario_flag(), "--seed", &seed.to_string()]);
                     if let Some(bug) = args.inject_bug {
                         command.args(["--inject-bug", bug.name()]);
                     }
@@ -254,7 +269,8 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
     if args.inject_bug.is_none() && !args.disks {
         let coverage = coverage.into_inner().unwrap_or_else(PoisonError::into_inner);
         eprintln!("total {coverage}");
-        let missing = coverage.missing(seeds.end - seeds.start);
+        let count = seeds.end - seeds.start;
+        let missing = if args.deployments { coverage.missing_of_deployments(count) } else { coverage.missing(count) };
         if failed.is_empty() && !missing.is_empty() {
             eprintln!("coverage check FAILED: {missing:?} never occurred");
             return ExitCode::from(EXIT_FAILED);
@@ -282,7 +298,7 @@ fn report_result(seeds: &Range<u64>, failed: &[u64], args: &Args) -> ExitCode {
                 "{} of {} seeds FAILED: {failed:?}; see one with {} --seed N --trace",
                 failed.len(),
                 seeds.end - seeds.start,
-                if args.disks { "--disks".to_owned() } else { format!("--layer {}", args.layer()) }
+                args.scenario_flag()
             );
             ExitCode::from(EXIT_FAILED)
         }

@@ -26,8 +26,8 @@ const ASSIGNMENTS_FILE: &str = "agent/assignments";
 pub(super) struct SecretChecker {
     /// The payloads that any task on the node has referenced.
     needed: BTreeMap<NodeId, BTreeSet<PayloadId>>,
-    /// Maps the content of each payload to its ID.
-    payload_ids: BTreeMap<Bytes, PayloadId>,
+    /// Maps the content of each payload to its IDs. A rollback stores earlier content as a new version.
+    payload_ids: BTreeMap<Bytes, BTreeSet<PayloadId>>,
 }
 
 /// The assignment position in the agent's state file (S28).
@@ -54,7 +54,10 @@ impl SecretChecker {
                 }
             }
             Object::Payload(payload) => {
-                self.payload_ids.insert(Bytes::copy_from_slice(payload.data.expose()), payload.id.clone());
+                self.payload_ids
+                    .entry(Bytes::copy_from_slice(payload.data.expose()))
+                    .or_default()
+                    .insert(payload.id.clone());
             }
             _ => {}
         }
@@ -74,9 +77,9 @@ impl SecretChecker {
             .collect();
         for file in host.engine.file_contents() {
             match self.payload_ids.get(file.data.expose()) {
-                Some(payload) if needed.contains(payload) => {}
-                Some(payload) => {
-                    out.push(Violation::new("S22", format!("{payload} is stored on {name}, which never needed it")))
+                Some(ids) if !needed.is_disjoint(ids) => {}
+                Some(ids) => {
+                    out.push(Violation::new("S22", format!("{ids:?} is stored on {name}, which never needed it")))
                 }
                 None => out.push(Violation::new(
                     "S22",
@@ -100,7 +103,10 @@ impl SecretChecker {
         out.extend(needed.difference(&granted).map(|p| format!("S22: {name} did not receive {p}")));
         let in_files =
             host.engine.file_contents().into_iter().filter_map(|f| self.payload_ids.get(f.data.expose()).cloned());
-        let leftover = in_files.filter(|p| !needed.contains(p)).map(|p| format!("S22: {p} is still stored on {name}"));
+        let leftover = in_files
+            .filter(|ids| needed.is_disjoint(ids))
+            .flatten()
+            .map(|p| format!("S22: {p} is still stored on {name}"));
         out.extend(leftover);
         out
     }

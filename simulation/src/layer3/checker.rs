@@ -3,6 +3,7 @@
 
 use super::agent_state::{self, Position, SecretChecker};
 use super::commit_events;
+use super::deployment_checker::DeploymentChecker;
 use super::fault_reach::FaultReach;
 use super::host::{DATA_DIR, FOREIGN_CONTAINER, SimHost};
 use super::network_checker::NetworkChecker;
@@ -38,6 +39,7 @@ pub(super) struct Checker {
     files: Vec<Option<Bytes>>,
     secrets: SecretChecker,
     networks: NetworkChecker,
+    pub deployments: DeploymentChecker,
     roles: BTreeMap<String, (u64, Role)>,
     last_leader: Option<String>,
     leader_changes: u64,
@@ -76,6 +78,7 @@ impl Checker {
             files: vec![None; hosts.len()],
             secrets: SecretChecker::default(),
             networks: NetworkChecker::default(),
+            deployments: DeploymentChecker::default(),
             hosts,
             log: CommitOracle::default(),
             raft: RaftViewOracle::default(),
@@ -86,6 +89,11 @@ impl Checker {
             running_marked_down: 0,
             events: Vec::new(),
         }
+    }
+
+    /// Returns the host of the most recent leader, if its daemon is running.
+    pub(super) fn leader(&self) -> Option<usize> {
+        self.hosts.iter().position(|host| self.last_leader.as_ref() == Some(&host.name) && host.node().is_some())
     }
 
     /// Returns how often leadership has moved to another manager.
@@ -112,6 +120,8 @@ impl Checker {
             self.check_manager(i, faults, &mut violations);
             self.check_agent(i, &mut violations);
         }
+        // A manager that restarts can reveal a state without its commits.
+        violations.extend(self.deployments.observe(&self.log.state(), &mut self.events));
         // Check networks last, because this check compares each node's network state with the recorded commits. A node
         // receives only state that a manager has applied, and the loop above has recorded all of that state.
         for host in &self.hosts {
@@ -207,6 +217,7 @@ impl Checker {
                         violations.extend(self.check_false_alarm(&commit, faults));
                         violations.extend(self.check_mass_failure_guard(&commit, faults));
                         violations.extend(self.check_adoption(&commit));
+                        violations.extend(self.deployments.observe(&self.log.state(), &mut self.events));
                     }
                 }
                 Some(Event::Resync | Event::Closed) => {

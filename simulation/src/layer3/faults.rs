@@ -189,6 +189,13 @@ impl FaultInjector {
         }
     }
 
+    /// Kills the daemon of a host, and schedules its restart.
+    pub(super) fn kill(&mut self, sim: &mut Sim<'_>, now: Duration, host: usize) {
+        if self.take_down(sim, now, &[host], FaultKind::Kill) {
+            *self.counts.entry(FaultKind::Kill).or_default() += 1;
+        }
+    }
+
     /// Repairs all faults, and permanently stops the hosts in `stay_down`.
     pub fn repair_all(&mut self, sim: &mut Sim<'_>, stay_down: &BTreeSet<usize>) {
         event!("world", "faults end; permanently down: {:?}", self.names(stay_down));
@@ -476,7 +483,7 @@ impl FaultInjector {
 
     // --- repairing faults ---
 
-    fn repair_due(&mut self, sim: &mut Sim<'_>, now: Duration) {
+    pub(super) fn repair_due(&mut self, sim: &mut Sim<'_>, now: Duration) {
         let (due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
         self.repairs = later;

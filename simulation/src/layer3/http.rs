@@ -1,7 +1,8 @@
 //! The HTTP client with which simulated users call a node's API.
 
 use super::host::API_PORT;
-use http::{Method, Request, StatusCode};
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -50,31 +51,41 @@ pub(super) async fn send_request(to: IpAddr, method: Method, path: &str, body: O
 }
 
 async fn try_send(to: IpAddr, method: Method, path: &str, body: Option<&Value>) -> ApiResponse {
-    let connecting = turmoil::net::TcpStream::connect(SocketAddr::new(to, API_PORT));
-    let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await else { return ApiResponse::NotSent };
-    let Ok((mut sender, connection)) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await else {
-        return ApiResponse::NotSent;
-    };
     let bytes = body.map(Value::to_string).unwrap_or_default();
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header(http::header::HOST, "docker")
         .header(http::header::CONTENT_TYPE, "application/json")
-        .body(Full::new(bytes::Bytes::from(bytes)))
+        .body(Full::new(Bytes::from(bytes)))
         .expect("the request is valid");
+    match exchange(to, request).await {
+        Ok(response) => {
+            ApiResponse::Received(response.status(), serde_json::from_slice(response.body()).unwrap_or(Value::Null))
+        }
+        Err(failure) => failure,
+    }
+}
+
+/// Sends a request on a new connection. The caller must limit the time. The error tells whether the request was sent.
+pub(super) async fn exchange(to: IpAddr, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, ApiResponse> {
+    let connecting = turmoil::net::TcpStream::connect(SocketAddr::new(to, API_PORT));
+    let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await else {
+        return Err(ApiResponse::NotSent);
+    };
+    let Ok((mut sender, connection)) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await else {
+        return Err(ApiResponse::NotSent);
+    };
     let exchange = async {
-        let response = sender.send_request(request).await.ok()?;
-        let status = response.status();
-        let bytes = response.into_body().collect().await.ok()?.to_bytes();
-        Some(ApiResponse::Received(status, serde_json::from_slice(&bytes).unwrap_or(Value::Null)))
+        let (head, body) = sender.send_request(request).await.ok()?.into_parts();
+        Some(Response::from_parts(head, body.collect().await.ok()?.to_bytes()))
     };
     let (mut exchange, mut connection) = (std::pin::pin!(exchange), std::pin::pin!(connection));
     let mut connected = true;
     loop {
         tokio::select! {
             biased;
-            result = &mut exchange => return result.unwrap_or(ApiResponse::Lost),
+            result = &mut exchange => return result.ok_or(ApiResponse::Lost),
             // The connection has closed, but the whole response may have arrived first. Let `exchange` decide the
             // result.
             _ = &mut connection, if connected => connected = false,

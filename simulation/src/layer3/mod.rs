@@ -6,6 +6,9 @@ mod agent_state;
 mod checker;
 mod clock;
 mod commit_events;
+mod deployment_checker;
+mod deployment_user;
+mod deployments;
 mod disk;
 mod disk_faults;
 mod disk_lab;
@@ -34,6 +37,7 @@ mod volume_user;
 mod workload_coverage;
 
 pub use clock::{EPOCH, SimClock, set_elapsed};
+pub use deployments::run_deployment_scenario;
 pub use disk::{CrashOutcome, SimDisk, SimLog};
 pub use disk_faults::run_disk_scenario;
 pub use expiry::run_expiry_scenario;

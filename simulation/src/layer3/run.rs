@@ -378,15 +378,12 @@ struct SimRun {
     intruder_violations: Arc<Mutex<Vec<Violation>>>,
 }
 
-/// Runs one seed. Call this at most once per process.
-///
-/// # Errors
-/// Returns the violated property. The trace shows the events that led to it.
-pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
+/// Seeds the process, starts the trace, and returns a network without hosts.
+pub(super) fn begin_simulation<'a>(seed: u64, print: bool, tick: Duration) -> Sim<'a> {
     interpose::arm(seed);
-    trace::begin(options.print);
+    trace::begin(print);
     set_elapsed(Duration::ZERO);
-    let mut sim = turmoil::Builder::new()
+    turmoil::Builder::new()
         .rng_seed(seed)
         .epoch(SystemTime::UNIX_EPOCH + EPOCH)
         .simulation_duration(Duration::from_secs(3600))
@@ -395,7 +392,16 @@ pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
         .tcp_capacity(65_536)
         .udp_capacity(4096)
         .enable_random_order()
-        .build();
+        .tick_duration(tick)
+        .build()
+}
+
+/// Runs one seed. Call this at most once per process.
+///
+/// # Errors
+/// Returns the violated property. The trace shows the events that led to it.
+pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
+    let mut sim = begin_simulation(seed, options.print, Duration::from_millis(1));
     let mut run = SimRun::new(seed, options, &mut sim);
     let outcome = run.drive(&mut sim);
     let mut coverage = run.volumes.coverage().clone();

@@ -3,6 +3,7 @@
 //! not tested (requirement M4 in `docs/internals/specification.md`).
 
 use model::OperationPhase::{self, Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Stopping};
+use model::RolloutState;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -65,6 +66,26 @@ pub enum WorkloadEvent {
     DrillFailed,
     /// Another manager became the leader during a restore drill.
     LeaderChangeDuringDrill,
+    /// The deployment of a stack succeeded.
+    DeploymentSucceeded,
+    /// The leader rolled a stack back.
+    DeploymentRolledBack,
+    /// A deployment began before the previous one was judged.
+    DeploymentSuperseded,
+    /// The rollback of a stack left an object as it was.
+    KeptByRollback,
+    /// A user rolled a stack back.
+    RequestedStackRollback,
+    /// A commit was refused, because the stack had changed since the client read it.
+    OutdatedCommit,
+    /// A client could not tell whether its commit had succeeded.
+    InterruptedCommit,
+    /// A client was killed during its commit request.
+    ClientKilledDuringCommit,
+    /// The leader was killed before it had judged a deployment.
+    LeaderKilledDuringDeployment,
+    /// The leader was killed while it rolled a stack back.
+    LeaderKilledDuringRollback,
     /// A move entered this phase.
     MovePhase(OperationPhase),
     /// A backup of volumes entered this phase.
@@ -107,6 +128,19 @@ const REQUIRED: &[(WorkloadEvent, u64)] = &[
     (WorkloadEvent::ScalingDuringCanary, 100),
     (WorkloadEvent::LeaderChangeDuringCanary, 100),
 ];
+/// Like [`REQUIRED`], for the deployment scenario.
+const REQUIRED_OF_DEPLOYMENTS: &[(WorkloadEvent, u64)] = &[
+    (WorkloadEvent::DeploymentSucceeded, 4),
+    (WorkloadEvent::DeploymentRolledBack, 4),
+    (WorkloadEvent::DeploymentSuperseded, 4),
+    (WorkloadEvent::KeptByRollback, 12),
+    (WorkloadEvent::RequestedStackRollback, 12),
+    (WorkloadEvent::OutdatedCommit, 4),
+    (WorkloadEvent::InterruptedCommit, 12),
+    (WorkloadEvent::ClientKilledDuringCommit, 4),
+    (WorkloadEvent::LeaderKilledDuringDeployment, 4),
+    (WorkloadEvent::LeaderKilledDuringRollback, 12),
+];
 /// The phases of a move. A backup has no `Activating` phase, and a restore has no `Finalizing` phase.
 const PHASES: [OperationPhase; 8] =
     [Queued, Preparing, Copying, Stopping, Finalizing, Activating, CleaningUp, Finished];
@@ -123,6 +157,20 @@ fn required() -> impl Iterator<Item = (WorkloadEvent, u64)> {
     let backups = PHASES.into_iter().filter(|phase| *phase != Activating).map(WorkloadEvent::BackupPhase);
     let restores = PHASES.into_iter().filter(|phase| *phase != Finalizing).map(WorkloadEvent::RestorePhase);
     REQUIRED.iter().copied().chain(moves.chain(backups).chain(restores).map(|event| (event, 12)))
+}
+
+// === impl WorkloadEvent ===
+
+impl WorkloadEvent {
+    /// Returns the event for a deployment that enters this state.
+    pub(super) fn of_rollout(state: RolloutState) -> Option<WorkloadEvent> {
+        match state {
+            RolloutState::Succeeded => Some(WorkloadEvent::DeploymentSucceeded),
+            RolloutState::RolledBack => Some(WorkloadEvent::DeploymentRolledBack),
+            RolloutState::Superseded => Some(WorkloadEvent::DeploymentSuperseded),
+            RolloutState::InProgress | RolloutState::RollingBack | RolloutState::Failed => None,
+        }
+    }
 }
 
 // === impl WorkloadCoverage ===
@@ -142,7 +190,8 @@ impl WorkloadCoverage {
     pub fn add_printed(&mut self, output: &str) {
         let counts = output.lines().filter_map(|line| line.strip_prefix(PREFIX)).flat_map(str::split_whitespace);
         for (name, count) in counts.filter_map(|pair| pair.split_once('=')) {
-            if let Some((event, _)) = required().find(|(event, _)| format!("{event:?}") == name) {
+            let mut known = required().chain(REQUIRED_OF_DEPLOYMENTS.iter().copied());
+            if let Some((event, _)) = known.find(|(event, _)| format!("{event:?}") == name) {
                 *self.0.entry(event).or_default() += count.parse().unwrap_or(0);
             }
         }
@@ -151,8 +200,17 @@ impl WorkloadCoverage {
     /// Returns the events that should have occurred in this many seeds, but did not.
     // Promise: M4
     pub fn missing(&self, seeds: u64) -> Vec<WorkloadEvent> {
+        self.missing_among(required(), seeds)
+    }
+
+    /// Like [`Self::missing`], for the deployment scenario.
+    pub fn missing_of_deployments(&self, seeds: u64) -> Vec<WorkloadEvent> {
+        self.missing_among(REQUIRED_OF_DEPLOYMENTS.iter().copied(), seeds)
+    }
+
+    fn missing_among(&self, required: impl Iterator<Item = (WorkloadEvent, u64)>, seeds: u64) -> Vec<WorkloadEvent> {
         let is_missing = |(event, from): &(WorkloadEvent, u64)| seeds >= *from && !self.0.contains_key(event);
-        required().filter(is_missing).map(|(event, _)| event).collect()
+        required.filter(is_missing).map(|(event, _)| event).collect()
     }
 }
 

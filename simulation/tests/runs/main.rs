@@ -47,6 +47,20 @@ fn expired_certificate_affects_only_its_node() {
 }
 
 #[test]
+fn concurrent_deployments_end_on_one_version() {
+    let run = sim(&["--deployments", "--seeds", "0..4"]);
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+}
+
+// Promise: M1
+#[test]
+fn deployment_scenario_is_deterministic() {
+    let [first, second] = [(); 2].map(|()| sim(&["--deployments", "--seed", "7", "--trace"]));
+    assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stderr));
+    assert!(first.stdout == second.stdout, "the traces differ");
+}
+
+#[test]
 fn invalid_arguments_are_reported() {
     for (args, text) in [
         (&["--seeds", "5"][..], "invalid seed range"),
