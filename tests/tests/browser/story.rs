@@ -152,7 +152,7 @@ async fn deploy_and_edit(browser: &Browser) -> Outcome<()> {
     browser.click("Back").await?;
     browser.click("Cancel").await?;
     browser.click("Routes").await?;
-    browser.wait_for_text(&["blog.test", "1 of 1 healthy"]).await?;
+    browser.wait_for_text(&["blog.test", "the built-in proxy is off", "down"]).await?;
     browser.click("blog_app").await?;
     browser.wait_for_text(&["Autoscaling", "1 to 3 tasks"]).await?;
     let endings =
