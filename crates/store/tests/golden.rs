@@ -27,19 +27,24 @@ fn files(prefix: &str) -> Vec<(String, Vec<u8>)> {
 
 /// The objects and transaction recorded in one version of the golden files.
 struct Sample {
-    number: u32,
+    number: &'static str,
     transaction: Transaction,
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 6] {
+fn samples() -> [Sample; 7] {
     [
-        Sample { number: 1, transaction: sample::transaction(), objects: sample::objects() },
-        Sample { number: 2, transaction: sample::stated::transaction(), objects: sample::stated::objects() },
-        Sample { number: 3, transaction: sample::volumes::transaction(), objects: sample::volumes::objects() },
-        Sample { number: 4, transaction: sample::local_data::transaction(), objects: sample::local_data::objects() },
-        Sample { number: 5, transaction: sample::faults::transaction(), objects: sample::faults::objects() },
-        Sample { number: 6, transaction: sample::disks::transaction(), objects: sample::disks::objects() },
+        Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
+        Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
+        Sample { number: "3", transaction: sample::volumes::transaction(), objects: sample::volumes::objects() },
+        Sample { number: "4", transaction: sample::local_data::transaction(), objects: sample::local_data::objects() },
+        Sample { number: "5", transaction: sample::faults::transaction(), objects: sample::faults::objects() },
+        Sample { number: "6", transaction: sample::disks::transaction(), objects: sample::disks::objects() },
+        Sample {
+            number: "6-rollouts",
+            transaction: sample::rollouts::transaction(),
+            objects: sample::rollouts::objects(),
+        },
     ]
 }
 
@@ -58,7 +63,7 @@ fn snapshot() -> Vec<u8> {
 #[test]
 fn record() {
     let Ok(number) = std::env::var("SWARMLITE_RECORD_GOLDEN") else { return };
-    let sample = samples().into_iter().find(|s| s.number.to_string() == number).expect("a sample has this number");
+    let sample = samples().into_iter().find(|s| s.number == number).expect("a sample has this number");
     let transaction = sample.transaction.encode().expect("within the size limit").to_vec();
     for (name, bytes) in [("transaction", transaction), ("snapshot", snapshot_of(sample.objects))] {
         let path = dir().join(format!("{name}-{number}.msgpack"));

@@ -4,6 +4,7 @@
 pub(crate) mod disks;
 pub(crate) mod faults;
 pub(crate) mod local_data;
+pub(crate) mod rollouts;
 pub(crate) mod stated;
 pub(crate) mod volumes;
 
