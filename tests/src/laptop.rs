@@ -31,7 +31,7 @@ pub struct Laptop {
     dir: TempDir,
 }
 
-/// What a command has sent through a relay.
+/// The requests that a command has sent through a relay.
 #[derive(Clone, Copy, Default)]
 struct Sent {
     bytes: u64,

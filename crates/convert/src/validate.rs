@@ -56,7 +56,7 @@ pub struct AppliedChanges {
     pub version: Option<u64>,
     /// The warnings that the resulting state does not show.
     pub warnings: Vec<String>,
-    /// What a rollback leaves as it is.
+    /// Notes about the objects that a rollback does not restore.
     pub notes: Vec<String>,
 }
 

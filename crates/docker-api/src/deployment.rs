@@ -75,7 +75,7 @@ bodies! {
         "Outdated" is_outdated: bool, "omit";
         /// Whether the changes exceed the size of a transaction.
         "TooLarge" is_too_large: bool, "omit";
-        /// What changed, one line for each object.
+        /// The changes, one line for each object.
         "Changes" changes: Vec<String>, "omit";
         /// Warnings for the user.
         "Warnings" warnings: Vec<String>, "omit";
@@ -107,7 +107,7 @@ bodies! {
         "Kept" kept: Vec<KeptObject>;
         /// Problems that do not fail the deployment.
         "Warnings" warnings: Vec<String>, "omit";
-        /// What runs now, once the deployment has ended.
+        /// The state of all services, once the deployment has ended.
         "Services" services: Vec<ServiceReport>;
         /// The URLs of all routes, once the deployment has ended.
         "URLs" urls: Vec<String>;

@@ -143,7 +143,7 @@ fn take_over(before: &Snapshot, stack: &str, all: &mut StackRollouts, rollout: &
         Some(_) => outcome.state = Some(RolloutState::Superseded),
         None => {}
     }
-    // What has stayed deployed and is in use becomes the state to return to, even beside a broken service.
+    // A failed version that stayed in use becomes the restore point, even if one of its services is broken.
     let is_in_use = |service: &Service| {
         (previous.restore.is_some() || !entrances(&service.spec).is_empty()) && assessor.assess(service).phase.works()
     };
@@ -152,7 +152,7 @@ fn take_over(before: &Snapshot, stack: &str, all: &mut StackRollouts, rollout: &
     if !is_unproven || works || has_stayed() {
         return;
     }
-    // Whoever has changed a service since then has decided what it should run.
+    // A rollback must not undo a later change by another command.
     let is_untouched = |name: &ServiceName| match before.service_named(name) {
         Some(service) if active.is_some() => service.progress.rollout.is_some(),
         Some(service) => service.meta.last_user_change() <= record.meta.version,

@@ -22,7 +22,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Mistake {
     name: &'static str,
-    /// What `deploy` must print. It is no part of the file, so the list of changes cannot contain it.
+    /// The text that `deploy` must print. It is not in the file, so the list of changes cannot contain it.
     cause: &'static str,
     /// Changes the services of a new release.
     make: fn(&mut Value),

@@ -16,7 +16,7 @@ use tokio::process::Command;
 pub(crate) const ROW: u8 = 35;
 
 const STACK: &str = "unchanged";
-/// What the application prints when it crashes.
+/// The line that the application prints when it crashes.
 const LOG_LINE: &str = "fatal error";
 const CRASH_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
