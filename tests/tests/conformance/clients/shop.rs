@@ -20,7 +20,7 @@ use swarmlite_tests::{Cli, Cluster, Outcome, node, programs, wait};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 const HOST: &str = "shop.example.org";
-const DEPLOY: &str = "swarmlite deploy shop";
+const DEPLOY: &str = "swarmlite deploy -c compose.yml shop";
 const HEADING: &str = "Welcome to Corner Shop";
 const ORDER: &str = "Order 1: Tea, shipped";
 /// Prints whether a one-off container of the database has the data.
