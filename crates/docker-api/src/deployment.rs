@@ -119,7 +119,7 @@ bodies! {
         "Name" name: String;
         /// Whether the service works.
         "Ready" is_ready: bool;
-        /// What it is doing.
+        /// A description of its progress.
         "Message" message: String;
         /// Its latest failed task, which does not decide the outcome yet.
         "LastFailure" last_failure: Option<DeploymentFailure>, "omit";

@@ -12,7 +12,7 @@ bodies! {
         "Stacks" stacks: Vec<StackReport>;
         /// The nodes, unless the request names a stack.
         "Nodes" nodes: Vec<NodeReport>;
-        /// What is wrong, one line each.
+        /// The problems, one line each.
         "Problems" problems: Vec<String>;
     }
 
@@ -46,7 +46,7 @@ bodies! {
         "Down" is_down: bool;
         /// Why it does not run, or empty.
         "Reason" reason: String, "omit";
-        /// What is wrong with it, or empty.
+        /// Its problem, or empty.
         "Problem" problem: String, "omit";
         /// The number of tasks that serve.
         "Serving" serving: u64;

@@ -19,7 +19,7 @@ const LOOKUP_BATCH: usize = 200;
 /// How long the manager's engine may take to tell whether an image was rebuilt.
 const REBUILD_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a deployment knows about its images, by their familiar names. It does not change if the deployment starts over.
+/// The lookup results and logins of a deployment, by familiar image name. They are reused if it starts over.
 #[derive(Default)]
 pub(super) struct KnownImages {
     found: BTreeMap<String, ResolvedImage>,
