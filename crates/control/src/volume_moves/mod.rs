@@ -5,10 +5,12 @@
 
 mod error;
 pub mod group;
+mod project;
 mod relocation;
 mod target;
 
 pub use error::OperationError;
+pub use project::{project_group, require_no_bound_paths};
 pub use relocation::{
     MovePlan, choose_target, drain_plan, failed_attempts, rejecting_nodes, require_upgraded_managers,
 };

@@ -2,6 +2,7 @@
 
 use super::error::OperationError;
 use super::group::{Group, current_copies, locate};
+use super::project::{destination, require_no_bound_paths};
 use super::target::Targets;
 use crate::eligibility::is_down;
 use crate::volume_location::{node_name, on_node_loss};
@@ -48,7 +49,7 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
     if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {
         return Err(format!(
             "the tasks that mount it are already assigned to another node, and activating node {hostname} does not \
-             bring them back; they start without this data, which then becomes a stale copy"
+             bring them back; they start without this data, which stays on that node"
         ));
     }
     let group = Group::of(snapshot, name, Some(node)).map_err(|error| error.to_string())?;
@@ -61,6 +62,7 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
              `restore`"
         ));
     }
+    require_no_bound_paths(snapshot, &group, node)?;
     let target =
         choose_target(snapshot, &group, node, &failed_attempts(snapshot, name, node, OperationTrigger::Drain))?;
     Ok(MovePlan { volumes: group.volumes, target })
@@ -83,7 +85,9 @@ pub fn choose_target(
     let choose = |count: usize| {
         let mut avoid = rejecting_nodes(failed_attempts);
         avoid.extend(failed_attempts.iter().take(count).filter_map(|o| o.target.clone()));
-        let target = Targets::new(snapshot, group, Some(source), |_| true).choose(&avoid).map_err(|e| e.to_string())?;
+        let preferred = destination(snapshot, group, source, &avoid);
+        let targets = Targets::new(snapshot, group, Some(source), |_| true);
+        let target = targets.choose_preferring(preferred.as_ref(), &avoid).map_err(|e| e.to_string())?;
         Ok::<_, String>((avoid.contains(&target), target))
     };
     for count in [failed_attempts.len(), 1] {

@@ -6,7 +6,7 @@ use crate::node_fault;
 use crate::planning::{kept_places, preemption};
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::node_name;
-use model::{Feature, Node, NodeId, NodeState, Service, UpdateState, Volume, VolumeOperation};
+use model::{Feature, Node, NodeId, NodeState, Service, UpdateState, Volume, VolumeCopy, VolumeOperation};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -61,12 +61,26 @@ impl<'a> Targets<'a> {
 
     /// Returns the suitable node with the fewest tasks. Nodes in `avoid` and failing nodes are the last choice, after
     /// those on which stack copies have reservations.
-    pub fn choose(mut self, avoid: &BTreeSet<NodeId>) -> Result<NodeId, OperationError> {
+    ///
+    /// A node with an original comes after all others. The operation then fails before it stops a task, unless a user
+    /// has deleted that data. Tasks on a drained node keep running meanwhile, which they would not without a target.
+    pub fn choose(self, avoid: &BTreeSet<NodeId>) -> Result<NodeId, OperationError> {
+        self.choose_preferring(None, avoid)
+    }
+
+    /// Like [`Targets::choose`], but takes `preferred` regardless of its load.
+    pub(super) fn choose_preferring(
+        mut self,
+        preferred: Option<&NodeId>,
+        avoid: &BTreeSet<NodeId>,
+    ) -> Result<NodeId, OperationError> {
         let snapshot = self.snapshot;
         let mut nodes: Vec<_> = snapshot.nodes().filter(|node| Some(&node.id) != self.source).collect();
         let is_avoided = |node: &Node| avoid.contains(&node.id) || node_fault::is_avoided(snapshot, node);
         nodes.sort_by_cached_key(|node| {
-            (is_avoided(node), self.with_copies.contains(&node.id), self.view.active_on(&node.id))
+            let has_original = self.volumes.iter().any(|v| v.copy_on(&node.id).is_some_and(VolumeCopy::is_original));
+            let load = (self.with_copies.contains(&node.id), self.view.active_on(&node.id));
+            (has_original, is_avoided(node), preferred != Some(&node.id), load)
         });
         let mut reasons = Vec::new();
         for node in nodes {
