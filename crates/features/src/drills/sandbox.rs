@@ -12,6 +12,7 @@ use model::{
     ServiceSpec, StackCopy, TaskSpec, TemplateContext, TemplateValue, VolumeName,
 };
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
@@ -174,6 +175,8 @@ pub(super) fn derive(
 
 /// Returns the subject's container with the template values of the original replica. Some programs find their data by
 /// the host name or the slot.
+///
+/// Its kept anonymous volumes are mounted by name.
 fn expanded(snapshot: &Snapshot, subject: &Subject<'_>, copy: &str) -> Result<ContainerSpec, String> {
     let (id, spec) = (&subject.service.id, &subject.service.spec);
     let container = spec.task.container().ok_or_else(|| format!("service {} runs no container", spec.name))?;
@@ -195,7 +198,14 @@ fn expanded(snapshot: &Snapshot, subject: &Subject<'_>, copy: &str) -> Result<Co
         })
     };
     let expanded = container.expanded(value).map_err(|error| format!("service {}: {error}", spec.name))?;
-    Ok(expanded.into_owned())
+    let mut expanded = expanded.into_owned();
+    for (path, name) in subject.service.kept_volumes() {
+        match expanded.mounts.iter_mut().find(|mount| Path::new(&mount.target) == Path::new(path)) {
+            Some(mount) => mount.source = name.to_string(),
+            None => expanded.mounts.push(Mount { source: name.to_string(), target: path.clone(), ..Mount::default() }),
+        }
+    }
+    Ok(expanded)
 }
 
 /// Returns the test, and the health check that runs it. Failed attempts do not count until the timeout has passed.

@@ -18,6 +18,12 @@ pub(super) fn services<'a>(snapshot: &'a Snapshot, stack: &str) -> Vec<&'a Arc<S
     snapshot.services().filter(|service| is_in_stack(&service.spec.labels, stack)).collect()
 }
 
+/// Returns the kept anonymous volumes of a stack's services, including those that were removed.
+pub(super) fn kept_volumes<'a>(snapshot: &'a Snapshot, stack: &'a str) -> impl Iterator<Item = &'a VolumeName> {
+    let own = snapshot.volumes().filter(move |v| v.anonymous.as_ref().is_some_and(|mount| mount.stack == stack));
+    own.map(|volume| &volume.id)
+}
+
 /// Fails if the copy `stack` cannot have `count` volumes.
 pub(super) fn check_count(copies: &StackCopies, stack: &str, count: usize) -> Result<(), String> {
     let others: usize = copies.iter().filter(|(name, _)| *name != stack).map(|(_, copy)| copy.volumes.len()).sum();

@@ -59,7 +59,7 @@ pub(super) fn next_step(pass: &Pass<'_>) -> Step {
         return Step::Commit(finish(pass));
     }
     let (mut may_sweep, mut retry_at) = (true, None);
-    for name in pass.copy.volumes.keys() {
+    for name in pass.copy.volumes.keys().chain(mounts::kept_volumes(pass.snapshot, pass.stack)) {
         match remove_volume(pass, name) {
             Progress::Done => {}
             Progress::Commit(transaction) => return Step::Commit(transaction),
@@ -116,15 +116,17 @@ fn remove_services(pass: &Pass<'_>) -> Option<Transaction> {
 }
 
 /// Returns true if the operation concerns only volumes of the copy.
-fn is_own_operation(copy: &StackCopy, operation: &VolumeOperation) -> bool {
-    operation.volumes.keys().all(|name| copy.volumes.contains_key(name))
+fn is_own_operation(pass: &Pass<'_>, operation: &VolumeOperation) -> bool {
+    let is_kept = |name: &VolumeName| mounts::kept_volumes(pass.snapshot, pass.stack).any(|kept| kept == name);
+    operation.volumes.keys().all(|name| pass.copy.volumes.contains_key(name) || name.is_anonymous() && is_kept(name))
 }
 
 /// Cancels a backup that was started for the copy, or an operation on its volumes.
 fn cancel_operation(pass: &Pass<'_>) -> Option<Transaction> {
     let (snapshot, copy) = (pass.snapshot, pass.copy);
     let awaited = copy.operations.values().filter_map(|id| snapshot.volume_operation(id));
-    let own = copy.volumes.keys().flat_map(|name| snapshot.operations_of(name)).filter(|o| is_own_operation(copy, o));
+    let volumes = copy.volumes.keys().chain(mounts::kept_volumes(snapshot, pass.stack));
+    let own = volumes.flat_map(|name| snapshot.operations_of(name)).filter(|o| is_own_operation(pass, o));
     let mut unfinished =
         awaited.chain(own).filter(|o| !o.has_result() && !matches!(o.kind, OperationKind::Remove { .. }));
     unfinished.find_map(|operation| cancel(snapshot, &operation.id, pass.inputs.now).ok())
@@ -215,7 +217,7 @@ fn remove_certificate(pass: &Pass<'_>) -> Option<Transaction> {
     })
 }
 
-/// Deletes the copies of a volume that its record lists, and then the record.
+/// Deletes the copies of a volume that its record lists, except foreign ones, and then the record.
 fn remove_volume(pass: &Pass<'_>, name: &VolumeName) -> Progress {
     let (snapshot, now) = (pass.snapshot, pass.inputs.now);
     if is_mounted(snapshot, name) {
@@ -227,7 +229,8 @@ fn remove_volume(pass: &Pass<'_>, name: &VolumeName) -> Progress {
     }
     let Some(record) = snapshot.volume(name) else { return Progress::Done };
     let volume = locate(snapshot, name);
-    let nodes = volume.copies.iter().map(|copy| &copy.node).chain(volume.replaced.iter().map(|copy| &copy.node));
+    let nodes = volume.copies.iter().filter(|copy| !copy.is_foreign()).map(|copy| &copy.node);
+    let nodes = nodes.chain(volume.replaced.iter().filter(|copy| !copy.is_foreign()).map(|copy| &copy.node));
     // The data on a node that was removed from the swarm is out of reach for good.
     let (reachable, lost): (Vec<&NodeId>, Vec<&NodeId>) =
         nodes.filter(|node| snapshot.node(node).is_some()).partition(|node| is_reachable(snapshot, node));
@@ -286,7 +289,7 @@ fn finish(pass: &Pass<'_>) -> Transaction {
     cluster.stack_copies.remove(pass.stack);
     transaction.update(cluster);
     for operation in pass.snapshot.volume_operations().filter(|o| o.phase == OperationPhase::Finished) {
-        if !operation.volumes.is_empty() && is_own_operation(pass.copy, operation) {
+        if !operation.volumes.is_empty() && is_own_operation(pass, operation) {
             transaction.remove(&operation.id, operation.meta.version);
         }
     }

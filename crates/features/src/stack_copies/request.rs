@@ -271,7 +271,8 @@ fn validate(stack: &str, request: &CopyRequest) -> Result<(), String> {
 
 fn check_creation(state: &Snapshot, cluster: &Cluster, stack: &str, source: &str) -> Result<(), String> {
     let volume_of = |stack: &str| state.volumes().find(|volume| StackCopy::is_own_name(stack, volume.id.as_str()));
-    if !mounts::services(state, stack).is_empty() || volume_of(stack).is_some() {
+    let has_volumes = volume_of(stack).is_some() || mounts::kept_volumes(state, stack).next().is_some();
+    if !mounts::services(state, stack).is_empty() || has_volumes {
         return Err(format!(
             "a stack of that name has services or volumes, which would be deleted with the copy; use another name, or \
              first run `swarmlite stack rm --volumes {stack}`"

@@ -22,7 +22,12 @@ pub fn declared<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> V
     // A task on a lost node must not block a restore, because the user cannot copy its files out.
     let tasks = tasks_with_data(snapshot, operation).into_iter().filter(|task| !is_on_lost_node(snapshot, task));
     let of_task = |task: &'a Task| {
-        let paths = anonymous_paths(task).into_iter().filter(|path| task.spec.mount_at(path).is_none());
+        let is_kept = move |path: &str| {
+            task.data().kept_volumes.contains_key(path)
+                || task.anonymous_volumes().get(path).is_some_and(|name| operation.volumes.contains_key(name))
+        };
+        let paths = anonymous_paths(task).into_iter();
+        let paths = paths.filter(move |path| task.spec.mount_at(path).is_none() && !is_kept(path));
         paths.map(move |path| DeclaredVolume { task, path })
     };
     tasks.flat_map(of_task).collect()
