@@ -37,7 +37,14 @@ async fn change_operation(world: &World, change: impl FnOnce(&mut VolumeOperatio
 
 fn copy(n: usize, services: &[&str]) -> VolumeCopy {
     let services = services.iter().map(|name| name.parse().expect("a name")).collect();
-    VolumeCopy { node: node_id(n), hostname: format!("host{n}"), engine_id: String::new(), since: NOW, services }
+    VolumeCopy {
+        node: node_id(n),
+        hostname: format!("host{n}"),
+        engine_id: String::new(),
+        since: NOW,
+        services,
+        origin: model::CopyOrigin::Swarm,
+    }
 }
 
 /// Returns a swarm of three nodes. The service `db` runs on host1 with the volume `rows`. The volume has a stale copy
@@ -58,7 +65,13 @@ pub(crate) async fn swarm() -> World {
     world
         .put(Volume {
             copies: vec![copy(9, &[]), copy(1, &["db"])],
-            replaced: vec![ReplacedCopy { node: node_id(3), hostname: "host3".into(), name, replaced_at: NOW }],
+            replaced: vec![ReplacedCopy {
+                node: node_id(3),
+                hostname: "host3".into(),
+                name,
+                replaced_at: NOW,
+                origin: model::CopyOrigin::Swarm,
+            }],
             ..Volume::new("rows".parse().expect("a name"))
         })
         .await;
@@ -313,7 +326,7 @@ async fn revert_selects_a_stale_copy_on_a_node_that_is_up() {
     let revert = async |body: Value| world.post("/swarmlite/volumes/rows/revert", &body).await;
     fails(&revert(json!({})).await, 400, "or --node host3 --copy rows.old");
     fails(&revert(json!({"Copy": "rows"})).await, 409, "was removed");
-    fails(&revert(json!({"Node": "host2"})).await, 404, "no stale copy on node host2");
+    fails(&revert(json!({"Node": "host2", "Copy": "old"})).await, 404, "no stale copy named old on node host2");
     let started = revert(json!({"Copy": "rows.old"})).await.ok(202).json();
     assert_eq!((&started["Method"], &started["Target"]["Hostname"]), (&json!("stale-copy"), &json!("host3")));
 }

@@ -76,6 +76,25 @@ async fn volumes_of_a_removed_stack_need_its_label_on_their_node() {
 }
 
 #[tokio::test]
+async fn anonymous_volumes_are_deleted_and_foreign_data_is_kept() {
+    let record = |name: &str, stack: &str, is_foreign: bool| {
+        let copy = json!({"Services": [format!("{stack}_db")], "Foreign": is_foreign});
+        json!({"Name": name, "Copies": [copy], "Anonymous": {"Stack": stack}})
+    };
+    let records = json!([record("0a", "a", false), record("0b", "a_b", false), record("0c", "a", true)]);
+    let removal = json!({"Kind": "remove", "Phase": "finished", "Outcome": "succeeded"});
+    let mut daemon = FakeDaemon::start()
+        .on("GET /swarmlite/volumes", Reply::json(records))
+        .on("DELETE /swarmlite/volumes/0a", Reply::json(removal));
+    for kind in ["services", "secrets", "configs", "networks", "tasks"] {
+        daemon = daemon.on(&format!("GET /{kind}"), Reply::json(json!([])));
+    }
+    let run = daemon.run(&["stack", "rm", "--volumes", "--force", "a"]).await;
+    assert_eq!(deleted(&daemon), ["0a"]);
+    assert!(run.stderr.contains("Keeping volume 0c: the swarm did not create it"), "{run:?}");
+}
+
+#[tokio::test]
 async fn volumes_without_a_record_are_deleted_or_named() {
     let node = |name: &str| json!({"ID": name, "Hostname": name});
     let volume = |name: &str, reason: &str| json!({"Name": name, "Node": node("h1"), "KeepReason": reason});

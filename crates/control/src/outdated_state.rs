@@ -102,7 +102,7 @@ pub fn compare(state: &Snapshot, node: &NodeId, tasks: &[TaskSummary], newer: &m
     }
     let services = tasks.iter().map(|task| &task.service).collect_set();
     for task in state.tasks_on_node(node).filter(|task| task.is_active() && !services.contains(&task.service_name)) {
-        let data = if task.spec.has_local_volumes() { ", and its volumes here may be outdated" } else { "" };
+        let data = if task.has_local_volumes() { ", and its volumes here may be outdated" } else { "" };
         changes.insert(format!("service {} no longer runs here{data}; it will start again", task.service_name));
     }
     let omitted = (changes.len() > CHANGES_MAX).then(|| format!("and {} more", changes.len() - CHANGES_MAX));
@@ -120,6 +120,7 @@ pub fn resume(state: &Snapshot, tx: &mut Transaction) {
             // These tasks would count as evidence that the data is still at the previous place.
             let tasks = state.tasks_mounting(name).filter(|task| old.services.contains(&task.service_name));
             stale_tasks.extend(tasks.map(|task| (&task.id, task.meta.version)));
+            let origin = volume.copy_on(&node.id).map(|copy| copy.origin.clone()).unwrap_or_default();
             let mut services = old.services;
             services.extend(
                 volume
@@ -132,6 +133,7 @@ pub fn resume(state: &Snapshot, tx: &mut Transaction) {
                 hostname: node_name(state, &node.id).to_owned(),
                 engine_id: node.description.as_ref().map(|own| own.engine.id.clone()).unwrap_or_default(),
                 since: tx.at,
+                origin,
                 services,
             });
             volume.replaced.retain(|copy| copy.node != node.id || copy.name != *name);
@@ -140,6 +142,7 @@ pub fn resume(state: &Snapshot, tx: &mut Transaction) {
                 hostname: old.hostname,
                 name: name.clone(),
                 replaced_at: tx.at,
+                origin: old.origin,
             });
         }
         let mut node = node.clone();

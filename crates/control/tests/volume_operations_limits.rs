@@ -398,7 +398,7 @@ async fn forced_removal_forgets_a_copy_on_a_node_that_is_down() {
     swarm.set_state("a", NodeState::Down).await;
     let remove = |force| {
         move |s: &store::Snapshot, id, now| {
-            start_remove(s, &name("rows"), Removal { stale_only: true, node: None, force }, id, now)
+            start_remove(s, &name("rows"), Removal { stale_only: true, force, ..Removal::default() }, id, now)
         }
     };
     assert!(swarm.plan(remove(false)).unwrap_err().to_string().contains("--force"));

@@ -321,6 +321,7 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::Receive { .. } => "receive",
         VolumeRequest::Activate { .. } => "activate",
         VolumeRequest::Discard { .. } => "discard",
+        VolumeRequest::Bind { .. } => "bind",
         VolumeRequest::Remove { .. } => "remove",
         VolumeRequest::RunCommand { .. } => "command",
         VolumeRequest::Backup { pass: BackupPass::Preliminary, .. } => "backup-preliminary",
@@ -331,13 +332,23 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::ExpireBackups { verify: true, .. } => "verify-and-expire",
         VolumeRequest::ExpireBackups { .. } => "expire",
         VolumeRequest::ListOfStack { .. } | VolumeRequest::RemoveOfStack { .. } => "of-stack",
-        VolumeRequest::FindPaths { .. } => "find-paths",
+        VolumeRequest::FindPaths { .. } | VolumeRequest::HashFiles { .. } => "find-paths",
+        VolumeRequest::FindData(_) => "find-data",
     }
 }
 
 #[async_trait]
 impl VolumeExecutor for Hosts {
     async fn call(&self, node: &NodeId, call: VolumeCall) -> Result<VolumeResponse, VolumeFailure> {
+        if let VolumeRequest::FindData(query) = &call.request {
+            let state = self.state.lock().unwrap();
+            let keys = query.volumes.iter().map(|name| (node.clone(), name.clone()));
+            let volumes = keys.filter(|key| state.data.contains_key(key)).map(|key| {
+                let labels = state.sizes.get(&key).unwrap_or(&state.usage).labels.clone();
+                (key.1, FoundData { has_data: true, labels, ..FoundData::default() })
+            });
+            return Ok(VolumeResponse::Data(DataFindings { volumes: volumes.collect(), ..DataFindings::default() }));
+        }
         // Only the searches for deleted volumes and for the volumes of a stack copy belong to no operation.
         let has_copies = self.store.local().cluster().is_some_and(|cluster| !cluster.stack_copies.is_empty());
         let kind = kind_of(&call.request);

@@ -25,7 +25,7 @@ fn remove(removal: Removal) -> impl FnOnce(&Snapshot, VolumeOperationId, Timesta
 }
 
 fn stale(force: bool) -> Removal {
-    Removal { stale_only: true, node: None, force }
+    Removal { stale_only: true, force, ..Removal::default() }
 }
 
 fn data(swarm: &Swarm, hostname: &str, volume: &VolumeName) -> Option<u64> {

@@ -11,8 +11,8 @@ use features::backup_health::{self, BackupHealth};
 use features::drills;
 use features::volume_operations::queue;
 use model::{
-    BackupInfo, BackupMethod, NodeId, OperationKind, OperationOutcome, OperationPhase, RestoreFrom, Service, Timestamp,
-    Volume, VolumeName, VolumeOperation,
+    BackupInfo, BackupMethod, CopyOrigin, NodeId, OperationKind, OperationOutcome, OperationPhase, RestoreFrom,
+    Service, Timestamp, Volume, VolumeName, VolumeOperation,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +38,8 @@ pub fn swarm_volume(
         size: size(&copy.node, &volume.id),
         services: copy.services.iter().map(ToString::to_string).collect(),
         replaced: false,
+        foreign: copy.is_foreign(),
+        directory: directory(&copy.origin),
         since: time(copy.since),
     });
     let (mut stale_copies, copies): (Vec<_>, Vec<_>) = copies.partition(|copy| copy.services.is_empty());
@@ -47,8 +49,11 @@ pub fn swarm_volume(
         size: size(&copy.node, &copy.name),
         services: Vec::new(),
         replaced: true,
+        foreign: copy.is_foreign(),
+        directory: directory(&copy.origin),
         since: time(copy.replaced_at),
     }));
+    let (originals, stale_copies) = stale_copies.into_iter().partition(|copy| copy.foreign);
     let names: BTreeSet<_> = volume.copies.iter().flat_map(|copy| &copy.services).collect_set();
     let services: Vec<_> = names.into_iter().filter_map(|name| state.service_named(name)).collect();
     let (finished, unfinished): (Vec<_>, Vec<_>) = newest_first(state.operations_of(&volume.id))
@@ -60,11 +65,21 @@ pub fn swarm_volume(
         services: services.iter().map(|service| service.spec.name.to_string()).collect(),
         copies,
         stale_copies,
+        originals,
+        anonymous: volume.anonymous.as_ref().map(|mount| docker_api::AnonymousMount {
+            service: mount.service.to_string(),
+            stack: mount.stack.clone(),
+            path: mount.path.clone(),
+        }),
         backup: backup_summary(state, volume, &services, now),
         drill: (!volume.drill.is_empty()).then(|| drill_summary(state, volume, now)),
         operation: unfinished.first().map(|operation| volume_operation(state, operation, now)),
         recent_operations: finished.iter().take(recent_max).map(|op| volume_operation(state, op, now)).collect(),
     }
+}
+
+fn directory(origin: &CopyOrigin) -> String {
+    if let CopyOrigin::Directory(path) = origin { path.clone() } else { String::new() }
 }
 
 /// Sorts operations by their creation time, newest first.

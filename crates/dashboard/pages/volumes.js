@@ -8,11 +8,11 @@ import * as swarm from "./swarm.js";
 import { compareNames, formatBytes, formatDuration, formatShortTime } from "./words.js";
 
 /** @typedef {{ID: string, Hostname: string, State: string}} VolumeNode */
-/** @typedef {{Node: VolumeNode, Name: string, Size: number | null}} Copy */
+/** @typedef {{Node: VolumeNode, Name: string, Size: number | null, Directory?: string}} Copy */
 /** @typedef {{Health: string, NextAt: string | null, DueAt?: string, Error?: string, Last: {Time: string} | null}} Backup */
 /** @typedef {{Health: string, State?: string, Error?: string, Last: {Time: string, Duration: number, Check: string, Backup: {Size: number | null}} | null}} Drill */
 /** @typedef {{Kind: string, Phase: string, Target: VolumeNode | null, DoneBytes: number | null, TotalBytes: number | null, HoldsTasks: boolean, Outcome: string, Error?: string, LastFailure: {Error: string} | null}} Operation */
-/** @typedef {{Name: string, Services: string[], Copies: Copy[], StaleCopies: Copy[], Backup: Backup, Drill?: Drill, Operation: Operation | null, RecentOperations: Operation[]}} Volume */
+/** @typedef {{Name: string, Services: string[], Copies: Copy[], StaleCopies: Copy[], Originals?: Copy[], Anonymous?: {Service: string, Path: string}, Backup: Backup, Drill?: Drill, Operation: Operation | null, RecentOperations: Operation[]}} Volume */
 
 /** The page polls at this interval, because the watch stream omits operation progress and overdue backups. */
 const PAGE_INTERVAL_MS = 2000;
@@ -109,8 +109,11 @@ export function volumes(main) {
   /** @param {Volume} volume */
   const render = (volume) =>
     row(
-      volume.Name,
-      volume.Copies.map((copy) => element("div", {}, nodeLink(copy.Node))),
+      volume.Anonymous ? [element("div", { title: volume.Name }, volume.Name.slice(0, 12)), element("div.quiet", {}, `${volume.Anonymous.Path} of ${volume.Anonymous.Service}`)] : volume.Name,
+      [
+        ...volume.Copies.map((copy) => element("div", {}, nodeLink(copy.Node), copy.Directory ? ` in ${copy.Directory}` : "")),
+        ...(volume.Originals ?? []).map((copy) => element("div.quiet", {}, "original on ", nodeLink(copy.Node), ` in ${copy.Directory ?? copy.Name}`)),
+      ],
       volume.Copies.map((copy) => element("div", {}, sizeText(copy) || element("span.quiet", {}, "unknown"))),
       volume.Services.length ? volume.Services.map(serviceLink) : element("span.quiet", {}, "none"),
       backupCell(volume.Backup),

@@ -29,6 +29,8 @@
 //! - For a removal, `stale=1` selects only the stale copies, and `node` selects only the copies on that node. `force=1`
 //!   also drops the records of copies whose node cannot be reached, and deletes stale copies that may be the
 //!   volume's only data.
+//! - A removal keeps the data that the swarm did not create. `foreign=1` selects it too if it is current or on `node`.
+//!   The name of a replaced copy selects only that copy. A directory is never deleted.
 //! - A route that starts an operation responds with 202 once the operation is stored. Poll the operation until its
 //!   `Outcome` is set. The errors are 400 for an invalid request, 404 for an unknown object, and 409 for a request that
 //!   conflicts with the swarm's state. Listing backups fails with 502 if the node cannot read the repository.
@@ -51,6 +53,10 @@ bodies! {
         "Copies" copies: Vec<VolumeCopy>;
         /// The copies that a failover, a move or a restore left behind. No task uses them.
         "StaleCopies" stale_copies: Vec<VolumeCopy>;
+        /// The data that the swarm did not create and that no task uses.
+        "Originals" originals: Vec<VolumeCopy>, "omit";
+        /// The mount, if this is a kept anonymous volume.
+        "Anonymous" anonymous: Option<AnonymousMount>, "omit";
         /// The schedule and the results of the volume's backups.
         "Backup" backup: BackupSummary;
         /// The volume's restore drills, unless none is scheduled or was ever requested.
@@ -62,7 +68,17 @@ bodies! {
         "RecentOperations" recent_operations: Vec<VolumeOperation>;
     }
 
-    /// The data of a volume on one node.
+    /// The mount for which an engine created an anonymous volume.
+    pub struct AnonymousMount {
+        /// The service, which may have been removed.
+        "Service" service: String;
+        /// The service's stack.
+        "Stack" stack: String;
+        /// The path in the container.
+        "Path" path: String;
+    }
+
+/// The data of a volume on one node.
     pub struct VolumeCopy {
         /// The node.
         "Node" node: VolumeNode;
@@ -75,6 +91,10 @@ bodies! {
         "Services" services: Vec<String>;
         /// Whether this copy holds the node's previous data, which was replaced by a move or a restore to that node.
         "Replaced" replaced: bool;
+        /// Whether the swarm did not create the data.
+        "Foreign" foreign: bool, "omit";
+        /// The directory on the node that has the data, if it is not in the engine's own storage.
+        "Directory" directory: String, "omit";
         /// The time at which the copy was first used. If `replaced` is true, this is the time of the replacement
         /// instead.
         "Since" since: GoTime;

@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 
 /// The label of a staging volume. Its value is the name of the volume that the staged data is for.
 pub const STAGING_LABEL: &str = "com.swarmlite.staging-for";
+/// The label of a volume that binds the directory of a [`model::CopyOrigin::Directory`]. That directory is never
+/// exchanged. The caller of [`activate`] removes such a volume first, and a plain one takes its place.
+pub const ADOPTED_LABEL: &str = "com.swarmlite.adopted-directory";
 /// A staging volume stores the target volume's labels with this prefix on each key. Without the prefix, a label filter
 /// for the target volume would also match the staging volume.
 const VOLUME_LABEL_PREFIX: &str = "com.swarmlite.staging-label.";
@@ -58,7 +61,9 @@ pub async fn stage(
     work: &VolumeWork,
 ) -> Result<StagingVolume, VolumeFailure> {
     // Fail early if `volume` exists and its directory cannot be exchanged.
-    engine.volume_directory(volume).await?;
+    if engine.volume(volume).await?.is_none_or(|state| !state.is_adopted) {
+        engine.volume_directory(volume).await?;
+    }
     let staging_exists = staging_directory(engine, volume, staging).await?.is_some();
     let staged = if staging_exists { engine.volume_measure(staging, work).await? } else { VolumeSize::default() };
     check_space(volume, required, staged, engine.volume_free_space().await?)?;
@@ -164,7 +169,7 @@ pub async fn discard(
     // If `volume` has the staged directory, it was already activated. Skip that check for a volume whose directory
     // cannot be exchanged, because such a volume cannot have been activated.
     if let Some(id) = directory_id
-        && engine.volume(volume).await?.is_some_and(|state| state.unsupported.is_none())
+        && engine.volume(volume).await?.is_some_and(|state| state.unsupported.is_none() && !state.is_adopted)
         && engine.volume_directory(volume).await?.is_some_and(|directory| directory.id == id)
     {
         return finish_activation(engine, volume, staging, work).await;

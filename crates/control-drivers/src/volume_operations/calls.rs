@@ -5,6 +5,7 @@
 //! together.
 
 mod checks;
+mod foreign_data;
 mod local_restore;
 mod repository_check;
 
@@ -22,8 +23,8 @@ use futures::future::{Either, select};
 use model::{
     BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,
     OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, RestoreFrom, ServiceName,
-    StagingVolume, TaskState, Timestamp, VolumeCall, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
-    VolumeResponse, VolumeUsage,
+    StagingVolume, TaskState, Timestamp, VolumeCall, VolumeCopy, VolumeFailure, VolumeName, VolumeOperation,
+    VolumeRequest, VolumeResponse, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -59,6 +60,15 @@ impl Attempt<'_> {
         use OperationKind::{Backup, Move, Remove, Restore, StateBackup};
         use OperationPhase::{Activating, CleaningUp, Copying, Preparing};
         let mut result = PhaseResult { volumes: self.operation.volumes.clone(), ..PhaseResult::default() };
+        if matches!(
+            (&self.operation.kind, self.operation.phase),
+            (Move | Restore { .. }, Preparing) | (Remove { .. }, _)
+        ) {
+            result.corrections = self.check_origins().await?;
+            if !result.corrections.is_empty() {
+                return Ok(result);
+            }
+        }
         let (out, from) = (&mut result, &self.operation.details.restore_from);
         match (&self.operation.kind, self.operation.phase) {
             // A stale copy takes the place of the staging volume, and must survive a failure.
@@ -88,7 +98,14 @@ impl Attempt<'_> {
 
     async fn prepare_move(&self, result: &mut PhaseResult) -> Outcome {
         self.require_no_hidden_data().await?;
-        let usage = self.inspect_source(false, result).await?;
+        let (source, mut usage) = (self.source()?, self.inspect_source(false, result).await?);
+        for (name, usage) in &mut usage {
+            // The new copy is the swarm's own, so it does not get the labels of a foreign one.
+            if self.snapshot.volume(name).and_then(|volume| volume.copy_on(source)).is_some_and(VolumeCopy::is_foreign)
+            {
+                usage.labels = mount_labels(self.snapshot, self.operation, name);
+            }
+        }
         if let Some(reason) = usage.values().find_map(|usage| usage.unsupported.clone()) {
             return Err(VolumeFailure::permanent(reason));
         }
@@ -230,7 +247,10 @@ impl Attempt<'_> {
             // restored.
             let must_continue =
                 activates && self.operation.source == self.operation.target && !result.activated.is_empty();
-            let response = self.call(self.target()?, request).await;
+            let response = match self.directory(self.target()?, name, &staging_name(self.operation, name)) {
+                Some(directory) if activates => self.activate_directory(name, directory).await,
+                _ => self.call(self.target()?, request).await,
+            };
             let response =
                 response.map_err(|error| if must_continue { partly_restored(name, result, &error) } else { error });
             let VolumeResponse::Staging { activated, has_replaced_data } = response? else {
@@ -451,6 +471,9 @@ impl Attempt<'_> {
         result: &mut PhaseResult,
     ) -> Outcome<BTreeMap<VolumeName, VolumeUsage>> {
         let source = self.source()?;
+        for name in self.operation.volumes.keys() {
+            self.ensure_bound(source, name).await?;
+        }
         let volumes = self.inspect(source, result.volumes.keys().cloned().collect(), allow_cached).await?;
         for (name, volume) in &mut result.volumes {
             let usage = volumes.get(name).ok_or_else(|| {

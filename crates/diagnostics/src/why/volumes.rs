@@ -11,8 +11,8 @@ use control::volume_location::{
 use control::volumes::stays_behind;
 use features::backup_health::{self, BackupHealth};
 use model::{
-    Availability, OnNodeLoss, OperationKind, OperationOutcome, Service, SlotId, TaskState, Timestamp, Volume,
-    VolumeCopy, VolumeName,
+    Availability, CopyOrigin, OnNodeLoss, OperationKind, OperationOutcome, Service, SlotId, TaskState, Timestamp,
+    Volume, VolumeCopy, VolumeName,
 };
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -184,7 +184,15 @@ fn other_copies(snapshot: &Snapshot, volume: &Volume, own: &VolumeCopy) -> Vec<S
             )
         }
     };
+    let original = |node: &str, name: &VolumeName, origin: &CopyOrigin| {
+        let place = if let CopyOrigin::Directory(path) = origin { path.clone() } else { format!("volume {name}") };
+        format!(
+            "node {node} has data in {place} that the swarm did not create, and neither uses nor deletes; `swarmlite \
+             volume revert --node {node} --copy {name} {id}` continues from it"
+        )
+    };
     let copies = volume.copies.iter().filter(|copy| copy.node != own.node).map(|copy| match copy.services.first() {
+        None if copy.is_foreign() => original(host(copy), id, &copy.origin),
         None => {
             let remedy = remedy(format!("--node {}", host(copy)));
             format!("node {} has a stale copy of volume {id}, which is no longer used; {remedy}", host(copy))
@@ -192,6 +200,9 @@ fn other_copies(snapshot: &Snapshot, volume: &Volume, own: &VolumeCopy) -> Vec<S
         Some(other) => format!("node {} has a separate copy of volume {id}, used by service {other}", host(copy)),
     });
     let replaced = volume.replaced.iter().map(|copy| {
+        if copy.is_foreign() {
+            return original(&copy.hostname, &copy.name, &copy.origin);
+        }
         format!(
             "volume {} on node {} is left over from a move or restore of volume {id}, and may have its earlier data; {}",
             copy.name,

@@ -6,7 +6,7 @@
 //! real volume. While an operation *holds* its volumes, the tasks that use them may not run.
 
 use super::arrival::{self, Arrival};
-use super::{damage, records, remove, repository_check};
+use super::{damage, foreign, records, remove, repository_check};
 use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{host, node_name};
@@ -17,7 +17,7 @@ use model::OperationPhase::{
     Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Removing, Stopping,
 };
 use model::{
-    Availability, BackupInfo, BackupMethod, Feature, NodeId, NodeState, OperationKind, OperationOutcome,
+    Availability, BackupInfo, BackupMethod, CopyOrigin, Feature, NodeId, NodeState, OperationKind, OperationOutcome,
     OperationPhase, OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName,
     VolumeOperation, VolumeOperationId, limits,
 };
@@ -94,6 +94,8 @@ pub struct PhaseResult {
     pub verified_after: Option<u64>,
     /// The reason why the cleanup has kept old backups.
     pub warning: Option<String>,
+    /// The origins to store before the phase starts again.
+    pub corrections: foreign::Corrections,
 }
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
@@ -281,6 +283,9 @@ pub fn complete(
     ended_at: Timestamp,
     now: Timestamp,
 ) -> Option<Transaction> {
+    if !result.corrections.is_empty() {
+        return Some(foreign::record(snapshot, before, &result.corrections, now));
+    }
     let mut operation = VolumeOperation { volumes: result.volumes.clone(), ..before.clone() };
     let phase = match (&before.kind, before.phase) {
         (_, CleaningUp) => {
@@ -436,15 +441,12 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
             let (source, since) = (operation.source.as_ref(), operation.meta.created_at);
             let mut volume = records::relocated(snapshot, name, source, target, since);
             let staging = staging_name(&operation, name);
-            volume.replaced.retain(|copy| copy.node != *target || copy.name != staging);
-            if result.replaced.contains(name) {
-                records::add_replaced(snapshot, &mut volume, target, &staging, now);
-            }
+            records::exchange(snapshot, &mut volume, target, &staging, result.replaced.contains(name), now);
             records::write(snapshot, &mut transaction, volume);
         }
         arrival::revive_services(snapshot, &mut transaction, &operation);
     } else if let OperationKind::Remove { copies, .. } = &operation.kind {
-        operation.volumes.keys().for_each(|name| remove::commit(snapshot, &mut transaction, name, copies));
+        operation.volumes.keys().for_each(|name| remove::finish(snapshot, &mut transaction, name, copies));
         phase = Finished;
     }
     records::change_backup_status(snapshot, &mut transaction, &operation, |name, status| {
@@ -567,11 +569,15 @@ fn finish_cleanup(snapshot: &Snapshot, finished: VolumeOperation, result: &Phase
     if let Some(target) = finished.target.as_ref().filter(|_| finished.outcome != Some(OperationOutcome::Succeeded)) {
         for name in result.activated.union(&result.replaced) {
             let mut volume = records::read(snapshot, name);
+            let staging = staging_name(&finished, name);
             if result.activated.contains(name) {
                 records::add_stale(snapshot, &mut volume, target, finished.meta.created_at);
-            }
-            if result.replaced.contains(name) {
-                records::add_replaced(snapshot, &mut volume, target, &staging_name(&finished, name), now);
+                records::exchange(snapshot, &mut volume, target, &staging, result.replaced.contains(name), now);
+            } else {
+                // If the tasks were stopped, an unreported activation may have put foreign data into this volume.
+                let previous = volume.copy_on(target).map(|copy| copy.origin.clone());
+                let origin = previous.filter(|origin| *origin == CopyOrigin::Volume && finished.stopped_at.is_some());
+                records::add_replaced(snapshot, &mut volume, target, &staging, origin.unwrap_or_default(), now);
             }
             records::write(snapshot, &mut transaction, volume);
         }

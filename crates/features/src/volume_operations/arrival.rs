@@ -4,18 +4,19 @@
 //! direction, so it keeps whatever the tasks wrote on the target. After a restore, it makes the source's copies current
 //! again, which undoes the restore.
 
-use super::records;
 use super::revert::stale_nodes;
 use super::start::new_operation;
+use super::{foreign, records};
 use compact::Collect;
 use control::eligibility::is_down;
 use control::inactivity::Inactivity;
+use control::setup_service::has_finished;
 use control::volume_location::node_name;
 use control::volume_moves::group::{Group, locate, unfinished_tasks};
 use control::volume_moves::require_reachable;
 use model::{
     Availability, Feature, NodeId, OperationKind, OperationPhase, RestoreFrom, Service, ServiceId, Task, TaskState,
-    Timestamp, UpdateState, VolumeOperation, VolumeOperationId, limits,
+    Timestamp, UpdateState, VolumeOperation, VolumeOperationId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -114,13 +115,12 @@ fn judge_service(snapshot: &Snapshot, operation: &VolumeOperation, service: &Ser
     let ended: Vec<&Task> = ended_on_target(snapshot, operation, &service.id).collect();
     let (since, end) = (operation.phase_since, operation.phase_since.plus(WAIT_MAX));
     let may_start = Inactivity::of(snapshot, service).is_none_or(Inactivity::lets_tasks_start);
-    if !may_start || active.is_empty() && ended.is_empty() {
+    if !may_start || active.is_empty() && ended.is_empty() || ended.iter().any(|task| has_finished(service, task)) {
         return Arrival::Confirmed;
     }
     if let Some(task) = active.iter().find(|task| is_running(task) || task.awaits_health_check()) {
         // As in an update, a task that has just started can still fail.
-        let monitor = service.spec.update.as_ref().and_then(|update| update.monitor).filter(|time| !time.is_zero());
-        let stable_at = task.meta.updated_at.plus(monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT));
+        let stable_at = task.meta.updated_at.plus(service.spec.update.clone().unwrap_or_default().monitor_period());
         let at = if is_running(task) { stable_at.min(end) } else { end };
         return if now >= at { Arrival::Confirmed } else { Arrival::Pending(at) };
     }
@@ -163,8 +163,11 @@ pub fn give_up(
             for name in back.volumes.keys() {
                 records::write(snapshot, &mut transaction, records::read(snapshot, name));
             }
-            let data =
-                if back.kind == OperationKind::Move { "the latest data" } else { "the data from before the restore" };
+            let data = match (&back.kind, &operation.kind) {
+                (OperationKind::Move, _) => "the latest data",
+                (_, OperationKind::Move) => "the data from before the move",
+                _ => "the data from before the restore",
+            };
             transaction.create(back);
             format!("they go back to node {from} with {data}")
         }
@@ -209,11 +212,16 @@ fn plan_return(
             return Err(format!("volume {name} has another unfinished operation"));
         }
         if !stale_nodes(&locate(snapshot, name), name).contains(source) {
-            return Err(format!("that node no longer has a stale copy of volume {name}"));
+            return Err(format!("that node no longer has its copy of volume {name}"));
         }
     }
-    // A service that does run on the target has accepted writes there, which undoing the restore would discard.
-    if operation.kind != OperationKind::Move && !unfinished_tasks(snapshot, &back).any(|task| is_running(task)) {
+    // An original is used again as it is, unless a task ran on the target and may have accepted writes there.
+    let has_run = |task: &Task| task.node_id.as_ref() == Some(target) && task.status.running_at.is_some();
+    let keeps_original = volumes.iter().any(|name| foreign::is_original(snapshot, name, source))
+        && !volumes.iter().flat_map(|name| snapshot.tasks_mounting(name)).any(|task| has_run(task));
+    let may_undo = operation.kind != OperationKind::Move || keeps_original;
+    // A service that does run on the target has accepted writes there, which undoing the operation would discard.
+    if may_undo && !unfinished_tasks(snapshot, &back).any(|task| is_running(task)) {
         back.kind = OperationKind::Restore { at: None };
         let copies: BTreeMap<_, _> = volumes.iter().map(|name| (name.clone(), name.clone())).collect_map();
         back.details.restore_from = RestoreFrom::StaleCopies(copies);

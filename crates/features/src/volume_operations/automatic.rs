@@ -6,7 +6,7 @@
 
 use super::revert::stale_nodes;
 use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle};
-use super::{records, repository_check, settings};
+use super::{foreign, records, repository_check, settings};
 use crate::backed_up_images;
 use compact::{Collect, Sort};
 use control::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup};
@@ -89,7 +89,8 @@ fn empty_start<'a>(snapshot: &'a Snapshot, name: &VolumeName, node: &NodeId) -> 
     }
     require_idle(snapshot, &group.volumes).ok()?;
     let best = Targets::new(snapshot, &group, Some(node), |_| true).choose(&stale).ok()?;
-    stale.contains(&best).then_some((group, best))
+    let has_original = group.volumes.iter().any(|name| foreign::is_original(snapshot, name, &best));
+    (stale.contains(&best) && !has_original).then_some((group, best))
 }
 
 fn has_unplaced_task(snapshot: &Snapshot, group: &Group<'_>) -> bool {

@@ -50,7 +50,9 @@ fn suspects_of(snapshot: &Snapshot, name: &VolumeName) -> Vec<SuspectCopy> {
         require_reachable(snapshot, &copy.node, "").is_ok()
             && snapshot.node(&copy.node).is_some_and(|node| copy.matches_host(node))
     };
-    let current = stored.copies.iter().filter(|copy| !copy.services.is_empty()).filter(can_answer);
+    // A directory outlasts the volume that binds it.
+    let in_engine = stored.copies.iter().filter(|copy| !matches!(copy.origin, model::CopyOrigin::Directory(_)));
+    let current = in_engine.filter(|copy| !copy.services.is_empty()).filter(can_answer);
     current
         .map(|copy| SuspectCopy { volume: name.clone(), node: copy.node.clone(), version: stored.meta.version })
         .collect()

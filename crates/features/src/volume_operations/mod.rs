@@ -15,6 +15,7 @@ mod automatic;
 mod backup_choice;
 pub mod damage;
 pub mod deleted;
+pub mod foreign;
 pub mod hidden_data;
 pub mod queue;
 pub(crate) mod records;

@@ -8,7 +8,8 @@ use control::eligibility::is_down;
 use control::volume_location::{Evidence, node_name, observe};
 use control::volume_moves::group::{locate, users};
 use model::{
-    BackupStatus, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation,
+    BackupStatus, CopyOrigin, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName,
+    VolumeOperation,
 };
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot, Transaction};
@@ -116,9 +117,41 @@ pub(super) fn relocated(
     if services.is_empty() {
         services.extend(RESTORED_WITHOUT_SERVICE.parse().ok());
     }
+    if source.is_some_and(|source| source != target && volume.copy_on(source).is_some_and(VolumeCopy::is_foreign)) {
+        volume.adopted_on = source.cloned();
+    }
+    let origin = volume.copy_on(target).map(|copy| copy.origin.clone()).unwrap_or_default();
     volume.copies.retain(|copy| copy.node != *target);
-    volume.copies.push(VolumeCopy { services, ..stale_copy(snapshot, target, since) });
+    volume.copies.push(VolumeCopy { services, origin, ..stale_copy(snapshot, target, since) });
     volume
+}
+
+/// Changes the origin of the node's copy.
+pub(super) fn set_origin(volume: &mut Volume, node: &NodeId, origin: &CopyOrigin) {
+    volume.copies.iter_mut().filter(|copy| copy.node == *node).for_each(|copy| copy.origin.clone_from(origin));
+}
+
+/// Records that the node's copy and the volume `staging` have exchanged their data. `has_replaced_data` tells whether
+/// `staging` still exists. A foreign volume stays foreign with its new data, because its owner still refers to it.
+pub(super) fn exchange(
+    snapshot: &Snapshot,
+    volume: &mut Volume,
+    node: &NodeId,
+    staging: &VolumeName,
+    has_replaced_data: bool,
+    now: Timestamp,
+) {
+    let previous = volume.copy_on(node).map(|copy| copy.origin.clone()).unwrap_or_default();
+    let staged = volume.replaced.extract_if(.., |copy| copy.node == *node && copy.name == *staging).next();
+    let is_released = *staging != volume.id && matches!(previous, CopyOrigin::Directory(_));
+    match staged.filter(ReplacedCopy::is_foreign) {
+        Some(copy) => set_origin(volume, node, &copy.origin),
+        None if is_released => set_origin(volume, node, &CopyOrigin::Swarm),
+        None => {}
+    }
+    if has_replaced_data || is_released {
+        add_replaced(snapshot, volume, node, staging, previous, now);
+    }
 }
 
 /// Records a stale copy on the node, unless the node already has a copy.
@@ -131,18 +164,25 @@ pub(super) fn add_stale(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId,
 fn stale_copy(snapshot: &Snapshot, node: &NodeId, since: Timestamp) -> VolumeCopy {
     let description = snapshot.node(node).and_then(|node| node.description.as_ref());
     let (hostname, engine_id) = description.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
-    VolumeCopy { node: node.clone(), hostname, engine_id, since, services: BTreeSet::new() }
+    VolumeCopy { node: node.clone(), hostname, engine_id, since, services: BTreeSet::new(), origin: CopyOrigin::Swarm }
 }
 
 /// Records that the node keeps data of the volume under another name.
-pub(super) fn add_replaced(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId, name: &VolumeName, now: Timestamp) {
+pub(super) fn add_replaced(
+    snapshot: &Snapshot,
+    volume: &mut Volume,
+    node: &NodeId,
+    name: &VolumeName,
+    origin: CopyOrigin,
+    now: Timestamp,
+) {
     if volume.replaced.iter().any(|copy| copy.node == *node && copy.name == *name) {
         return;
     }
     let hostname = node_name(snapshot, node).to_owned();
-    volume.replaced.push(ReplacedCopy { node: node.clone(), hostname, name: name.clone(), replaced_at: now });
+    volume.replaced.push(ReplacedCopy { node: node.clone(), hostname, name: name.clone(), replaced_at: now, origin });
     if volume.replaced.len() > REPLACED_MAX {
-        volume.replaced.remove(0);
+        volume.replaced.remove(volume.replaced.iter().position(|copy| !copy.is_foreign()).unwrap_or(0));
     }
 }
 

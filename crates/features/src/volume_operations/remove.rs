@@ -11,7 +11,8 @@ use control::volume_moves::OperationError::{self, Conflict, NotFound};
 use control::volume_moves::group::{current_copies, users};
 use control::volume_moves::{require_reachable, require_upgraded_managers};
 use model::{
-    BackupStatus, NodeId, OperationKind, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperationId, limits,
+    BackupStatus, CopyOrigin, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName,
+    VolumeOperationId, limits,
 };
 use std::collections::BTreeSet;
 use store::{Check, Snapshot, Transaction};
@@ -26,9 +27,13 @@ pub struct Removal {
     /// Whether to forget the copies on nodes that cannot be reached, and leave their data there. Also allows
     /// deleting stale copies that may be the volume's only data.
     pub force: bool,
+    /// Whether the user has named the data that the swarm did not create: the current copies, or all those on `node`.
+    pub includes_foreign: bool,
 }
 
 /// Starts to delete copies of a volume. Copies on removed nodes are forgotten instead of deleted.
+///
+/// `name` can also be the name of a replaced copy, which selects only that copy.
 ///
 /// # Errors
 /// Fails if no copy matches, if the volume is busy, if a current copy is selected while a service uses the volume, or
@@ -40,7 +45,10 @@ pub fn start_remove(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
-    let Removal { stale_only, node, force } = removal;
+    let Removal { stale_only, node, force, includes_foreign } = removal;
+    let lists = |volume: &Volume| volume.replaced.iter().any(|copy| copy.name == *name);
+    let owner = snapshot.volume(name).is_none().then(|| snapshot.volumes().find(|volume| lists(volume))).flatten();
+    let (name, only) = owner.map_or((name, None), |volume| (&volume.id, Some(name)));
     let volume = records::read(snapshot, name);
     if volume.is_forgotten() || volume.copies.is_empty() && snapshot.volume(name).is_none() {
         return Err(NotFound(format!("volume {name} not found; `swarmlite volume ls` lists the volumes")));
@@ -49,13 +57,22 @@ pub fn start_remove(
     let names = compact::set([name.clone()]);
     require_idle(snapshot, &names)?;
     let is_selected = |id: &NodeId| node.as_ref().is_none_or(|node| node == id);
-    let own = || volume.copies.iter().filter(|c| is_selected(&c.node) && (!stale_only || c.services.is_empty()));
-    let replaced = volume.replaced.iter().filter(|copy| is_selected(&copy.node));
+    let may_delete = |origin: &CopyOrigin, is_current: bool| match origin {
+        CopyOrigin::Swarm => !stale_only || !is_current,
+        CopyOrigin::Volume => !stale_only && includes_foreign && (is_current || node.is_some() || only.is_some()),
+        // Only the volume that binds the directory is removed.
+        CopyOrigin::Directory(_) => !stale_only,
+    };
+    let is_deleted = |c: &&VolumeCopy| is_selected(&c.node) && may_delete(&c.origin, !c.services.is_empty());
+    let own = || volume.copies.iter().filter(|_| only.is_none()).filter(is_deleted);
+    let replaced = volume.replaced.iter().filter(|copy| only.is_none_or(|only| copy.name == *only));
+    let replaced = replaced.filter(|copy| is_selected(&copy.node) && may_delete(&copy.origin, false));
     let selected: Vec<(NodeId, VolumeName)> = own()
         .map(|c| (c.node.clone(), name.clone()))
         .chain(replaced.map(|c| (c.node.clone(), c.name.clone())))
         .collect();
-    if selected.is_empty() && (stale_only || node.is_some()) {
+    let is_partial = stale_only || node.is_some() || only.is_some();
+    if selected.is_empty() && is_partial {
         let kind = if stale_only { "stale copy" } else { "copy" };
         let place = node.map(|id| format!(" on node {}", node_name(snapshot, &id))).unwrap_or_default();
         return Err(NotFound(format!(
@@ -76,7 +93,7 @@ pub fn start_remove(
         transaction.check(Check::Unreferenced { id: name.into() });
     }
     // A request for all copies, or for a current one, is the explicit choice to delete the volume's data.
-    let requires_current = !force && !includes_current && (stale_only || node.is_some());
+    let requires_current = !force && !includes_current && is_partial;
     if requires_current && selected.iter().any(|(node, _)| snapshot.node(node).is_some()) {
         require_current_copy(snapshot, &volume)?;
     }
@@ -136,6 +153,22 @@ fn require_current_copy(snapshot: &Snapshot, volume: &Volume) -> Result<(), Oper
     )))
 }
 
+/// Records the end of a removal. If only originals remain, the swarm forgets them, and a later deployment finds them
+/// as it did the first time.
+pub(super) fn finish(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    name: &VolumeName,
+    deleted: &[(NodeId, VolumeName)],
+) {
+    let (rest, mut gone) = (without(snapshot, &mut Transaction::new(transaction.at), name, deleted), deleted.to_vec());
+    if rest.copies.iter().all(VolumeCopy::is_original) && rest.replaced.iter().all(ReplacedCopy::is_foreign) {
+        gone.extend(rest.copies.into_iter().map(|copy| (copy.node, name.clone())));
+        gone.extend(rest.replaced.into_iter().map(|copy| (copy.node, copy.name)));
+    }
+    commit(snapshot, transaction, name, &gone);
+}
+
 /// Takes the deleted copies out of the record, and removes the record if no copy is left.
 pub(crate) fn commit(
     snapshot: &Snapshot,
@@ -172,5 +205,6 @@ fn without(
     }
     volume.copies.retain(|copy| !is_gone(&copy.node, name));
     volume.replaced.retain(|copy| !is_gone(&copy.node, &copy.name));
+    volume.adopted_on.take_if(|node| is_gone(node, name));
     volume
 }

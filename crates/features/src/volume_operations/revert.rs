@@ -1,5 +1,6 @@
 //! Validates the request to continue from a stale copy, and creates its operation: a restore that transfers no data.
 
+use super::advance::staging_name;
 use super::start::{Started, create, new_operation, only_copy, relevant_copies, require_idle};
 use control::volume_location::node_name;
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
@@ -14,6 +15,8 @@ use store::Snapshot;
 
 /// Starts to make a stale copy of a volume and of its linked volumes the current one. The current copies become stale.
 /// `node` and `copy`, the name in that node's engine, select among several stale copies.
+///
+/// An original is selected like a stale copy. If the record lists nothing on `node`, the operation looks there.
 ///
 /// # Errors
 /// Fails unless exactly one stale copy matches, if the volume is busy, or if the copy's node cannot run its services.
@@ -49,10 +52,25 @@ pub fn start_revert(
     // The copies that one operation replaced have the same suffix.
     let suffix = copy.as_str().strip_prefix(name.as_str()).unwrap_or_default();
     let (mut stale, mut empty) = (BTreeMap::new(), BTreeMap::new());
+    let mut operation = new_operation(id, OperationKind::Restore { at: None }, &group.volumes, now);
+    let is_adoption = copy == *name && volume.copy_on(&target).is_none_or(model::VolumeCopy::is_original);
     for linked in &group.volumes {
+        let record = locate(snapshot, linked);
+        let is_anonymous = linked != name && record.anonymous.is_some();
+        if is_adoption && record.copy_on(&target).is_none() {
+            // A node that has never run the service cannot have a volume with a generated name.
+            empty.extend(is_anonymous.then(|| (linked.clone(), None)));
+            stale.insert(linked.clone(), if is_anonymous { staging_name(&operation, linked) } else { linked.clone() });
+            continue;
+        }
         let same_time = if linked == name { Some(copy.clone()) } else { format!("{linked}{suffix}").parse().ok() };
-        let exists = |found: &VolumeName| stale_nodes(&locate(snapshot, linked), found).contains(&target);
+        let exists = |found: &VolumeName| stale_nodes(&record, found).contains(&target);
         let found = same_time.filter(|found| exists(found) || was_empty(snapshot, linked, found, &target));
+        // The restore has left this volume out.
+        if found.is_none() && is_anonymous && source == Some(&target) {
+            operation.volumes.remove(linked);
+            continue;
+        }
         let found = found.ok_or_else(|| {
             Conflict(format!(
                 "cannot revert volume {name}: the same tasks mount volume {linked}, which has no stale copy from the \
@@ -73,7 +91,6 @@ pub fn start_revert(
         }
         stale.insert(linked.clone(), found);
     }
-    let mut operation = new_operation(id, OperationKind::Restore { at: None }, &group.volumes, now);
     operation.details.restore_from = RestoreFrom::StaleCopies(stale);
     operation.details.backup_names = empty;
     create(snapshot, VolumeOperation { source: source.cloned(), target: Some(target), ..operation }, now)
@@ -118,6 +135,13 @@ fn select_copy(
     copy: Option<&VolumeName>,
 ) -> Result<(NodeId, VolumeName), OperationError> {
     let name = &volume.id;
+    let is_unlisted =
+        |node: &&NodeId| volume.copy_on(node).is_none() && stale_copies(volume).all(|(on, _)| on != *node);
+    if let Some(node) = node.filter(is_unlisted).filter(|_| copy.is_none_or(|copy| copy == name)) {
+        let supported = snapshot.require(Feature::DataSearch);
+        supported.map_err(|error| Conflict(format!("cannot revert volume {name}: {error}")))?;
+        return Ok((node.clone(), name.clone()));
+    }
     let matches = stale_copies(volume)
         .filter(|(on, named)| node.is_none_or(|node| node == *on) && copy.is_none_or(|copy| copy == *named));
     match &matches.collect::<Vec<_>>()[..] {
@@ -132,7 +156,7 @@ fn select_copy(
         several => {
             let options = several.iter().map(|(id, copy)| format!("--node {} --copy {copy}", node_name(snapshot, id)));
             Err(Invalid(format!(
-                "volume {name} has several stale copies; select one with {}",
+                "volume {name} has several unused copies; select one with {}",
                 options.collect::<Vec<_>>().join(", or ")
             )))
         }

@@ -3,13 +3,13 @@
 //! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
 //! otherwise. Volumes that the same task mounts are linked: one operation handles them together.
 
-use super::{records, settings};
+use super::{foreign, records, settings};
 use compact::Collect;
 use control::backup_settings::credentials;
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
 use control::volume_moves::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
-use control::volume_moves::{Targets, require_reachable, require_upgraded_managers};
+use control::volume_moves::{Targets, require_no_bound_paths, require_reachable, require_upgraded_managers};
 use model::{
     BackupMethod, Feature, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger,
     OperationVolume, ServiceName, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId,
@@ -103,11 +103,17 @@ pub fn start_move(
     if target == Some(&source.node) {
         return Err(Invalid(format!("volume {name} is already on node {}; choose another node", host(source))));
     }
+    require_no_bound_paths(snapshot, &group, &source.node)
+        .map_err(|reason| Conflict(format!("cannot move volume {name}: {reason}")))?;
+    let is_named = target.is_some();
     let targets = Targets::new(snapshot, &group, Some(&source.node), |_| true);
     let target = match target {
         Some(target) => targets.validate(target).map(|()| target.clone()),
         None => targets.choose(&failed_targets(snapshot, name)),
     }?;
+    if !is_named {
+        foreign::check_choice(snapshot, &group, &target).map_err(Conflict)?;
+    }
     let operation = new_operation(id, OperationKind::Move, &group.volumes, now);
     create(snapshot, VolumeOperation { source: Some(source.node.clone()), target: Some(target), ..operation }, now)
 }
@@ -222,7 +228,8 @@ pub fn start_restore_from(
     // This plan only finds the linked volumes.
     let Started { operation, .. } = start_restore_with(snapshot, name, options.clone(), id.clone(), now)?;
     let (new, old) = differing_prefixes(name.as_str(), from.as_str());
-    for linked in operation.volumes.into_keys() {
+    let is_in_place = operation.source == operation.target;
+    for linked in operation.volumes.into_keys().filter(|v| v == name || !is_in_place || !is_kept(snapshot, v)) {
         let stored =
             linked.as_str().strip_prefix(new).and_then(|rest| format!("{old}{rest}").parse::<VolumeName>().ok());
         let stored = stored.ok_or_else(|| {
@@ -235,6 +242,10 @@ pub fn start_restore_from(
         options.backup_names.insert(linked, Some(stored));
     }
     start_restore_with(snapshot, name, options, id, now)
+}
+
+fn is_kept(snapshot: &Snapshot, name: &VolumeName) -> bool {
+    snapshot.volume(name).is_some_and(|volume| volume.anonymous.is_some())
 }
 
 /// Returns both names without their common suffix.
@@ -291,7 +302,20 @@ pub fn start_restore_with(
         Some(target) => targets.validate(&target).map(|()| target),
         None => targets.choose(&failed_targets(snapshot, name)),
     }?;
+    if node.is_none() {
+        foreign::check_choice(snapshot, &group, &target).map_err(Conflict)?;
+    }
     let mut operation = new_operation(id, OperationKind::Restore { at }, &group.volumes, now);
+    // A linked anonymous volume keeps its data if it has no such backup, as in a new swarm, where it has a new name.
+    let has_backup = |volume: &Arc<Volume>| match backup_names.is_empty() {
+        true => volume.backup.last_success.is_some() && at.is_none_or(|at| at >= volume.meta.created_at),
+        false => backup_names.contains_key(&volume.id),
+    };
+    if source == Some(&target) {
+        operation
+            .volumes
+            .retain(|v, _| v == name || !is_kept(snapshot, v) || snapshot.volume(v).is_some_and(has_backup));
+    }
     operation.details.backup_names = backup_names;
     operation.details.backup_id = backup_id.map(|prefix| (name.clone(), prefix.to_ascii_lowercase()));
     create(snapshot, VolumeOperation { trigger, source: source.cloned(), target: Some(target), ..operation }, now)

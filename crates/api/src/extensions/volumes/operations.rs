@@ -100,9 +100,10 @@ pub(crate) async fn start_remove(api: &Api, request: Request, name: &str) -> Res
     let query = request.query;
     let flag = |name| query.parsed_bool(name).map(|value| value.unwrap_or(false));
     let (stale_only, force, node) = (flag("stale")?, flag("force")?, query.get("node"));
+    let includes_foreign = flag("foreign")?;
     start(api, |state, id, now| {
         let volume = lookup::volume_name(state, name)?;
-        let removal = Removal { stale_only, node: optional_copy_node(state, &volume, node)?, force };
+        let removal = Removal { stale_only, node: optional_copy_node(state, &volume, node)?, force, includes_foreign };
         volume_operations::start_remove(state, &volume, removal, id, now).map_err(failure)
     })
     .await

@@ -7,7 +7,7 @@ use compact::Collect;
 use docker_api::{DryRunReport, VolumeMovePlan};
 use engine::VolumeSize;
 use engine::staging::{FreeSpace, inodes_needed, space_needed};
-use features::volume_operations;
+use features::volume_operations::{self, foreign};
 use futures::{StreamExt as _, future, stream};
 use model::{Feature, NodeId, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
 use std::collections::BTreeMap;
@@ -86,7 +86,8 @@ pub(crate) async fn measure_all(api: &Api, state: &Snapshot, moves: &[VolumeOper
 async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Option<Measured> {
     let (source, target) = (operation.source.as_ref()?, operation.target.as_ref()?);
     let names: Vec<VolumeName> = operation.volumes.keys().cloned().collect();
-    let (on_source, on_target, start_obstacles) = future::join3(
+    let (existing, on_source, on_target, start_obstacles) = future::join4(
+        find_on_target(api, state, operation, target),
         node_queries::inspect(api, state, source, names.clone(), false, MEASURE_TIMEOUT),
         node_queries::inspect(api, state, target, Vec::new(), false, MEASURE_TIMEOUT),
         start_obstacles(api, state, operation, target),
@@ -107,6 +108,8 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
         Ok(found) => certain.extend(found.iter().map(|obstacle| format!("Node {to} cannot run {obstacle}."))),
         Err(reason) => problems.push(format!("It is unknown whether the tasks can start on node {to}: {reason}.")),
     }
+    let refusal = existing.and_then(|found| foreign::check_target(state, operation, &found).err());
+    certain.extend(refusal.map(|reason| format!("The move would fail: {reason}.")));
     let fails = !certain.is_empty();
     problems.extend(certain);
     let total = |count: fn(&VolumeUsage) -> u64| Some(usage.as_ref()?.values().map(count).fold(0, u64::saturating_add));
@@ -126,6 +129,21 @@ async fn measure(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Op
         problems,
     };
     Some(Measured { plan, space: size.zip(free) })
+}
+
+/// Returns those of the operation's volumes that the target already has, or `None` if it cannot tell.
+pub(super) async fn find_on_target(
+    api: &Api,
+    state: &Snapshot,
+    operation: &VolumeOperation,
+    target: &NodeId,
+) -> Option<foreign::Found> {
+    state.node(target).filter(|node| node.supports(Feature::DataSearch))?;
+    let query = model::DataQuery { volumes: operation.volumes.keys().cloned().collect_set(), ..Default::default() };
+    match node_queries::call(api, state, target, VolumeRequest::FindData(query), MEASURE_TIMEOUT).await {
+        Ok(VolumeResponse::Data(findings)) => Some(findings.volumes),
+        _ => None,
+    }
 }
 
 /// Asks the target for the reasons why the tasks could not start there.

@@ -2,14 +2,14 @@
 //! would stop.
 
 use super::node_queries::{self, hostname};
-use super::plan::{MEASURE_TIMEOUT, start_obstacles, stopped_services};
+use super::plan::{MEASURE_TIMEOUT, find_on_target, start_obstacles, stopped_services};
 use crate::Api;
 use control::backup_settings::credentials;
 use docker_api::{DryRunReport, Failure};
 use engine::staging::{inodes_needed, space_needed};
-use features::volume_operations::{backup_name, choose_backups};
+use features::volume_operations::{backup_name, choose_backups, foreign};
 use futures::{StreamExt as _, TryStreamExt as _, future, stream};
-use model::{BackupInfo, NodeId, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
+use model::{BackupInfo, CopyOrigin, NodeId, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
@@ -23,7 +23,8 @@ const CONCURRENT_LISTS_MAX: usize = 4;
 pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Result<DryRunReport, Failure> {
     let target = operation.target.as_ref().ok_or_else(|| Failure::new(500, "the restore has no target node"))?;
     let (names, to) = (Vec::from_iter(operation.volumes.keys().cloned()), hostname(state, target));
-    let (backups, on_target, obstacles) = future::join3(
+    let (existing, backups, on_target, obstacles) = future::join4(
+        find_on_target(api, state, operation, target),
         choose(api, state, operation, target),
         node_queries::inspect(api, state, target, names.clone(), true, MEASURE_TIMEOUT),
         start_obstacles(api, state, operation, target),
@@ -31,17 +32,28 @@ pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperat
     .await;
     let backups = backups?;
 
+    let refusal = existing.and_then(|found| foreign::check_target(state, operation, &found).err());
     let mut objects = Vec::new();
     for (name, backup) in &backups {
+        let remains = |node: &NodeId, renamed: &str| match state
+            .volume(name)
+            .and_then(|volume| volume.copy_on(node))
+            .map(|copy| &copy.origin)
+        {
+            Some(CopyOrigin::Directory(path)) => format!("which stays in {path}"),
+            Some(CopyOrigin::Volume) => format!("which stays there as an original{renamed}"),
+            Some(CopyOrigin::Swarm) | None => format!("which stays there as a stale copy{renamed}"),
+        };
         objects.push(format!("volume {name}: restore {} on node {to}", describe(operation, name, backup)));
         if let Some(source) = operation.source.as_ref().filter(|source| *source != target) {
             let from = hostname(state, source);
-            objects.push(format!("volume {name}: replace the data on node {from}, which stays there as a stale copy"));
+            objects.push(format!("volume {name}: replace the data on node {from}, {}", remains(source, "")));
         }
         let is_recorded = state.volume(name).is_some_and(|volume| volume.copies.iter().any(|c| c.node == *target));
-        if is_recorded || on_target.as_ref().is_ok_and(|(found, _)| found.contains_key(name)) {
+        if refusal.is_none() && (is_recorded || on_target.as_ref().is_ok_and(|(found, _)| found.contains_key(name))) {
             objects.push(format!(
-                "volume {name}: replace the data on node {to}, which stays there as a stale copy under another name"
+                "volume {name}: replace the data on node {to}, {}",
+                remains(target, " under another name")
             ));
         }
     }
@@ -49,7 +61,7 @@ pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperat
     objects.extend(stopped.iter().map(|name| format!("service {name}: stop after the download, and start again")));
 
     let mut warnings = control::anonymous_volumes::operation_warnings(state, operation);
-    let mut causes = Vec::new();
+    let mut causes = Vec::from_iter(refusal.map(|reason| format!("The restore would fail: {reason}.")));
     match obstacles {
         Ok(found) => causes.extend(found.iter().map(|obstacle| format!("Node {to} cannot run {obstacle}."))),
         Err(reason) => warnings.push(format!("It is unknown whether the tasks can start on node {to}: {reason}.")),

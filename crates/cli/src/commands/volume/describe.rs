@@ -3,7 +3,7 @@
 
 use crate::format::duration::{ago, lowercase_first, whole_seconds};
 use crate::format::{capitalized, size};
-use docker_api::{GoDuration, PassedDrill, SwarmVolume, VolumeNode, VolumeOperation};
+use docker_api::{GoDuration, PassedDrill, SwarmVolume, VolumeCopy, VolumeNode, VolumeOperation};
 use std::time::Duration;
 
 /// Names an operation, such as `move of volume db`.
@@ -75,6 +75,12 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     let (source, target) = (hostname(operation.source.as_ref()), hostname(operation.target.as_ref()));
     let mut lines = match operation.kind.as_str() {
         "move" => vec![format!("Moved {subject} from node {source} to node {target}.")],
+        "restore" if operation.method == "stale-copy" && volumes.iter().flat_map(all_copies).any(|c| c.foreign) => {
+            vec![
+                format!("Switched {subject} to the selected data on node {target}."),
+                "The copy that was current before is kept, and may have later writes.".into(),
+            ]
+        }
         "restore" if operation.method == "stale-copy" => {
             vec![
                 format!("Reverted {subject} to the stale copy on node {target}."),
@@ -104,8 +110,27 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     // Only a move or a restore has a target, and only these leave stale copies.
     if operation.target.is_some() {
         lines.extend(volumes.iter().filter_map(stale_copies));
+        lines.extend(volumes.iter().flat_map(originals));
     }
     lines
+}
+
+/// Returns the current copies, the stale copies and the originals.
+pub(super) fn all_copies(volume: &SwarmVolume) -> impl Iterator<Item = &VolumeCopy> {
+    volume.copies.iter().chain(&volume.stale_copies).chain(&volume.originals)
+}
+
+/// Names the place of a copy's data, such as `directory /srv/data on node h1`.
+pub(super) fn place(copy: &VolumeCopy) -> String {
+    let (kind, name) = if copy.directory.is_empty() { ("volume", &copy.name) } else { ("directory", &copy.directory) };
+    format!("{kind} {name} on node {}", node_with_state(&copy.node))
+}
+
+/// Describes the unused data that the swarm did not create.
+pub(super) fn originals(volume: &SwarmVolume) -> impl Iterator<Item = String> {
+    volume.originals.iter().map(|copy| {
+        format!("The original data of {} stays in {}. The swarm neither uses nor deletes it.", volume.name, place(copy))
+    })
 }
 
 /// Describes where a volume's stale copies are and how to delete them. A stale copy is the old data that a move or

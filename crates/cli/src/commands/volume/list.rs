@@ -1,6 +1,6 @@
 //! The `volume ls` command.
 
-use super::describe::{drill_duration, node_with_state};
+use super::describe::{drill_duration, node_with_state, originals};
 use crate::commands::ShowArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -57,6 +57,7 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
                 ctx.note(format_args!("The last restore drill of volume {} failed: {}", volume.name, drill.error));
             }
         }
+        volumes.iter().flat_map(originals).for_each(|notice| ctx.note(notice));
         volumes.iter().filter_map(lost_copy_notice).for_each(|notice| ctx.note(notice));
     }
     Ok(())
@@ -81,11 +82,16 @@ fn lost_copy_notice(volume: &SwarmVolume) -> Option<String> {
 fn to_row(volume: &SwarmVolume, now: Duration) -> Row {
     let nodes = |copies: &[VolumeCopy]| copies.iter().map(|copy| node_with_state(&copy.node)).collect::<Vec<_>>();
     let sizes = volume.copies.iter().map(|copy| copy.size.map_or("N/A".to_owned(), size::unsigned));
+    let services = match &volume.anonymous {
+        Some(mount) if volume.services.is_empty() => format!("none (was {} of {})", mount.path, mount.service),
+        Some(mount) => format!("{} ({})", volume.services.join(", "), mount.path),
+        None => volume.services.join(", "),
+    };
     row! {
         "Name": volume.name.as_str(),
         "Node": nodes(&volume.copies).join(", "),
         "Size": sizes.collect::<Vec<_>>().join(", "),
-        "Services": volume.services.join(", "),
+        "Services": services,
         "LastBackup": last_backup(&volume.backup, now),
         "BackupHealth": volume.backup.health.as_str(),
         "StaleCopies": nodes(&volume.stale_copies).join(", "),

@@ -54,17 +54,21 @@ pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flag
         before = ctx.client.get("/tasks", &wanted).await.ok();
     }
     let response = ctx.client.post(path, &[], body).await?;
-    wait_with_tasks(ctx, decode(&format!("POST {path}"), &response)?, flags, before.as_deref()).await
+    wait_with_tasks(ctx, decode(&format!("POST {path}"), &response)?, flags, before.as_deref()).await.map(drop)
 }
 
 /// Like [`start`], for an operation that has no volumes and no parameters.
 pub(super) async fn start_without_volumes(ctx: &Context, path: &str, flags: WaitFlags) -> Result<(), CliError> {
     let response = ctx.client.post(path, &[], &serde_json::json!({})).await?;
-    wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await
+    wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await.map(drop)
 }
 
-/// Waits for an operation that stops no tasks, and prints its outcome.
-pub(super) async fn wait(ctx: &Context, started: VolumeOperation, flags: WaitFlags) -> Result<(), CliError> {
+/// Waits for an operation that stops no tasks, prints its outcome, and returns its last state.
+pub(super) async fn wait(
+    ctx: &Context,
+    started: VolumeOperation,
+    flags: WaitFlags,
+) -> Result<VolumeOperation, CliError> {
     wait_with_tasks(ctx, started, flags, None).await
 }
 
@@ -75,10 +79,10 @@ async fn wait_with_tasks(
     started: VolumeOperation,
     flags: WaitFlags,
     before: Option<&[Task]>,
-) -> Result<(), CliError> {
+) -> Result<VolumeOperation, CliError> {
     started.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
     if flags.detach {
-        return ctx.line(&started.id);
+        return ctx.line(&started.id).map(|()| started);
     }
     let columns = || terminal::size().map_or(DEFAULT_COLUMNS, |[_, columns]| usize::from(columns));
     let mut progress = (!flags.quiet).then(|| Progress::new(ctx.is_terminal().then(columns)));
@@ -111,7 +115,8 @@ async fn wait_with_tasks(
             let back = get_with_retries(ctx, &format!("{OPERATIONS_PATH}/{}", operation.return_id), &[]).await?;
             Box::pin(wait_with_tasks(ctx, back, flags, before)).await.and(Err(CliError::Silent(1)))
         }
-    }
+    }?;
+    Ok(operation)
 }
 
 /// Cancels an unfinished operation. `name` is the operation's ID or the name of one of its volumes.
@@ -235,7 +240,12 @@ fn undo_command(operation: &VolumeOperation, volume: &SwarmVolume) -> Option<Str
     let is_previous = |copy: &&VolumeCopy| {
         copy.node.id == source.id && if is_in_place { copy.replaced && is_replaced(&copy.name) } else { !copy.replaced }
     };
-    let copy = volume.stale_copies.iter().find(is_previous).filter(|copy| copy.node.state == "ready")?;
+    let copy = volume
+        .stale_copies
+        .iter()
+        .chain(&volume.originals)
+        .find(is_previous)
+        .filter(|copy| copy.node.state == "ready")?;
     // A node chooses its own host name, which a shell could interpret.
     let is_plain = source.hostname.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     let node = if is_plain { &source.hostname } else { &source.id };

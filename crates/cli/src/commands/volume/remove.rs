@@ -3,7 +3,7 @@
 //! The swarm keeps a record of each volume, which lists the volume's copies on the nodes. A current copy holds the data
 //! that tasks use. A stale copy holds old data that a move, a restore or a failover left behind.
 
-use super::describe::node_with_state;
+use super::describe::{all_copies, node_with_state, place};
 use super::operation::{self, WaitFlags};
 use super::path;
 use crate::client::{ClientError, Query, decode, escape};
@@ -12,7 +12,7 @@ use crate::error::CliError;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use compact::Collect;
-use docker_api::{Node, SwarmVolume, VolumeCopy, VolumeNode, VolumeOperation};
+use docker_api::{Node, SwarmVolume, VolumeCopy, VolumeOperation};
 use std::collections::BTreeSet;
 
 /// Arguments of `volume rm`.
@@ -50,16 +50,27 @@ pub(super) async fn rm(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
 }
 
 async fn remove(ctx: &Context, name: &str, args: &RmArgs) -> Result<(), CliError> {
-    let before: SwarmVolume = ctx.client.get(&path(name), &[]).await?;
-    let includes_current =
-        !args.stale && (args.force || confirm_current_data(ctx, &before, args.node.as_deref()).await?);
-    let flags = [("stale", !includes_current), ("force", args.force)];
+    let before = find(ctx, name).await?;
+    let is_confirmed = !args.stale && (args.force || confirm(ctx, name, &before, args.node.as_deref()).await?);
+    let has_foreign = all_copies(&before).any(|copy| copy.foreign);
+    let flags = [("stale", !is_confirmed), ("force", args.force), ("foreign", is_confirmed && has_foreign)];
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| (flag, "1".to_owned()));
     let query: Vec<_> = flags.chain(args.node.clone().map(|node| ("node", node))).collect();
     delete(ctx, name, &before, &query).await
 }
 
-/// Deletes all copies of the volumes without asking. Continues after a failure, but not after Ctrl-C.
+/// Returns the record of a volume, or of the volume that has a replaced copy of this name.
+async fn find(ctx: &Context, name: &str) -> Result<SwarmVolume, ClientError> {
+    match ctx.client.get(&path(name), &[]).await {
+        Err(error @ ClientError::Daemon { status: 404, .. }) if name.contains('.') => {
+            let all: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &[]).await?;
+            all.into_iter().find(|volume| all_copies(volume).any(|copy| copy.name == name)).ok_or(error)
+        }
+        result => result,
+    }
+}
+
+/// Deletes all copies that the swarm created, without asking. Continues after a failure, but not after Ctrl-C.
 pub(crate) async fn delete_all(ctx: &Context, volumes: &[SwarmVolume]) -> Result<(), CliError> {
     let mut result = Ok(());
     for volume in volumes {
@@ -79,7 +90,7 @@ async fn delete(ctx: &Context, name: &str, before: &SwarmVolume, query: Query<'_
     let path = path(name);
     let response = ctx.client.delete_raw(&path, query).await?;
     let removal: VolumeOperation = decode(&format!("DELETE {path}"), &response)?;
-    operation::wait(ctx, removal.clone(), WaitFlags { detach: false, quiet: true }).await?;
+    let removal = operation::wait(ctx, removal, WaitFlags { detach: false, quiet: true }).await?;
     report_dropped_records(ctx, before, &removal).await
 }
 
@@ -94,7 +105,13 @@ async fn report_dropped_records(
         Err(ClientError::Daemon { status: 404, .. }) => SwarmVolume::default(),
         result => result?,
     };
-    let kept = after.copies.iter().chain(&after.stale_copies).map(|copy| (&copy.node.id, &copy.name));
+    let is_deleted =
+        |copy: &VolumeCopy| removal.removes.iter().any(|r| r.node.id == copy.node.id && r.name == copy.name);
+    let earlier = all_copies(before).filter(|copy| !copy.directory.is_empty() || !is_deleted(copy));
+    for place in earlier.chain(all_copies(&after)).filter(|copy| copy.foreign).map(place).collect_set() {
+        ctx.line(format_args!("Keeping {place}: the swarm did not create it."))?;
+    }
+    let kept = all_copies(&after).map(|copy| (&copy.node.id, &copy.name));
     let kept_or_deleted: BTreeSet<_> =
         kept.chain(removal.removes.iter().map(|copy| (&copy.node.id, &copy.name))).collect_set();
     for VolumeCopy { node, name, .. } in before.copies.iter().chain(&before.stale_copies) {
@@ -108,30 +125,34 @@ async fn report_dropped_records(
             ))?;
         }
     }
-    if before.copies.is_empty() && before.stale_copies.is_empty() {
+    if all_copies(before).next().is_none() {
         ctx.line(format_args!("Removed volume {}, which had no known data on any node.", before.name))?;
     }
     Ok(())
 }
 
-/// Asks the user before a current copy is deleted, and fails unless the answer is yes. Returns false, without asking,
-/// if `node` has no current copy.
-async fn confirm_current_data(ctx: &Context, volume: &SwarmVolume, node: Option<&str>) -> Result<bool, CliError> {
-    let name = &volume.name;
-    let mut holders: Vec<&VolumeNode> = volume.copies.iter().map(|copy| &copy.node).collect();
+/// Asks the user before a current copy or an original is deleted, and fails unless the answer is yes. Returns false,
+/// without asking, if `name` and `node` select only stale copies.
+async fn confirm(ctx: &Context, name: &str, volume: &SwarmVolume, node: Option<&str>) -> Result<bool, CliError> {
+    let is_whole = name == volume.name && node.is_none();
+    let others = if is_whole { &volume.stale_copies } else { &volume.originals };
+    let selected = volume.copies.iter().chain(others).filter(|copy| name == volume.name || name == copy.name);
+    let mut selected: Vec<&VolumeCopy> = selected.collect();
     if let Some(node) = node {
         // A removed node cannot be looked up, but the volume's record still has its ID and hostname.
         let found = ctx.client.get::<Node>(&format!("/nodes/{}", escape(node)), &[]).await;
         let id = found.as_ref().map_or(node, |found| &found.id);
-        holders.retain(|holder| holder.id.starts_with(id) || holder.hostname == node);
-        if holders.is_empty() {
-            return Ok(false);
-        }
+        selected.retain(|copy| copy.node.id.starts_with(id) || copy.node.hostname == node);
     }
-    if node.is_none() {
-        holders.extend(volume.stale_copies.iter().map(|copy| &copy.node));
+    if selected.is_empty() && !is_whole {
+        return Ok(false);
     }
-    let places: BTreeSet<String> = holders.iter().map(|holder| format!(" on node {}", holder.hostname)).collect_set();
+    let describe = |copy: &&VolumeCopy| match (&copy.node.hostname, copy.directory.as_str()) {
+        (host, "") if copy.foreign => format!(" on node {host} (which the swarm did not create)"),
+        (host, "") => format!(" on node {host}"),
+        (host, directory) => format!(" on node {host} (except the files in {directory})"),
+    };
+    let places: BTreeSet<String> = selected.iter().map(describe).collect_set();
     let question = format!(
         "WARNING! This will permanently delete the data of volume {name}{}. Backups are kept.\n\
          Are you sure you want to continue?",

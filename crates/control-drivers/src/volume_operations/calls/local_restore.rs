@@ -17,6 +17,14 @@ impl Attempt<'_> {
         result: &mut PhaseResult,
     ) -> Outcome {
         let target = self.target()?;
+        for (name, copy) in copies {
+            if let Some(directory) = self.directory(target, name, copy) {
+                self.require_directory(target, directory).await?;
+            }
+            if copy == name {
+                self.ensure_bound(target, name).await?;
+            }
+        }
         let found = self.inspect(target, copies.values().cloned().collect(), true).await?;
         let mut renamed = BTreeMap::new();
         for ((name, copy), volume) in copies.iter().zip(result.volumes.values_mut()) {
@@ -26,9 +34,22 @@ impl Attempt<'_> {
                 renamed.insert(name.clone(), VolumeUsage::default());
                 continue;
             }
+            // A directory has no volume of its own, so staging creates one for the data that it displaces.
+            if copy != name && self.directory(target, name, copy).is_some() {
+                if found.get(copy).is_some_and(|usage| usage.files > 0) {
+                    return Err(VolumeFailure::permanent(format!(
+                        "an interrupted revert has left data of volume {name} in volume {copy} on node {}; save the \
+                         files that you need, and run `docker volume rm {copy}` there",
+                        node_name(self.snapshot, target)
+                    )));
+                }
+                renamed.insert(name.clone(), VolumeUsage::default());
+                continue;
+            }
             let usage = found.get(copy).ok_or_else(|| {
                 VolumeFailure::permanent(format!(
-                    "the stale copy {copy} no longer exists on node {}; choose another copy, or restore a backup",
+                    "volume {copy} does not exist on node {}; choose another copy, restore a backup, or, to start that \
+                     volume empty, run `docker volume create {copy}` there",
                     node_name(self.snapshot, target)
                 ))
             })?;

@@ -41,8 +41,11 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
     let mounts_of = |volume: &SwarmVolume| -> Vec<&Mount> {
         own.iter().copied().flat_map(volume_mounts).filter(|mount| mount.source == volume.name).collect()
     };
-    let is_related = |volume: &&SwarmVolume| {
-        volume.name.starts_with(&prefix) || !mounts_of(volume).is_empty() || writers(volume).any(is_own_service)
+    let is_related = |volume: &&SwarmVolume| match &volume.anonymous {
+        Some(mount) => mount.stack == stack,
+        None => {
+            volume.name.starts_with(&prefix) || !mounts_of(volume).is_empty() || writers(volume).any(is_own_service)
+        }
     };
     let related: Vec<&SwarmVolume> = records.iter().filter(is_related).collect();
     if !is_administrator(ctx).await? {
@@ -73,7 +76,14 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
             if !mounts.is_empty() || writers(volume).any(is_own_service) {
                 keep(name, &format!("service {outsider} has also used it, and is not in the stack"));
             }
-        } else if mounts.iter().any(|mount| is_defined_by(mount, stack)) {
+        } else if volume.copies.iter().any(|copy| copy.foreign) {
+            let directory = volume.copies.iter().map(|copy| &copy.directory).find(|path| !path.is_empty());
+            let remedy = match directory {
+                Some(path) => format!("its data is in the directory {path}"),
+                None => "to delete it anyway, use `swarmlite volume rm`".to_owned(),
+            };
+            keep(name, &format!("the swarm did not create it; {remedy}"));
+        } else if volume.anonymous.is_some() || mounts.iter().any(|mount| is_defined_by(mount, stack)) {
             found.recorded.push(volume.clone());
         } else if !mounts.is_empty() {
             keep(name, "it is external");
@@ -99,13 +109,16 @@ pub(super) async fn find(ctx: &Context, stack: &str) -> Result<StackVolumes, Cli
         keep(&volume.name, &volume.keep_reason);
     }
     found.names.extend(labeled.into_iter().map(|volume| volume.name).filter(|name| !kept.volumes.contains(name)));
+    // An original has no record after the removal, and may have the stack's label from another swarm.
+    kept.volumes.extend(found.recorded.iter().filter(|v| !v.originals.is_empty()).map(|v| v.name.clone()));
     found.kept = Some(kept);
     Ok(found)
 }
 
 /// Fails if the volume could not be deleted even after its services are gone.
 fn check_removable(volume: &SwarmVolume) -> Result<(), CliError> {
-    let mut nodes = volume.copies.iter().chain(&volume.stale_copies).map(|copy| &copy.node);
+    let bound = volume.originals.iter().filter(|copy| !copy.directory.is_empty());
+    let mut nodes = volume.copies.iter().chain(&volume.stale_copies).chain(bound).map(|copy| &copy.node);
     let unreachable = nodes.find(|node| matches!(node.state.as_str(), "down" | "disconnected" | "unknown"));
     let reason = match (unreachable, &volume.operation) {
         (Some(node), _) => format!("node {} is {}; bring the node back", node.hostname, node.state),
