@@ -25,8 +25,10 @@ pub fn newer_alert_setting(spec: &ClusterSpec) -> Option<(String, Feature)> {
     let value = |label: &str| spec.labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
     let entries = value(labels::ALERT_MUTE).into_iter().flat_map(|list| list.split(','));
     let mut kinds = entries.filter_map(|entry| entry.trim().split(':').next());
-    if let Some(kind) = kinds.clone().find(|kind| *kind == "state-mismatch") {
-        return Some((format!("mute {kind}"), Feature::StateChecks));
+    for (kind, feature) in [("state-mismatch", Feature::StateChecks), ("data-left-behind", Feature::DataAlerts)] {
+        if kinds.clone().any(|muted| muted == kind) {
+            return Some((format!("mute {kind}"), feature));
+        }
     }
     let mute = kinds.find(|kind| !FORMAT_3_ALERTS.contains(kind)).map(|kind| format!("mute {kind}"));
     mute.or_else(|| value(labels::ALERT_HEARTBEAT_SECRET).map(|_| "set a heartbeat URL".to_owned()))
@@ -122,11 +124,19 @@ impl Snapshot {
             })
     }
 
+    /// Returns true if the state has fields of format 6 that must not be dropped: without them, foreign data would be
+    /// deleted as a stale copy, or a task would start without its directory or its kept anonymous volumes.
+    fn has_protected_data(&self) -> bool {
+        self.volumes().any(|volume| volume.has_foreign_data() || volume.anonymous.is_some())
+            || self.services().any(|service| !service.progress.data.kept_volumes.is_empty())
+    }
+
     /// Returns the features that a manager needs in order to hold this state without endangering data, newest first.
     pub fn protecting_features(&self) -> impl Iterator<Item = Feature> {
         let newer = self.needs_format_5().then_some(Feature::NewerProtectedFields);
         // Without this field, the old migration of a restored version would run.
         let skips_runs = self.services().any(|s| s.progress.is_run_skipped).then_some(Feature::Rollouts);
-        skips_runs.into_iter().chain(newer).chain(self.needs_format_4().then_some(Feature::ProtectedFields))
+        let data = self.has_protected_data().then_some(Feature::DataSearch);
+        data.into_iter().chain(skips_runs).chain(newer).chain(self.needs_format_4().then_some(Feature::ProtectedFields))
     }
 }

@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 7] {
+fn samples() -> [Sample; 8] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -44,6 +44,11 @@ fn samples() -> [Sample; 7] {
             number: "6-rollouts",
             transaction: sample::rollouts::transaction(),
             objects: sample::rollouts::objects(),
+        },
+        Sample {
+            number: "6-data",
+            transaction: sample::existing_data::transaction(),
+            objects: sample::existing_data::objects(),
         },
     ]
 }
@@ -142,6 +147,10 @@ fn snapshot_has_a_newer_format_only_if_needed_and_every_manager_reads_it() {
     };
     assert_eq!(format(sample::volumes::objects_with_operation(), 5), 3);
     assert_eq!([3, 4, 5].map(|reads| format(sample::faults::objects(), reads)), [3, 4, 5]);
+
+    for object in sample::existing_data::objects().into_iter().filter(|object| !matches!(object, Object::Task(_))) {
+        assert_eq!(format(vec![object], 6), 6);
+    }
 
     let with_copies = |is_shared: bool, has_expired: bool, has_stop: bool| {
         let mut objects = sample::faults::objects();

@@ -2,6 +2,7 @@
 //! Together, the objects set every field that existed in that version.
 
 pub(crate) mod disks;
+pub(crate) mod existing_data;
 pub(crate) mod faults;
 pub(crate) mod local_data;
 pub(crate) mod rollouts;
@@ -142,6 +143,8 @@ pub(crate) fn node() -> Node {
             is_disk_full: false,
             start_failures: None,
             last_fault: None,
+            compose_projects: Vec::new(),
+            foreign_ports: Vec::new(),
             routes: Vec::new(),
         }),
         status: NodeStatus {

@@ -11,6 +11,7 @@ pub(crate) fn volume() -> Volume {
         hostname: format!("host-{node}"),
         engine_id: format!("engine-{node}"),
         since: Timestamp(95),
+        origin: model::CopyOrigin::Swarm,
         services: services.iter().map(|name| name.parse().expect("a service name")).collect(),
     };
     let copies = vec![copy('m', &[]), copy('n', &["backup", "db"])];
@@ -48,8 +49,13 @@ pub(crate) fn objects_with_operation() -> Vec<Object> {
         ..BackupStatus::default()
     };
     let name: VolumeName = "shop_data.oooooooo".parse().expect("a volume name");
-    let replaced =
-        ReplacedCopy { node: id('n'), hostname: "host-n".into(), name: name.clone(), replaced_at: Timestamp(93) };
+    let replaced = ReplacedCopy {
+        node: id('n'),
+        hostname: "host-n".into(),
+        name: name.clone(),
+        replaced_at: Timestamp(93),
+        origin: CopyOrigin::Swarm,
+    };
     let staging = Some(StagingVolume { name, directory_id: "8:42".into() });
     let progress = OperationVolume { bytes: Some(7), transferred_bytes: 5, staging, backup: Some(info) };
     let operation = VolumeOperation {
