@@ -36,6 +36,8 @@ pub enum TaskCause {
     Unhealthy,
     /// The program of the task's health check could not be run.
     BrokenHealthCheck,
+    /// The container ended with its node or engine, as in a power cut. That is no failure of its program.
+    Interrupted,
     /// An error that no decision depends on, or that only a later release knows.
     #[serde(other)]
     Other,

@@ -24,6 +24,7 @@ fn task_failure(task: &Task) -> String {
                     should run only once"
                 .to_owned();
         }
+        Some(TaskCause::Interrupted) => "; its node or Docker Engine was restarted",
         Some(TaskCause::BrokenHealthCheck) => "; the program of the health check cannot be run in this image",
         Some(TaskCause::Unhealthy) if status.running_at.is_some() => "",
         Some(TaskCause::Unhealthy) if has_start_period => {

@@ -1,9 +1,9 @@
-//! Determines whether a container with exit code 0 finished its work or was stopped by an engine shutdown, such as a
-//! reboot.
+//! Determines whether a container exited on its own, or was ended from outside, as by a reboot or a power cut.
 
 use super::Runner;
 use crate::step::ObservedContainer;
 use engine::{ContainerPhase, EngineError};
+use model::{Task, TaskState};
 use std::sync::atomic::Ordering;
 
 /// Tracks whether a container's exit coincided with an engine outage.
@@ -13,7 +13,7 @@ pub(crate) struct ExitTracker {
     /// before the container starts and whenever it is seen running. If the counter is unchanged after the container
     /// exits, no engine outage caused the exit.
     pub(super) losses_while_running: Option<u64>,
-    /// Whether the container exited with code 0 because the engine stopped it, as far as is known.
+    /// Whether the container was ended from outside, as far as is known.
     pub(super) was_interrupted: bool,
 }
 
@@ -25,15 +25,25 @@ impl Runner {
     }
 
     /// Updates the tracker after an inspection. `losses` is the value of `engine_losses` from before the inspection.
-    pub(super) async fn track_exit(&mut self, observed: &ObservedContainer, losses: u64) -> Result<(), EngineError> {
+    pub(super) async fn track_exit(
+        &mut self,
+        task: &Task,
+        observed: &ObservedContainer,
+        losses: u64,
+    ) -> Result<(), EngineError> {
         let ObservedContainer::Present(container) = observed else { return Ok(()) };
         if container.phase == ContainerPhase::Running {
             self.exit_tracker.losses_while_running = Some(losses);
         }
-        let exited_cleanly = container.phase == ContainerPhase::Exited && container.exit_code == Some(0);
-        if !exited_cleanly
+        let had_outage = self.exit_tracker.losses_while_running != Some(self.engine_losses());
+        // Without a restart policy, a server that exits with 0 on `docker stop` would pass for a setup service.
+        let may_be_server = container.exit_code == Some(0)
+            && self.status.state == TaskState::Running
+            && task.spec.restart.is_none()
+            && task.data().is_compose;
+        if container.phase != ContainerPhase::Exited
             || self.status.state.is_terminal()
-            || self.exit_tracker.losses_while_running == Some(self.engine_losses())
+            || !(had_outage || may_be_server)
         {
             return Ok(());
         }
