@@ -2,6 +2,7 @@
 
 use crate::{Service, ServiceName, ServiceSpec, UpdateStatus};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The state that a dependency must reach before a dependent service is created or updated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -10,6 +11,21 @@ pub enum DependencyCondition {
     Running,
     /// All of its tasks have completed successfully.
     Complete,
+}
+
+/// The rules of a Compose file for starting a service that only `swarmlite deploy` applies. They are not in the spec,
+/// so that a file has the same specs with both commands.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StartRules {
+    /// The dependencies that need not be healthy (`service_started`).
+    pub started: BTreeSet<ServiceName>,
+    /// The dependencies that may fail (`required: false`).
+    pub optional: BTreeSet<ServiceName>,
+    /// The dependencies whose deployment also restarts the service (`restart: true`).
+    pub restarts_with: BTreeSet<ServiceName>,
+    /// Whether the service is a job only because another one waits for its completion.
+    pub is_implied_job: bool,
 }
 
 /// A service creation or update that is waiting for the service's dependencies.
@@ -48,6 +64,12 @@ impl Service {
     /// Returns the spec that is in effect, ignoring an update that is waiting for dependencies.
     pub fn effective_spec(&self) -> &ServiceSpec {
         self.revision_before_pending_change().map_or(&self.spec, |earlier| &earlier.spec)
+    }
+
+    /// Returns true if the service is a job that runs a `pre_start` step of another service.
+    pub fn is_pre_start_step(&self) -> bool {
+        self.spec.mode.is_job()
+            && self.spec.task.container().is_some_and(|c| c.labels.contains_key(labels::CONTAINER_PRE_START))
     }
 
     /// Returns the dependencies that the service is waiting for.

@@ -15,7 +15,7 @@ use crate::plural::pluralize;
 use compact::Collect;
 use model::{
     DependencyCondition, Mode, PendingChange, PortConfig, PublishMode, Service, ServiceName, ServiceProgress,
-    ServiceRevision, ServiceSpec, Task, TaskState,
+    ServiceRevision, ServiceSpec, Task, TaskCause, TaskState,
 };
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -167,14 +167,30 @@ pub(crate) fn remove_outdated(snapshot: &Snapshot, service: &Service, slots: &mu
 
 /// Describes the first unsatisfied dependency of a service, or returns `None` if all are satisfied.
 pub fn unmet_dependency(snapshot: &Snapshot, service: &Service) -> Option<String> {
-    service.spec.after.iter().find_map(|(name, until)| check_dependency(snapshot, name, *until))
+    service.spec.after.iter().find_map(|(name, until)| check_dependency(snapshot, service, name, *until))
 }
 
-pub(super) fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCondition) -> Option<String> {
+/// Returns true if the task's program has started, whatever became of it. A task that its node holds back for a port
+/// check does not count yet, because the version before it had that port open.
+fn has_started(task: &Task) -> bool {
+    let status = &task.status;
+    task.awaits_health_check() && status.cause.is_none()
+        || status.state == TaskState::Failed && status.cause != Some(TaskCause::StartFailed)
+}
+
+pub(super) fn check_dependency(
+    snapshot: &Snapshot,
+    dependent: &Service,
+    name: &ServiceName,
+    until: DependencyCondition,
+) -> Option<String> {
+    let rules = dependent.progress.start_rules.as_deref();
+    let is_optional = rules.is_some_and(|rules| rules.optional.contains(name));
+    let needs_only_start = until == DependencyCondition::Running && rules.is_some_and(|r| r.started.contains(name));
     let Some(service) = snapshot.service_named(name) else {
-        return Some(format!("waiting for service {name}, which does not exist"));
+        return (!is_optional).then(|| format!("waiting for service {name}, which does not exist"));
     };
-    if service.spec.cron.is_some() || service.progress.is_run_skipped {
+    if service.spec.cron.is_some() || service.progress.is_run_skipped || is_optional && service.is_stopped() {
         return None;
     }
     let run = service.spec.mode.is_job().then(|| service.progress.job.map_or(0, |job| job.iteration));
@@ -185,7 +201,12 @@ pub(super) fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: D
     let slots = slot::load(snapshot, &service.id);
     let of_run = slots.values().filter(|slot| slot.key.run == run && slot.is_occupied());
     let spec_cache = SpecMatchCache::default();
+    let is_current =
+        |task: &Task| run.is_some() || !service.is_canary(task) && spec_cache.is_up_to_date(snapshot, service, task);
     let is_satisfied = |slot: &Slot| {
+        if needs_only_start && slot.present().any(|item| has_started(&item.task) && is_current(&item.task)) {
+            return true;
+        }
         let has_progressed = |task: &Task| {
             let is_available = || !is_down(task.node_id.as_ref().and_then(|node| snapshot.node(node)));
             let runs =
@@ -196,10 +217,7 @@ pub(super) fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: D
             // For a job, count tasks even if their spec is outdated. The job's orchestrator decides which spec a run
             // uses.
             Some(_) => slot.present().any(|item| has_progressed(&item.task)),
-            None => slot
-                .newest()
-                .filter(|i| !service.is_canary(&i.task))
-                .is_some_and(|i| has_progressed(&i.task) && spec_cache.is_up_to_date(snapshot, service, &i.task)),
+            None => slot.newest().is_some_and(|item| has_progressed(&item.task) && is_current(&item.task)),
         }
     };
     // In a global service, each slot belongs to a node. A paused or unavailable node gets no new tasks, so do not wait
@@ -220,9 +238,21 @@ pub(super) fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: D
     if satisfied >= required {
         return None;
     }
-    let condition = if until == DependencyCondition::Running { "is running" } else { "has completed" };
+    let condition = match until {
+        DependencyCondition::Running if needs_only_start => "has started",
+        DependencyCondition::Running => "is running",
+        DependencyCondition::Complete => "has completed",
+    };
     let tasks = pluralize(required, "task", "tasks");
     let has_failed = run.is_some() && !slots.is_empty() && !slots.iter().any(|slot| slot.is_wanted());
+    let is_crash = |item: &slot::SlotTask| {
+        run.is_none()
+            && matches!(item.task.status.state, TaskState::Failed | TaskState::Rejected)
+            && is_current(&item.task)
+    };
+    if is_optional && (has_failed || slots.iter().any(|slot| slot.present().any(is_crash))) {
+        return None;
+    }
     let failure = if has_failed {
         "; it has failed and will not be retried"
     } else if service.is_stopped() {

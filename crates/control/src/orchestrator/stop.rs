@@ -69,7 +69,7 @@ pub fn awaited_dependency(snapshot: &Snapshot, service: &Service) -> Option<Stri
         let mut tasks = snapshot.tasks_of_service(&dependency.id);
         let is_up =
             dependency.spec.mode.is_job() || tasks.any(|t| t.should_run() && t.status.state == TaskState::Running);
-        depends_on::check_dependency(snapshot, name, *until).filter(|_| !(has_run && is_up))
+        depends_on::check_dependency(snapshot, service, name, *until).filter(|_| !(has_run && is_up))
     })
 }
 
