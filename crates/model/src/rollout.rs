@@ -147,6 +147,9 @@ pub struct ServiceRollout {
     pub retries: bool,
     /// Whether the old tasks listened on a port.
     pub had_listener: bool,
+    /// Whether the old tasks show that the service is meant to keep running, so that an early exit with 0 is a failure.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_server: bool,
     /// The ports that the new tasks must open.
     pub port_check: Option<PortCheck>,
 }

@@ -8,6 +8,7 @@ use control::orchestrator::restart::{may_restart, restart_delay};
 use control::planning::dirty::SpecMatchCache;
 use control::planning::effective_config;
 use control::planning::slot::{self, Slot, SlotTask};
+use control::setup_service::{has_finished, may_finish};
 use control::traffic_ports::{entrances, serving_tasks};
 use diagnostics::why::{RouteFault, RouteHealth};
 use model::{
@@ -84,7 +85,7 @@ impl Phase {
 }
 
 fn monitor_period(service: &Service) -> Duration {
-    effective_config(service).monitor.filter(|period| !period.is_zero()).unwrap_or(limits::UPDATE_MONITOR_DEFAULT)
+    effective_config(service).monitor_period()
 }
 
 fn join(faults: &[RouteFault]) -> String {
@@ -214,24 +215,28 @@ impl<'a> Assessor<'a> {
         let own = slot.present().filter(|item| is_job || specs.is_up_to_date(self.snapshot, service, &item.task));
         let own: Vec<&SlotTask> = own.collect();
         let active = own.iter().rfind(|item| item.task.is_active());
-        let ended = own.iter().filter(|item| item.ended_on_its_own()).max_by_key(|item| item.task.meta.created_at);
-        let is_final = active.is_none() && ended.is_some_and(|item| !may_restart(slot, item));
+        // An interruption is no failure, unless nothing replaces the task.
+        let stays_ended = |item: &SlotTask| {
+            active.is_none()
+                && item.task.status.cause == Some(TaskCause::Interrupted)
+                && !may_restart(service, slot, item)
+        };
+        let ended = own.iter().filter(|i| i.ended_on_its_own() || has_finished(service, &i.task) || stays_ended(i));
+        let ended = ended.max_by_key(|item| item.task.meta.created_at);
+        let is_final = active.is_none() && ended.is_some_and(|item| !may_restart(service, slot, item));
         let policy = service.spec.task.restart_policy();
         let is_ready = if is_job {
             job::slot_state(self.snapshot, service, slot) == SlotState::Complete
         } else {
-            let may_exit =
-                entrances(&service.spec).is_empty() && (is_final || restart_delay(service, 0) > PERIODIC_DELAY);
-            // A setup service is no job, but its earlier run shows that it is meant to end.
-            let earlier =
-                slot.present().filter(|item| !item.task.is_active()).max_by_key(|item| item.task.meta.created_at);
-            let must_exit = self.rollout.has_safe_defaults
-                && policy.condition() == RestartCondition::None
-                && entrances(&service.spec).is_empty()
-                && earlier.is_some_and(|item| item.task.status.state == TaskState::Complete)
-                && active.is_some_and(|item| item.task.meta.created_at >= self.rollout.started_at);
-            may_exit && ended.is_some_and(|item| item.task.status.state == TaskState::Complete)
-                || !must_exit && active.is_some_and(|item| self.has_lasted(service, item, ended.copied()))
+            let is_periodic = entrances(&service.spec).is_empty()
+                && !may_finish(service, &service.spec)
+                && (is_final || restart_delay(service, 0) > PERIODIC_DELAY);
+            let has_succeeded =
+                |task: &Task| has_finished(service, task) || is_periodic && task.status.state == TaskState::Complete;
+            ended.is_some_and(|item| has_succeeded(&item.task))
+                || active.is_some_and(|item| {
+                    self.has_lasted(service, item, ended.copied()) && !self.awaits_exit(service, slot, item)
+                })
         };
         if is_ready {
             return Phase::Ready.into();
@@ -258,6 +263,24 @@ impl<'a> Assessor<'a> {
             None => active.and_then(|item| self.unschedulable(&item.task)).unwrap_or(Phase::Starting),
         };
         Assessment { phase, failed: failed.map(|item| item.task.clone()), warning: None }
+    }
+
+    /// Returns true while a running task is expected to exit, because an earlier one finished its work. The service may
+    /// have become a server, so only `restart: "no"` extends the wait far beyond the duration of that run.
+    fn awaits_exit(&self, service: &Service, slot: &Slot, item: &SlotTask) -> bool {
+        let earlier = slot.present().map(|item| &item.task).filter(|task| task.status.state != TaskState::Failed);
+        let earlier = earlier.filter(|task| !task.is_active()).max_by_key(|task| task.meta.created_at);
+        let Some(run) = earlier.filter(|task| has_finished(service, task)).map(|task| &task.status) else {
+            return false;
+        };
+        let took = run.at.since(run.running_at.unwrap_or(run.at));
+        let patience = took.saturating_mul(2).saturating_add(SHORT_WAIT).min(self.rollout.timeout / 2);
+        let listens = item.task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
+        self.rollout.has_safe_defaults
+            && item.task.meta.created_at >= self.rollout.started_at
+            && !service.progress.rollout.as_ref().is_some_and(|rollout| rollout.was_server)
+            && (service.spec.task.restart_policy().condition() == RestartCondition::None
+                || !listens && !self.has_elapsed(item.since(), patience))
     }
 
     /// Returns true if a task has run for the monitoring period, and for longer than the one that failed before it.

@@ -1,7 +1,8 @@
 //! Gives a service the settings that apply while its deployment is judged.
 
+use control::planning::effective_config;
 use control::traffic_ports::{Entrance, entrances, moved_ports, port_check, serving_tasks};
-use model::{Listeners, PortCheck, Service, ServiceRollout, UpdateOrder};
+use model::{Listeners, PortCheck, Service, ServiceRollout, Task, TaskSpec, TaskState, Timestamp, UpdateOrder};
 use store::Snapshot;
 
 /// The update options for which a Compose file has no value. A stored spec has Docker's defaults in their place.
@@ -21,9 +22,36 @@ fn listeners<'a>(snapshot: &'a Snapshot, service: &'a Service) -> Option<&'a Lis
     reporting.min_by_key(|task| task.meta.created_at)?.status.listeners.as_deref()
 }
 
+/// Returns true if the service's tasks in `before` show that it is no setup service: one listens, or, without a restart
+/// policy, has outlasted its monitoring period. A user overrules that by setting another policy.
+fn was_server(before: &Snapshot, service: &Service, now: Timestamp) -> bool {
+    let policy = &service.spec.task.restart;
+    let old = before.service(&service.id).filter(|old| policy.is_none() || old.spec.task.restart == *policy);
+    let Some(old) = old else { return false };
+    let serves = |task: &Task| {
+        let listens = task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
+        let has_lasted =
+            task.status.running_at.is_some_and(|at| now.since(at) >= effective_config(old).monitor_period());
+        listens || policy.is_none() && has_lasted
+    };
+    let has_completed_before = |task: &Task| {
+        before.tasks_of_service(&old.id).filter(|earlier| earlier.status.state == TaskState::Complete).any(|earlier| {
+            TaskSpec { force_update: task.spec.force_update, ..TaskSpec::clone(&earlier.spec) } == *task.spec
+        })
+    };
+    old.progress.rollout.as_ref().is_some_and(|rollout| rollout.was_server)
+        || serving_tasks(before, old).find(|task| serves(task)).is_some_and(|task| !has_completed_before(task))
+}
+
 /// Marks `service` as being judged. `before` is the state without the deployment. `unset` is present if the defaults of
 /// `swarmlite deploy` apply.
-pub(crate) fn mark(before: &Snapshot, service: &mut Service, unset: Option<UnsetOptions>, has_dependents: bool) {
+pub(crate) fn mark(
+    before: &Snapshot,
+    service: &mut Service,
+    unset: Option<UnsetOptions>,
+    has_dependents: bool,
+    now: Timestamp,
+) {
     let spec = &service.spec;
     let listens = before.service(&service.id).and_then(|old| listeners(before, old)).map(|open| !open.ports.is_empty());
     // A service that others depend on, but that has no port open, is a worker or a scheduler.
@@ -39,6 +67,7 @@ pub(crate) fn mark(before: &Snapshot, service: &mut Service, unset: Option<Unset
         has_default_action: options.failure_action,
         retries: options.failure_action && config.max_failure_ratio_ppm == 0,
         had_listener: listens == Some(true),
+        was_server: was_server(before, service, now),
         port_check: None,
     };
     service.progress.rollout = Some(Box::new(rollout));

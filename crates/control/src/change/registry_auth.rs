@@ -1,6 +1,7 @@
 //! Renews a service's registry credentials without updating the service.
 
 use crate::planning::slot;
+use crate::setup_service::has_finished;
 use model::{RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
 use std::sync::Arc;
 use store::{Snapshot, Transaction};
@@ -61,7 +62,7 @@ fn could_start_update(state: &Snapshot, service: &Service, auth: &RegistryAuth) 
             task.spec_version != service.spec_version || service.revision_before_pending_change().is_some();
         is_compared
             && task.spec.registry_auth() != Some(auth)
-            && (task.status.state < TaskState::Ready || !always_restarts)
+            && (task.status.state < TaskState::Ready || !always_restarts || has_finished(service, task))
     };
     !service.spec.mode.is_job()
         && slot::load(state, &service.id).values().filter_map(|slot| slot.newest()).any(|item| is_at_risk(&item.task))

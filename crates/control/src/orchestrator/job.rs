@@ -119,7 +119,7 @@ pub fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotSt
     // report success while its replacement is still running.
     let is_active = match slot.is_wanted() {
         true => slot.present().any(|i| i.is_wanted() && !succeeded(i)),
-        false => slot.newest().is_some_and(|newest| may_restart(slot, newest) && open()),
+        false => slot.newest().is_some_and(|newest| may_restart(service, slot, newest) && open()),
     };
     if is_active {
         SlotState::InProgress

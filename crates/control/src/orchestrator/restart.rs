@@ -5,6 +5,7 @@ use crate::orchestrator::{enforce, failover, paused_update};
 use crate::planning::context::ServiceContext;
 use crate::planning::placement_rule::PlacementRule;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::setup_service::has_finished;
 use crate::volume_location::hold_on;
 use crate::volumes::awaits_move;
 use model::{
@@ -40,7 +41,7 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
         let Some(newest) = slot.newest().filter(|_| context.accepts_tasks(&slot.key)).or(resumed) else { continue };
         let repeated = resumed.or_else(|| paused_update::task_to_repeat(context, slot));
         let newest = repeated.unwrap_or(newest);
-        if !may_restart(slot, newest) {
+        if !may_restart(context.service, slot, newest) {
             continue;
         }
         let carry = restart_state(context, newest, repeated.is_some());
@@ -123,9 +124,10 @@ fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> boo
 
 /// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
 /// node does not count as an attempt. As in Docker, the condition `none` allows no replacement, except for a task that
-/// was suspended, preempted or stopped for a migration. A one-off command never runs twice.
-pub fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
-    if newest.task.one_off().is_some() {
+/// was suspended, preempted or stopped for a migration. A one-off command never runs twice, and neither does a setup
+/// service that has finished.
+pub fn may_restart(service: &Service, slot: &Slot, newest: &SlotTask) -> bool {
+    if newest.task.one_off().is_some() || has_finished(service, &newest.task) {
         return false;
     }
     let is_preempted = newest.task.status.stop_reason() == Some(StopReason::Preempted);

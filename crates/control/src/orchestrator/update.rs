@@ -9,6 +9,7 @@ use crate::orchestrator::{data_versions, failover, rebalance, standby};
 use crate::planning::context::{ServiceContext, effective_config, replacement_order};
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::revision::{begin_rollback, with_spec};
+use crate::setup_service::has_finished;
 use model::{
     DependencyId, FailureAction, HostAccess, NetworkId, Service, ServiceSpec, SlotKey, TaskId, TaskState, Timestamp,
     UpdateConfig, UpdateOrder, UpdateState, limits,
@@ -121,14 +122,17 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     }
 }
 
-/// Returns true if a task of this update has failed in the slot, and no later one has lasted for the monitoring period.
+/// Returns true if a task of this update has failed in the slot, and no later one has finished its work or lasted for
+/// the monitoring period.
 fn is_failing(context: &mut ServiceContext<'_>, slot: &Slot, config: &UpdateConfig) -> bool {
     let has_crashed = |i: &SlotTask| has_failed(context.service, i) && i.task.status.state != TaskState::Complete;
     if !slot.is_occupied() || !context.accepts_tasks(&slot.key) || !slot.present().any(has_crashed) {
         return false;
     }
-    let running = slot.newest().filter(|i| i.task.status.state == TaskState::Running && !i.is_dirty(context));
-    !running.is_some_and(|i| context.has_elapsed(i.since(), config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT)))
+    let Some(new) = slot.newest().filter(|i| !i.is_dirty(context)) else { return true };
+    let has_lasted =
+        new.task.status.state == TaskState::Running && context.has_elapsed(new.since(), config.monitor_period());
+    !has_lasted && !has_finished(context.service, &new.task)
 }
 
 /// Returns true if the slot's old task is running, and its first replacement has no node yet.
@@ -225,7 +229,7 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
         }
         // As in Docker, the restart policy handles a failure that the update tolerates or that occurs after the
         // monitoring period. The update does not wait for the restarted task.
-        let is_final = !newest.is_wanted() && !may_restart(slot, newest);
+        let is_final = !newest.is_wanted() && !may_restart(service, slot, newest);
         if is_final || failures(context, slot) > 0 {
             let failed = |i: &SlotTask| has_failed(service, i);
             if has_delay_elapsed(context, slot, newest, config.delay) {
@@ -262,7 +266,7 @@ fn is_in_update(context: &ServiceContext<'_>, slot: &Slot) -> bool {
 }
 
 fn monitor_period(context: &ServiceContext<'_>, slots: &Slots, config: &UpdateConfig) -> MonitorPeriod {
-    let each = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
+    let each = config.monitor_period();
     let longer = if config.delay >= each { config.delay + limits::UPDATE_MONITOR_BEYOND_DELAY } else { each };
     let is_new = |i: &&SlotTask| i.task.spec_version == context.service.spec_version;
     let began = |slot: &Slot| {
@@ -280,20 +284,24 @@ fn monitor_period(context: &ServiceContext<'_>, slots: &Slots, config: &UpdateCo
 ///
 /// If the slot's first new task survived its monitoring period, later failures are ordinary restarts and are ignored.
 /// The exception is a slot whose old task is still running: there, each replacement is another attempt to update the
-/// slot, so its failure can still count.
+/// slot, so its failure can still count, and so does an exit with 0.
 fn failure<'a>(
     service: &Service,
     slot: &'a Slot,
     monitor: MonitorPeriod,
     old_is_running: bool,
 ) -> Option<&'a SlotTask> {
-    let failed = |i: &&SlotTask| has_failed(service, i);
+    let failed = |i: &&SlotTask| if old_is_running { has_ended(service, i) } else { has_failed(service, i) };
     slot.present().find(failed).filter(|first| old_is_running || ended_while_monitored(first, monitor))?;
     slot.present().rev().filter(failed).find(|i| ended_while_monitored(i, monitor))
 }
 
-/// Returns true if a task of this update has ended on its own, unless it may have died with its node.
 fn has_failed(service: &Service, item: &SlotTask) -> bool {
+    has_ended(service, item) && !has_finished(service, &item.task)
+}
+
+/// Returns true if a task of this update has ended on its own, unless it may have died with its node.
+fn has_ended(service: &Service, item: &SlotTask) -> bool {
     let is_new = item.task.spec_version == service.spec_version;
     is_new && item.ended_on_its_own() && !failover::may_have_been_kept_dead(&item.task)
 }

@@ -7,7 +7,7 @@ use control::canary::{CanaryPhase, CanaryStatus};
 use control::planning::dirty::is_up_to_date;
 use control::planning::slot::{Slot, SlotTask, Slots};
 use control::plural::pluralize;
-use model::{TaskState, UpdateConfig, UpdateState, limits};
+use model::{TaskState, UpdateConfig, UpdateState};
 
 /// Describes what the service's update or rollback is waiting for. Returns an empty string if there is no update, or if
 /// it has completed.
@@ -93,7 +93,7 @@ fn describe_remaining_delay(
     config: &UpdateConfig,
     more: bool,
 ) -> Option<String> {
-    let monitor = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
+    let monitor = config.monitor_period();
     let of_update = |s: &&&Slot| s.newest().is_some_and(|i| i.task.spec_version == explainer.service.spec_version);
     let since = |s: &&Slot| {
         let status = &first_failed(explainer, s).or_else(|| s.newest())?.task.status;
