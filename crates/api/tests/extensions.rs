@@ -50,9 +50,9 @@ async fn attack_26_host_access_requires_swarm_policy() {
             "does not allow the device /dev/fuse",
         ),
         (
-            json!({"swarmlite.shm-size": "64m"}),
-            json!({"swarmlite.policy.shm-size": "64m"}),
-            "does not allow setting the size of /dev/shm",
+            json!({"swarmlite.shm-size": "2g"}),
+            json!({"swarmlite.policy.shm-size": "2g"}),
+            "limits /dev/shm to at most 1073741824 bytes",
         ),
         (json!({"swarmlite.gpus": "all"}), json!({"swarmlite.policy.gpus": "allow"}), "does not allow GPUs"),
     ] {

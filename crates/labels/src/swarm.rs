@@ -27,7 +27,7 @@ declare! {
             objects: &[Swarm], value: Size, flag: Flag::Policy,
             set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
             description: "The largest size that a service may request",
-            default: "None",
+            default: "`1g`",
         }
         POLICY_GPUS = "swarmlite.policy.gpus" {
             objects: &[Swarm], value: Choice(&["allow", "deny"]), flag: Flag::Policy,

@@ -48,6 +48,8 @@ pub const NODES_MAX: usize = 10_000;
 /// manager infers the removal from two facts: the cluster state is newer than the node's certificate, and the state
 /// does not contain the node.
 pub const REMOVED_NODES_MAX: usize = 1_000;
+/// The largest `/dev/shm` that a service may request, unless the swarm's policy has a limit.
+pub const SHM_BYTES_MAX_DEFAULT: u64 = 1 << 30;
 /// The maximum length of a service name, which is a DNS label.
 pub const SERVICE_NAME_CHARS_MAX: usize = 63;
 /// The maximum number of replicas of a service. It prevents a typo from filling the Raft log with tasks.

@@ -70,14 +70,14 @@ pub struct ReservedHost {
     pub value: String,
 }
 
-/// The host access that services may have. Everything is denied by default.
+/// The host access that services may have. By default, they may only have a modest `/dev/shm`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HostPolicy {
     /// Services may be privileged.
     pub privileged: bool,
     /// Devices that services may have, by their path on the node.
     pub devices: AllowedDevices,
-    /// The maximum size of `/dev/shm` in bytes. `None` if services may not set it.
+    /// The maximum size of `/dev/shm` in bytes. `None` for the default.
     pub shm_size_bytes_max: Option<u64>,
     /// Services may have GPUs.
     pub gpus: bool,
@@ -135,18 +135,12 @@ pub enum HostAccessDenied {
          swarmlite.policy.privileged=allow with `swarmlite swarm update --policy privileged=allow`"
     )]
     Privileged,
-    /// A device.
+    /// One or more devices.
     #[error(
         "the swarm's policy does not allow the device {0}; to allow it, add it to the swarm label \
          swarmlite.policy.devices with `swarmlite swarm update --policy devices=PATH,...` (replaces the list)"
     )]
     Device(String),
-    /// A custom `/dev/shm` size.
-    #[error(
-        "the swarm's policy does not allow setting the size of /dev/shm; to allow it, set the swarm label \
-         swarmlite.policy.shm-size with `swarmlite swarm update --policy shm-size=MAX_SIZE`"
-    )]
-    ShmSize,
     /// A `/dev/shm` size above the maximum.
     #[error(
         "the swarm's policy limits /dev/shm to at most {max} bytes, but the service requests {requested}; to allow \
@@ -164,6 +158,9 @@ pub enum HostAccessDenied {
          with `swarmlite swarm update --policy gpus=allow`"
     )]
     Gpus,
+    /// Two or more of the others.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; also, "))]
+    Several(Vec<HostAccessDenied>),
 }
 
 // === impl ClusterPolicy ===
@@ -181,23 +178,23 @@ impl HostPolicy {
     /// Checks that the policy allows all requested access. The check runs only when a spec is submitted, so tightening
     /// the policy does not stop running services.
     pub fn check(&self, requested: &HostAccess) -> Result<(), HostAccessDenied> {
+        let mut denied = Vec::new();
         if requested.privileged && !self.privileged {
-            return Err(HostAccessDenied::Privileged);
+            denied.push(HostAccessDenied::Privileged);
         }
-        if let Some(device) = requested.devices.iter().find(|d| !self.devices.allows(&d.on_host)) {
-            return Err(HostAccessDenied::Device(device.on_host.clone()));
+        let paths = requested.devices.iter().map(|device| device.on_host.as_str());
+        let paths: Vec<&str> = paths.filter(|path| !self.devices.allows(path)).collect();
+        if !paths.is_empty() {
+            denied.push(HostAccessDenied::Device(paths.join(" or ")));
         }
-        match (requested.shm_size_bytes, self.shm_size_bytes_max) {
-            (Some(_), None) => return Err(HostAccessDenied::ShmSize),
-            (Some(requested), Some(max)) if requested > max => {
-                return Err(HostAccessDenied::ShmSizeTooLarge { requested, max });
-            }
-            _ => {}
+        let max = self.shm_size_bytes_max.unwrap_or(crate::limits::SHM_BYTES_MAX_DEFAULT);
+        if let Some(requested) = requested.shm_size_bytes.filter(|requested| *requested > max) {
+            denied.push(HostAccessDenied::ShmSizeTooLarge { requested, max });
         }
         if requested.gpus.is_some() && !self.gpus {
-            return Err(HostAccessDenied::Gpus);
+            denied.push(HostAccessDenied::Gpus);
         }
-        Ok(())
+        if denied.len() > 1 { Err(HostAccessDenied::Several(denied)) } else { denied.pop().map_or(Ok(()), Err) }
     }
 }
 
@@ -258,9 +255,9 @@ mod tests {
             (&none, Ok(()), Ok(())),
             (&privileged, Err(HostAccessDenied::Privileged), Ok(())),
             (&fuse, Err(HostAccessDenied::Device("/dev/fuse".into())), Ok(())),
-            (&both, Err(HostAccessDenied::Device("/dev/fuse".into())), Err(kvm)),
-            (&shm(1 << 20), Err(HostAccessDenied::ShmSize), Ok(())),
-            (&shm((1 << 20) + 1), Err(HostAccessDenied::ShmSize), Err(too_large)),
+            (&both, Err(HostAccessDenied::Device("/dev/fuse or /dev/kvm".into())), Err(kvm)),
+            (&shm(1 << 20), Ok(()), Ok(())),
+            (&shm((1 << 20) + 1), Ok(()), Err(too_large)),
             (&gpus, Err(HostAccessDenied::Gpus), Ok(())),
         ] {
             assert_eq!(closed.check(requested), when_closed, "{requested:?}");
@@ -268,5 +265,8 @@ mod tests {
         }
         let any = HostPolicy { devices: AllowedDevices::All, ..HostPolicy::default() };
         assert_eq!(any.check(&both), Ok(()));
+        let all = HostAccess { privileged: true, shm_size_bytes: Some((1 << 30) + 1), ..fuse };
+        let message = closed.check(&all).unwrap_err().to_string();
+        assert!(["privileged=allow", "/dev/fuse", "shm-size="].iter().all(|part| message.contains(part)), "{message}");
     }
 }

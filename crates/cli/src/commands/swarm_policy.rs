@@ -22,7 +22,8 @@ pub(crate) struct PolicyFlags {
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
     /// Set a swarm policy; an empty value removes it. Extra container permissions (denied by default):
-    /// privileged=allow|deny, devices=PATH,PATH or *, shm-size=MAX_BYTES, gpus=allow|deny. Which API a container
+    /// privileged=allow|deny, devices=PATH,PATH or *, gpus=allow|deny. The largest /dev/shm: shm-size=MAX_BYTES
+    /// (default: 1g). Which API a container
     /// reaches through a mounted Docker socket: docker-socket=swarm|engine (Swarmlite's, the default, or Docker
     /// Engine's). Behavior of a task whose volume's node is down or drained:
     /// volume-on-node-loss=wait|start-empty|restore. Backups: backup-repository=s3:URL, sftp:USER@HOST:PATH or an

@@ -247,7 +247,7 @@ fn common_flags() -> Vec<Flag> {
             .on_apply(extensions::privileged)
             .help("Give extended privileges to the tasks (requires the swarm policy privileged=allow)"),
         label(labels::SHM_SIZE)
-            .help("Size of /dev/shm (requires the swarm policy shm-size=BYTES)"),
+            .help("Size of /dev/shm (more than 1g requires the swarm policy shm-size=BYTES)"),
         label_with(labels::GPUS, "gpu-request", or_empty(opts::gpus))
             .help("GPUs (requires the swarm policy gpus=allow): \"all\", a number, or \"device=ID,ID\""),
         Flag::new("device", "list", opts::device)
