@@ -139,6 +139,33 @@ async fn automatic_rollback_keeps_a_renamed_database_and_a_setup_service_but_no_
 }
 
 #[tokio::test]
+async fn setup_service_and_restarting_dependent_start_again_only_after_a_change() {
+    let project = Project::start("127.67.86.41").await;
+    for (web, runs) in [("web:1", 1), ("web:1", 1), ("web:2", 2)] {
+        let mut file = release(web, "worker:1", "one");
+        file["services"]["setup"] = json!({"image": "exit:0"});
+        file["services"]["worker"]["depends_on"] = json!({"web": {"condition": "service_started", "restart": true}});
+        project.deploy(&file, 0).await;
+        for name in ["setup", "worker"] {
+            assert_eq!(project.words(&format!("service ps -q myshop_{name}")).await.split(' ').count(), runs, "{name}");
+        }
+    }
+    assert!(project.words("status").await.contains("completed"));
+}
+
+#[tokio::test]
+async fn server_that_exits_with_0_at_once_is_rolled_back() {
+    let project = Project::start("127.67.86.42").await;
+    project.deploy(&release("web:1", "worker:1", "one"), 0).await;
+    let mut file = release("web:1", CRASHING, "one");
+    file["services"]["worker"]["image"] = json!("exit:0");
+    for _ in 0..2 {
+        assert_eq!(project.deploy(&file, 1).await["State"], "rolled-back");
+        assert_eq!(project.images().await, "web:1 worker:1");
+    }
+}
+
+#[tokio::test]
 async fn service_that_stays_broken_does_not_undo_later_releases() {
     let project = Project::start("127.67.86.9").await;
     project.deploy(&release("web:1", "worker:1", "one"), 0).await;
@@ -262,4 +289,41 @@ async fn removed_route_is_shown() {
         let run = project.write(&file).run(&format!("{DEPLOY} --detach"), 0).await;
         assert_eq!(run.stderr.contains("WARNING: this deployment removes the route shop.test"), warns, "{run:?}");
     }
+}
+
+#[tokio::test]
+async fn pre_start_runs_with_each_new_container_and_goes_without_prune() {
+    let project = Project::start("127.67.87.41").await;
+    let file = |image: &str, replicas: u8, step: &str| {
+        let mut file = release(image, "worker:1", "one");
+        file["services"]["web"]["scale"] = json!(replicas);
+        file["services"]["web"]["pre_start"] = json!([{"image": step}]);
+        file
+    };
+    let run = "service inspect --format {{.JobStatus.JobIteration.Index}} myshop_web-pre-start-1";
+    project.deploy(&file("web:1", 1, "exit:0"), 0).await;
+    let first = project.words(run).await;
+    project.deploy(&file("web:1", 2, "exit:0"), 0).await;
+    assert_eq!(project.words(run).await, first);
+    project.deploy(&file("web:2", 2, "exit:0"), 0).await;
+    assert_ne!(project.words(run).await, first);
+    let report = project.deploy(&file("web:3", 2, CRASHING), 1).await;
+    assert_eq!(report["Failures"][0]["Service"], "myshop_web-pre-start-1");
+    assert!(!project.words("service ps --format {{.Image}} myshop_web").await.contains("web:3"));
+    project.deploy(&release("web:2", "worker:1", "one"), 0).await;
+    assert_eq!(project.images().await, "web:2 worker:1");
+}
+
+#[tokio::test]
+async fn one_run_lists_the_problems_of_the_file_and_of_the_swarm() {
+    let project = Project::start("127.67.87.42").await;
+    let web = json!({"image": "web", "pid": "host", "privileged": true, "devices": ["/dev/kmsg"],
+        "networks": ["front"], "secrets": ["key"], "pre_start": [{"privileged": true}]});
+    let external = json!({"external": true});
+    let file = json!({"services": {"web": web}, "networks": {"front": external}, "secrets": {"key": external}});
+    let errors = project.write(&file).run(DEPLOY, 1).await.stderr;
+    for part in ["web.pid", "privileged=allow", "/dev/kmsg", "\"front\"", "secret not found: key", "web.pre_start[0]"] {
+        assert!(errors.contains(part), "{part}: {errors}");
+    }
+    assert_eq!(project.words("service ls --format {{.Name}}").await, "first");
 }

@@ -30,7 +30,7 @@ fn writes(daemon: &FakeDaemon) -> Vec<String> {
 #[tokio::test]
 async fn invalid_file_fails_config_plan_and_deploy_alike() {
     for (rest, key) in [
-        ("    networks: [back.end]\nnetworks: {back.end: {}}\n", "networks.back.end"),
+        ("    networks: [back-]\nnetworks: {back-: {}}\n", "networks.back-"),
         ("networks: {default: {driver: macvlan}}\n", "networks.default"),
         ("  web.app: {image: a}\n", "services.web.app"),
         ("    environment: {GREETING: 'Hello {{ name }}'}\n", "services.b"),

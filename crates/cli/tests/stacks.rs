@@ -241,7 +241,9 @@ async fn local_or_missing_external_network_is_rejected() {
     for (found, message) in [
         (
             Reply::json(json!({"Name": "front", "Scope": "local"})),
-            "it is not in the right scope: \"local\" instead of \"swarm\"\n",
+            "it is not in the right scope: \"local\" instead of \"swarm\"; stop its containers, and run \
+             `swarmlite network rm front` and `swarmlite network create -d overlay --attachable front`; other Compose \
+             projects then join it with `docker compose up -d --force-recreate`\n",
         ),
         (
             Reply::error(404, "network front not found"),

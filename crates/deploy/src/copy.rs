@@ -74,8 +74,9 @@ pub async fn load_project(
     sources: &[Source],
     profiles: &[String],
     files: &dyn FileSource,
+    dialect: stack::Dialect,
 ) -> Result<LoadedProject, CommandError> {
-    let options = LoadOptions { profiles, stack_name: Some(name) };
+    let options = LoadOptions { profiles, stack_name: Some(name), dialect };
     let mut variables = WithHost { files, host: None, is_used: Cell::new(false) };
     let mut loaded = stack::load_with(sources, options, &variables);
     if variables.is_used.get()
@@ -158,7 +159,7 @@ async fn find_live_copy(ctx: &dyn Context, name: &str, waits: bool) -> Result<Op
 
 impl CopyFlags {
     /// Returns true if the flags can create a copy.
-    fn creates(&self) -> bool {
+    pub(crate) fn creates(&self) -> bool {
         self.data_from.is_some() || self.ttl.is_some()
     }
 }

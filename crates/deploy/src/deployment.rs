@@ -4,6 +4,8 @@ mod checks;
 mod commit;
 mod dry_run;
 mod image;
+mod pre_start;
+pub(super) mod problems;
 mod renames;
 pub(super) mod rollback;
 mod sent_files;
@@ -214,32 +216,23 @@ pub fn deploy<'a>(
         if let Some(problem) = DeploymentRecord::name_problem(stack_name).filter(|_| options.has_safe_defaults) {
             return Err(CommandError::text(format!("cannot deploy stack {stack_name}: {problem}; name another stack")));
         }
-        if !options.plan {
+        if !options.plan && stack.problems.is_empty() {
             secrets::reject_commands(&stack)?;
         }
         let mut copy = CopyDeployment::find(ctx, stack_name, copy_flags).await?;
         if let Some(copy) = &mut copy {
-            copy.adapt(ctx, &mut stack).await?;
+            copy.adapt(ctx, &mut stack).await.map_err(|error| problems::with_problems(&stack, error))?;
         }
-        for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
-            let why = match find_network(ctx, name).await? {
-                Some(network) if network.scope == "swarm" => continue,
-                Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
-                None => match crate::grant::hidden_object_advice(ctx, "network", name).await {
-                    Some(advice) => format!("could not be found: {advice}"),
-                    None => format!("could not be found: create it with `swarmlite network create -d overlay {name}`"),
-                },
-            };
-            return Err(CommandError::text(format!("network \"{name}\" is declared as external, but {why}")));
-        }
+        let mut deployment = Deployment { images, copy, ..Deployment::new(session, options) };
+        deployment.check_problems(&mut stack).await?;
         if let Some(images) = images.filter(|_| stack.services.iter().any(|service| service.build.is_some())) {
             images.build(&mut stack).await?;
             session.refresh().await?;
         }
-        if let Some(copy) = &mut copy {
+        if let Some(copy) = &mut deployment.copy {
             copy.refresh_after_build(ctx, copy_flags).await?;
         }
-        Deployment { images, copy, ..Deployment::new(session, options) }.run(stack).await
+        deployment.run(stack).await
     })
 }
 
@@ -394,7 +387,9 @@ impl<'a> Deployment<'a> {
         let existing = stack_services(self.ctx, self.stack).await?;
         self.existing = existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect_map();
         let named = names(stack.services.iter().map(|service| &service.spec));
-        let left: Vec<String> = self.existing.keys().filter(|name| !named.contains(*name)).cloned().collect();
+        let left = self.existing.keys().filter(|name| !named.contains(*name)).cloned();
+        // A `pre_start` step is a part of its service, so it goes without `--prune`.
+        let (steps, left): (Vec<String>, Vec<String>) = left.partition(|name| self.is_step_of(name, &named));
         if let Some(number) = self.restores {
             self.to_remove = self.check_rollback(number).await?;
         } else if self.options.prune {
@@ -405,6 +400,7 @@ impl<'a> Deployment<'a> {
                 left.join(", ")
             ));
         }
+        self.to_remove.extend(steps);
         if self.options.has_safe_defaults { self.check_renames(stack, &left) } else { Ok(()) }
     }
 
@@ -441,6 +437,13 @@ impl<'a> Deployment<'a> {
                         self.create_secret_or_config(kind, file).await?;
                     }
                     self.session.refresh().await?;
+                }
+                Attempt::TooLarge if !stack.directories.is_empty() => {
+                    return Err(CommandError::text(format!(
+                        "cannot take over the directories of stack {}, because it is too large for one commit: deploy \
+                         the services with data first",
+                        self.stack
+                    )));
                 }
                 Attempt::TooLarge => break self.apply_in_sequence(stack, steps).await.map(|()| None)?,
                 Attempt::Outdated if Instant::now() >= deadline => {
@@ -532,6 +535,7 @@ impl<'a> Deployment<'a> {
         for service in &stack.services {
             resolved.push(self.resolve_service(&service.spec, &new).await?);
         }
+        self.repeat_steps(&mut resolved);
         let services = stack.services.iter().zip(&resolved).map(|(service, resolved)| resolved.pinned(&service.spec));
         let deployed = DeployedSpecs { networks: stack.networks.clone(), services: services.collect() };
         let order = ports::order(&deployed.services, &self.existing);
@@ -545,6 +549,12 @@ impl<'a> Deployment<'a> {
     /// Returns whether the stack already has this network, and prints a note if it differs from the file.
     async fn has_network(&self, network: &NetworkCreate) -> Result<bool, CommandError> {
         let Some(existing) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
+        // `docker compose stop` leaves the project's networks. They stay, so that Compose can take over again.
+        let is_of_compose =
+            existing.labels.iter().any(|labels| labels.contains_key(model::ComposeMember::PROJECT_LABEL));
+        if is_of_compose && existing.scope == "local" && self.ctx.state().is_some() {
+            return Ok(false);
+        }
         if !existing.labels.as_ref().is_some_and(|labels| self.owns(labels)) {
             return Err(CommandError::text(format!(
                 "network with name {0} already exists and does not belong to stack {1}: declare it as `external: true` to join it, or rename your network",

@@ -92,7 +92,8 @@ async fn run(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Res
 async fn convert(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Stack, CommandError> {
     let sources = [Source { name: FILE_NAME.to_owned(), text: request.compose.0.clone().into_bytes() }];
     let variables = RequestVariables(request);
-    let loaded = load_project(ctx, name, &CopyFlags::default(), &sources, &[], &variables).await?;
+    let loaded =
+        load_project(ctx, name, &CopyFlags::default(), &sources, &[], &variables, stack::Dialect::Swarm).await?;
     print_notes(ctx, &loaded.notes);
     let (stack, notes) = stack::convert(name, &loaded, &ProjectDirectory::NONE, &variables)?;
     print_notes(ctx, &notes);

@@ -104,7 +104,7 @@ pub(super) async fn validate_on_daemon(
 }
 
 /// Returns `changes` with each service as the files define it, without the ids and digests that came from the daemon.
-fn as_written(stack: &Stack, changes: &StackChanges) -> StackChanges {
+pub(super) fn as_written(stack: &Stack, changes: &StackChanges) -> StackChanges {
     let changed: BTreeSet<&String> = changes.services.iter().map(|spec| &spec.name).collect_set();
     let services = stack.services.iter().map(|service| &service.spec).filter(|spec| changed.contains(&spec.name));
     StackChanges { services: services.cloned().collect(), ..changes.clone() }
@@ -145,7 +145,11 @@ fn placeholder(object: &SecretOrConfigSpec) -> SecretOrConfigSpec {
 }
 
 /// Adds the file, line and key of the object to an error.
-fn to_diagnostic(stack: &Stack, prefix: &str, ValidationError { kind, name, message }: ValidationError) -> Diagnostic {
+pub(super) fn to_diagnostic(
+    stack: &Stack,
+    prefix: &str,
+    ValidationError { kind, name, message }: ValidationError,
+) -> Diagnostic {
     let text = format!("{prefix} {kind} {name}: {}", without_rpc_prefix(&message));
     match stack.origins.get(&(kind, name)) {
         Some(origin) => Diagnostic { location: Some(origin.location.clone()), key: origin.key.clone(), text },

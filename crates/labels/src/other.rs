@@ -58,6 +58,25 @@ declare! {
                 (set by `stack deploy`)",
             default: "None",
         }
+        TRACKED_FILES = "swarmlite.tracked-files" {
+            objects: &[Config], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Hidden,
+            description: "Marks the config of a [relative mount](compose.md#relative-mounts) that has only the files \
+                that Git tracks (set by `deploy`)",
+            default: "None",
+        }
+        CONTAINER_PRE_START = "swarmlite.pre-start" {
+            objects: &[Container], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Shown,
+            description: "The service for which this job runs a `pre_start` step (set by a deployment)",
+            default: "None",
+        }
+        CONTAINER_EXPOSE = "swarmlite.expose" {
+            objects: &[Container], value: List, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Shown,
+            description: "The exposed ports that a project's own proxy sees, such as `80/tcp` (set by `deploy`)",
+            default: "None",
+        }
         CONTAINER_NODE = "com.swarmlite.node" {
             objects: &[Container], value: Text, flag: Flag::None,
             set_by: Swarmlite, in_copy: NotInStack, in_bundle: Hidden,

@@ -2,6 +2,7 @@
 //! variable that still has no value is looked up in the user's environment.
 
 use crate::budget::weight_of_text;
+use crate::dialect::Dialect;
 use crate::env_file::{self, Assignment};
 use crate::include_scope;
 use crate::key_path::shortened;
@@ -28,7 +29,7 @@ struct EnvFileScope {
 }
 
 /// Merges `env_file` into `environment`, and removes `env_file`.
-pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
+pub(crate) fn resolve(service: &mut Node, key: &str, dialect: Dialect, loader: &mut Loader<'_>) {
     let files = service.take("env_file");
     let Value::Map(entries) = &mut service.value else { return };
     let at = entries.iter().position(|entry| entry.key == "environment");
@@ -58,7 +59,9 @@ pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
             Value::Null => loader.variables.get(&entry.key),
             // Like `docker`, replace an empty string with the variable's value in the user's environment. Using `.env`
             // too would restore a variable that the Compose file deliberately cleared.
-            Value::Text(text) if text.is_empty() => loader.variables.file_source.variable(&entry.key),
+            Value::Text(text) if text.is_empty() && dialect == Dialect::Swarm => {
+                loader.variables.file_source.variable(&entry.key)
+            }
             _ => None,
         };
         if let Some(value) = value.filter(|value| loader.spend(value.len(), &entry.node.location, key)) {

@@ -10,6 +10,7 @@
 
 mod budget;
 mod convert;
+mod dialect;
 mod document;
 mod env_file;
 mod environment;
@@ -36,11 +37,13 @@ mod yaml;
 
 pub use convert::{
     BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, Origin, RelativeSource,
-    SECRET_ENV_LABEL, STACK_LABEL, Stack, StackService, convert, convert_with,
+    SECRET_ENV_LABEL, STACK_LABEL, Stack, StackService, convert, convert_leniently, convert_with, pre_start_owner,
 };
+pub use dialect::Dialect;
 pub use document::Source;
 pub use file_source::FileSource;
 pub use load::{LoadOptions, LoadedProject, load, load_with, project_name};
 pub use paths::{ProjectDirectory, with_absolute_paths};
+pub use settings::DEFAULT_FILES;
 pub use tree::{Diagnostic, Entry, Location, Node, Value};
 pub use write::to_yaml;

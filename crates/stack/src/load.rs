@@ -28,6 +28,8 @@ use std::sync::Arc;
 /// The command-line options that affect loading.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LoadOptions<'a> {
+    /// The meaning of the files.
+    pub dialect: crate::Dialect,
     /// The profiles to enable. If empty, `COMPOSE_PROFILES` applies.
     pub profiles: &'a [String],
     /// The name under which the files are deployed, if known.
@@ -66,7 +68,7 @@ pub fn load(
     profiles: &[String],
     file_source: &dyn FileSource,
 ) -> Result<LoadedProject, Vec<Diagnostic>> {
-    load_with(sources, LoadOptions { profiles, stack_name: None }, file_source)
+    load_with(sources, LoadOptions { profiles, stack_name: None, dialect: crate::Dialect::Swarm }, file_source)
 }
 
 /// Like [`load`], with all options. If `sources` is empty, loads the files in `COMPOSE_FILE` or the default file.
@@ -96,7 +98,8 @@ pub fn load_with(
         apply_profiles(&mut tree, &settings::profiles(options.profiles, &loader));
         if let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) {
             for service in services {
-                environment::resolve(&mut service.node, &format!("services.{}", shortened(&service.key)), &mut loader);
+                let key = format!("services.{}", shortened(&service.key));
+                environment::resolve(&mut service.node, &key, options.dialect, &mut loader);
             }
         }
         remove_unused_secrets(&mut tree, &of_all_builds);

@@ -13,6 +13,7 @@ const PAIRS: &[&str] = &[
     "services.*.deploy.labels",
     "services.*.environment",
     "services.*.labels",
+    "services.*.pre_start.*.environment",
     "services.*.sysctls",
     "services.*.volumes.*.volume.labels",
     "configs.*.labels",

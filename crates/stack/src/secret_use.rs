@@ -25,7 +25,9 @@ pub(crate) fn build_secrets(tree: &Node) -> BTreeSet<String> {
 pub(crate) fn container_secrets(tree: &Node) -> BTreeSet<String> {
     let services = entries(tree, "services");
     let mut keys = sources(services.iter().map(|service| &service.node));
-    for variable in services.iter().flat_map(|service| entries(&service.node, "environment")) {
+    let steps = services.iter().filter_map(|service| service.node.get("pre_start")).flat_map(Node::items);
+    let containers = services.iter().map(|service| &service.node).chain(steps);
+    for variable in containers.flat_map(|container| entries(container, "environment")) {
         if let Value::Text(value) = &variable.node.value {
             keys.extend(value.strip_prefix(SECRET_SCHEME).map(str::to_owned));
         }

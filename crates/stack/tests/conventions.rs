@@ -95,7 +95,7 @@ fn project_name_falls_back_to_the_stack_name() {
 fn keys_without_effect_get_a_note() {
     for (keys, top, expected) in [
         ("models: [m]", "models: {m: {model: ai/x}}", "compose.yml:2: models: "),
-        ("pre_start: [{command: x}]", "", "web.pre_start: "),
+        ("post_start: [{command: x}]", "", "web.post_start: "),
         ("pull_refresh_after: 1h", "", "web.pull_refresh_after: "),
         ("use_api_socket: true", "", "web.use_api_socket: "),
         ("networks: {default: {gw_priority: 1}}", "", "default.gw_priority: "),

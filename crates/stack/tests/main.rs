@@ -2,7 +2,9 @@
 
 mod conventions;
 mod conversion;
+mod dialects;
 mod files;
 mod limits;
+mod pre_start;
 mod secrets;
 mod support;

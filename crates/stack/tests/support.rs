@@ -1,7 +1,9 @@
 //! Test helpers that load and convert a Compose project held in memory.
 
 use std::collections::BTreeMap;
-use swarmlite_stack::{Diagnostic, FileSource, LoadOptions, ProjectDirectory, Stack, convert, load_with};
+use swarmlite_stack::{
+    BuildMode, Diagnostic, Dialect, FileSource, LoadOptions, ProjectDirectory, Stack, convert_with, load_with,
+};
 
 /// In-memory files and environment variables. A file's key is its path, and a variable's key is `$NAME`.
 pub(crate) struct Project(BTreeMap<String, String>);
@@ -27,13 +29,18 @@ impl Project {
     /// Reads the project as the stack `shop`, as if no `--compose-file` were given. Returns the stack and the notes, or
     /// the errors.
     pub(crate) fn read_stack(&self, profiles: &[&str]) -> Result<(Stack, String), String> {
+        self.read_as(Dialect::Swarm, profiles)
+    }
+
+    pub(crate) fn read_as(&self, dialect: Dialect, profiles: &[&str]) -> Result<(Stack, String), String> {
         let lines =
             |errors: Vec<Diagnostic>| errors.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>();
         let profiles: Vec<String> = profiles.iter().map(|name| (*name).to_owned()).collect();
-        let loaded =
-            load_with(&[], LoadOptions { profiles: &profiles, stack_name: Some("shop") }, self).map_err(lines)?;
+        let loaded = load_with(&[], LoadOptions { profiles: &profiles, stack_name: Some("shop"), dialect }, self)
+            .map_err(lines)?;
         let directory = ProjectDirectory { path: "/project".into(), home: "/root".into() };
-        let (stack, notes) = convert("shop", &loaded, &directory, self).map_err(lines)?;
+        let (stack, notes) =
+            convert_with("shop", &loaded, &directory, self, BuildMode::Never, dialect).map_err(lines)?;
         Ok((stack, lines([loaded.notes, notes].concat())))
     }
 }

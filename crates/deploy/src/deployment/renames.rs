@@ -23,7 +23,8 @@ impl Deployment<'_> {
     /// successor. One whose route passes to a successor is removed only after the deployment.
     pub(super) fn check_renames(&mut self, stack: &Stack, left: &[String]) -> Result<(), CommandError> {
         let specs = || stack.services.iter().map(|service| &service.spec);
-        let added = || specs().filter(|spec| !self.existing.contains_key(&spec.name));
+        let added =
+            || specs().filter(|spec| !self.existing.contains_key(&spec.name) && stack::pre_start_owner(spec).is_none());
         let writers = added().flat_map(|new| written_volumes(new).map(|volume| (volume, &new.name))).collect_map();
         let routes = added().filter_map(|new| Some((new.labels.get(labels::ROUTE)?, &new.name))).collect_map();
         self.retired.clear();

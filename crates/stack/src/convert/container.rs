@@ -2,7 +2,7 @@
 
 use super::reader::{Field, Section};
 use super::words::words;
-use super::{Definitions, StackScope, files, mounts};
+use super::{Definitions, Dialect, StackScope, files, mounts};
 use compact::{Collect, Sort};
 use docker_api::{
     AppArmorOptions, ContainerSpec, CredentialSpec, DnsConfig, HealthConfig, Privileges, SeLinuxContext,
@@ -22,16 +22,14 @@ pub(super) fn container(
     definitions: &Definitions,
 ) -> ContainerSpec {
     let (capability_add, capability_drop) = capabilities(&service.texts("cap_add"), &service.texts("cap_drop"));
+    let args = command(service.take("command"), "the image's command runs unless `entrypoint` is set");
     ContainerSpec {
         image: service.text("image"),
         labels: scope.label(service.labels("labels")),
-        command: command(
-            service.take("entrypoint"),
-            "the image's entrypoint runs; use `entrypoint: [\"\"]` to clear it",
-        ),
-        args: command(service.take("command"), "the image's command runs unless `entrypoint` is set"),
+        command: entrypoint(scope, service.take("entrypoint"), &args),
+        args,
         hostname: service.text("hostname"),
-        env: environment(variables),
+        env: environment(scope, variables),
         dir: service.text("working_dir"),
         user: service.text("user"),
         groups: service.texts("group_add"),
@@ -57,10 +55,27 @@ pub(super) fn container(
     }
 }
 
+/// Converts `entrypoint`. In Compose, an empty value clears that of the image.
+fn entrypoint(scope: StackScope<'_>, field: Option<Field<'_>>, args: &[String]) -> Vec<String> {
+    let is_empty = |field: &Field<'_>| match &field.node.value {
+        crate::Value::List(items) => items.is_empty(),
+        _ => field.scalar().is_some_and(|text| text.trim().is_empty()),
+    };
+    match field {
+        Some(field) if scope.dialect == Dialect::Compose && is_empty(&field) => {
+            if args.is_empty() {
+                field.error("an empty value also clears the image's command in a swarm: set `command`");
+            }
+            vec![String::new()]
+        }
+        _ => command(field, "the image's entrypoint runs; use `entrypoint: [\"\"]` or `swarmlite deploy` to clear it"),
+    }
+}
+
 /// Reads a list of arguments, or a string that is split as in a shell. The API treats an empty list as unset, so an
 /// empty value has no effect. An empty value therefore produces a warning, and `if_empty` tells the user what runs
 /// instead.
-fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
+pub(super) fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     let Some(field) = field else { return Vec::new() };
     let found = match field.scalar() {
         Some(_) => field.parse(|text| words(text).ok_or("unterminated quote")).unwrap_or_default(),
@@ -72,8 +87,20 @@ fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
     found
 }
 
-fn environment(field: Option<Field<'_>>) -> Vec<String> {
-    let pair = |(key, value)| match value {
+/// Returns true if a value uses the placeholders of a swarm, or escapes text for it. Other braces belong to the
+/// application.
+fn is_swarm_template(value: &str) -> bool {
+    value.split("{{").skip(1).filter_map(|rest| rest.split("}}").next()).any(|action| {
+        let names_placeholder = [".Service.", ".Node.", ".Task."].iter().any(|name| action.contains(name));
+        names_placeholder || action.trim_start().starts_with(['"', '`'])
+    })
+}
+
+pub(super) fn environment(scope: StackScope<'_>, field: Option<Field<'_>>) -> Vec<String> {
+    let pair = |(key, value): (String, Option<String>)| match value {
+        Some(value) if scope.dialect == Dialect::Compose && !is_swarm_template(&value) => {
+            format!("{key}={}", value.replace("{{", "{{\"{{\"}}"))
+        }
         Some(value) => format!("{key}={value}"),
         None => key,
     };

@@ -53,11 +53,15 @@ pub(super) fn update(config: Option<Section<'_>>) -> Option<UpdateConfig> {
 }
 
 /// Converts the restart policy. `restart` is the service-level alternative to `deploy.restart_policy`.
-pub(super) fn restart(policy: Option<Section<'_>>, restart: Option<Field<'_>>) -> Option<RestartPolicy> {
+pub(super) fn restart(
+    dialect: super::Dialect,
+    policy: Option<Section<'_>>,
+    restart: Option<Field<'_>>,
+) -> Option<RestartPolicy> {
     let Some(mut policy) = policy else {
         let field = restart?;
         let found = field.parse(short_restart).flatten();
-        if found.as_ref().is_some_and(|policy| policy.condition == "none") {
+        if found.as_ref().is_some_and(|policy| policy.condition == "none") && dialect == super::Dialect::Swarm {
             field.note(
                 "tasks are not restarted; `docker stack deploy` ignores this key, so set `deploy.restart_policy.condition: none` for the same behavior with both tools",
             );
@@ -189,7 +193,7 @@ pub(super) fn first_gpu(list: &Field<'_>, is_implied: bool) -> Option<String> {
     let requests = list.items();
     let (first, others) = requests.split_first()?;
     others.iter().for_each(|other| {
-        other.note("is ignored: a service supports one GPU request; list all `device_ids` in the first request")
+        other.unsupported("a service supports one GPU request; list all `device_ids` in the first request")
     });
     gpu(first, is_implied)
 }

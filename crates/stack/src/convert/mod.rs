@@ -4,26 +4,32 @@ mod build;
 mod build_order;
 mod build_secrets;
 mod container;
+mod depends_on;
 mod deploy;
 mod files;
+mod links;
 mod mounts;
 mod networks;
 mod one_shot;
+mod own_proxy;
 mod ports;
+mod pre_start;
 mod reader;
 mod secret_command;
 mod secret_env;
 mod service;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 mod words;
 
 pub use build::{BuildMode, ImageBuild};
+pub use pre_start::pre_start_owner;
 pub use secret_env::SECRET_ENV_LABEL;
 
 use crate::file_source::Variables;
 use crate::secret_use::build_only_secrets;
-use crate::{Diagnostic, FileSource, LoadedProject, Location, ProjectDirectory};
+use crate::{Diagnostic, Dialect, FileSource, LoadedProject, Location, ProjectDirectory};
 use compact::Collect;
 use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use reader::{Field, Report};
@@ -58,12 +64,16 @@ pub struct Stack {
     pub origins: BTreeMap<(String, String), Origin>,
     /// The sources of the bind mounts that the files give as relative paths, by their absolute paths.
     pub relative_sources: BTreeMap<String, RelativeSource>,
+    /// The reasons why the stack cannot be deployed. If there are any, its objects may be incomplete.
+    pub problems: Vec<Diagnostic>,
+    /// For each volume that replaces such mounts, the directories in which a node may already have its data.
+    pub directories: BTreeMap<String, Vec<String>>,
 }
 
 /// The source of a relative mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RelativeSource {
-    /// The path from the directory of the first Compose file, such as `./data` or `../data`.
+    /// The path from the directory of the first Compose file, such as `./data` or `../data`, or one such as `~/data`.
     pub path: String,
     /// The first mount with this source.
     pub origin: Origin,
@@ -89,6 +99,10 @@ pub struct StackService {
     pub depends_on: BTreeMap<String, DependencyCondition>,
     /// The dependencies that may be absent.
     pub optional: BTreeSet<String>,
+    /// The dependencies whose deployment also restarts it.
+    pub restarts_with: BTreeSet<String>,
+    /// Whether it is a job only because another service waits for its completion.
+    pub is_implied_job: bool,
     /// How to build its image, if the image is to be built.
     pub build: Option<ImageBuild>,
 }
@@ -96,6 +110,8 @@ pub struct StackService {
 /// The condition that a dependency must meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DependencyCondition {
+    /// Its containers have started. `stack deploy` treats this as `Running`.
+    Started,
     /// Its tasks are running, and healthy if they have a health check.
     Running,
     /// It is a job that has completed.
@@ -107,6 +123,7 @@ pub enum DependencyCondition {
 struct StackScope<'a> {
     name: &'a str,
     directory: &'a ProjectDirectory,
+    dialect: Dialect,
 }
 
 /// The top-level definitions that services refer to by name.
@@ -124,18 +141,32 @@ pub fn convert(
     directory: &ProjectDirectory,
     file_source: &dyn FileSource,
 ) -> Result<(Stack, Vec<Diagnostic>), Vec<Diagnostic>> {
-    convert_with(name, loaded, directory, file_source, BuildMode::Never)
+    convert_with(name, loaded, directory, file_source, BuildMode::Never, Dialect::Swarm)
 }
 
-/// Like [`convert`], but also converts the `build` sections that `builds` selects.
+/// Like [`convert`], but in the given dialect, and with the `build` sections that `builds` selects.
 pub fn convert_with(
     name: &str,
     loaded: &LoadedProject,
     directory: &ProjectDirectory,
     file_source: &dyn FileSource,
     builds: BuildMode,
+    dialect: Dialect,
 ) -> Result<(Stack, Vec<Diagnostic>), Vec<Diagnostic>> {
-    let (report, scope) = (Report::new(), StackScope { name, directory });
+    let (stack, notes) = convert_leniently(name, loaded, directory, file_source, builds, dialect);
+    if stack.problems.is_empty() { Ok((stack, notes)) } else { Err(stack.problems) }
+}
+
+/// Like [`convert_with`], but leaves the errors in [`Stack::problems`], so that later checks can add theirs.
+pub fn convert_leniently(
+    name: &str,
+    loaded: &LoadedProject,
+    directory: &ProjectDirectory,
+    file_source: &dyn FileSource,
+    builds: BuildMode,
+    dialect: Dialect,
+) -> (Stack, Vec<Diagnostic>) {
+    let (report, scope) = (Report::new(dialect), StackScope { name, directory, dialect });
     let variables = Variables { file_source, defaults: loaded.defaults.clone() };
     let tree = &loaded.tree;
     let mut top = report.root(tree).section();
@@ -172,10 +203,16 @@ pub fn convert_with(
                 service::service(scope, name, field, &definitions, builds, &build_secrets, &variables)
             });
             let mut all: Vec<StackService> = all.collect();
+            links::apply(scope, &mut all, &entries, &networks::own(&definitions.networks));
             check_dependencies(scope, &mut all, &entries);
             build_order::check(scope, &all, &entries);
-            one_shot::convert_to_jobs(&mut all, &entries);
+            depends_on::note_health_waits(scope, &all, &entries);
+            one_shot::convert_to_jobs(scope.dialect, &mut all, &entries);
             check_ports(scope, &all, &entries);
+            if dialect == Dialect::Compose {
+                own_proxy::prepare(&mut all, &entries);
+            }
+            pre_start::add_jobs(scope, &mut all, &entries, &definitions);
             stack.services = sort_by_dependencies(scope, all, |cycle| services.error(cycle));
             label_dependencies(&mut stack.services);
         }
@@ -185,11 +222,12 @@ pub fn convert_with(
         secret_command::drop_unused(&section, &definitions.secrets, &mut stack);
     }
     networks::add_used(definitions.networks, &mut stack);
-    top.ignore(&[("models", service::NO_MODELS)]);
+    top.ignore(&[("models", unsupported::NO_MODELS)]);
     top.end();
     stack.origins = report.origins.take();
     stack.relative_sources = report.relative_sources.take();
-    report.end(stack)
+    let (problems, notes) = report.end();
+    (Stack { problems, ..stack }, notes)
 }
 
 /// Checks that all dependencies are defined, and drops optional ones that are absent. `entries` holds the
@@ -275,7 +313,7 @@ fn sort_by_dependencies(
 fn label_dependencies(services: &mut [StackService]) {
     for StackService { spec, depends_on, .. } in services.iter_mut().filter(|service| !service.depends_on.is_empty()) {
         let before = depends_on.iter().map(|(name, condition)| match condition {
-            DependencyCondition::Running => name.clone(),
+            DependencyCondition::Started | DependencyCondition::Running => name.clone(),
             DependencyCondition::Completed => format!("{name}:complete"),
         });
         spec.labels.insert(DEPENDS_ON_LABEL.to_owned(), before.collect::<Vec<_>>().join(","));

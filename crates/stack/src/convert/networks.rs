@@ -1,7 +1,7 @@
 //! Converts the networks of a Compose file, and the services' attachments to them, to Docker API objects.
 
 use super::reader::{Field, Section};
-use super::{Stack, StackScope};
+use super::{Stack, StackScope, unsupported};
 use crate::budget::weight_of_text;
 use compact::{Collect, Sort};
 use docker_api::{Ipam, IpamConfig, NetworkAttachmentConfig, NetworkCreate};
@@ -16,6 +16,8 @@ const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 pub(super) struct NetworkDefinition {
     /// Its name in the swarm.
     name: String,
+    /// Its name in Compose. That may have dots, unlike the name of a swarm's network.
+    compose_name: String,
     /// The request that creates it. `None` for an external network.
     create: Option<NetworkCreate>,
 }
@@ -26,9 +28,37 @@ pub(super) fn definitions(scope: StackScope<'_>, field: Option<Field<'_>>) -> BT
         entries.iter().map(|(key, field)| ((*key).to_owned(), definition(scope, key, field))).collect_map();
     known.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
         let name = scope.name(DEFAULT_NETWORK);
-        NetworkDefinition { create: Some(new_network(scope, &name)), name }
+        NetworkDefinition { create: Some(new_network(scope, &name)), compose_name: name.clone(), name }
     });
+    let mut first: BTreeMap<&String, &String> = BTreeMap::new();
+    for (key, field) in &entries {
+        let Some(NetworkDefinition { name, compose_name, .. }) = known.get(*key) else { continue };
+        let other = *first.entry(name).or_insert(compose_name);
+        if other != compose_name {
+            field.error(format_args!("the network `{other}` is also named `{name}` in the swarm: rename one of them"));
+        }
+    }
     known
+}
+
+/// Returns the names of the networks that the stack creates.
+pub(super) fn own(known: &BTreeMap<String, NetworkDefinition>) -> BTreeSet<&String> {
+    known.values().filter(|network| network.create.is_some()).map(|network| &network.name).collect_set()
+}
+
+fn name_in_swarm(compose_name: &str) -> String {
+    compose_name.replace('.', "-")
+}
+
+/// Makes Traefik's labels use the names that networks have in the swarm.
+pub(super) fn rename_in_labels(known: &BTreeMap<String, NetworkDefinition>, labels: &mut BTreeMap<String, String>) {
+    for label in ["traefik.docker.network", "traefik.swarm.network"] {
+        if let Some(name) = labels.get_mut(label).filter(|name| name.contains('.'))
+            && known.values().any(|network| network.compose_name == *name)
+        {
+            *name = name_in_swarm(name);
+        }
+    }
 }
 
 fn new_network(scope: StackScope<'_>, name: &str) -> NetworkCreate {
@@ -38,12 +68,16 @@ fn new_network(scope: StackScope<'_>, name: &str) -> NetworkCreate {
 
 fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDefinition {
     let mut network = field.section();
-    let (name, is_external) = resolve_name(scope, &mut network, key);
+    let (compose_name, is_external) = resolve_name(scope, &mut network, key);
+    let name = name_in_swarm(&compose_name);
+    if name != compose_name {
+        field.note(format_args!("is named `{name}`, because the name of a swarm's network has no dots"));
+    }
     if is_external {
         // Many Compose files specify a driver even for an external network, so ignore the driver silently.
         let _ = network.take("driver");
         network.end_external();
-        return NetworkDefinition { name, create: None };
+        return NetworkDefinition { name, compose_name, create: None };
     }
     field.defines("network", &name);
     let mut create = new_network(scope, &name);
@@ -51,6 +85,11 @@ fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDef
         match driver.text().as_deref() {
             Some("bridge") => {
                 driver.note("an overlay network is created instead, because a bridge network cannot span hosts")
+            }
+            Some(other @ ("macvlan" | "ipvlan")) if scope.dialect == crate::Dialect::Compose => {
+                driver.error(format_args!(
+                    "a swarm has no `{other}` networks: publish the service's `ports`, or use `network_mode: host`"
+                ))
             }
             Some(other) => other.clone_into(&mut create.driver),
             None => {}
@@ -63,7 +102,7 @@ fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDef
     create.enable_ipv6 = network.take("enable_ipv6").and_then(|field| field.flag());
     create.ipam = network.section("ipam").map(ipam);
     network.end();
-    NetworkDefinition { name, create: Some(create) }
+    NetworkDefinition { name, compose_name, create: Some(create) }
 }
 
 /// Returns an object's name in the swarm, and whether it is external.
@@ -134,14 +173,7 @@ pub(super) fn attachments(
             for (name, field) in map.entries() {
                 let mut options = field.section();
                 let (aliases, driver_opts) = (options.texts("aliases"), options.labels("driver_opts"));
-                let reason = "the swarm assigns each task's addresses";
-                options.ignore(&[("ipv4_address", reason), ("ipv6_address", reason), ("link_local_ips", reason)]);
-                options
-                    .ignore(&[("priority", "networks are attached in order of their names"), ("mac_address", reason)]);
-                options.ignore(&[
-                    ("gw_priority", "the swarm chooses a task's default gateway"),
-                    ("interface_name", "the engine names a task's interfaces"),
-                ]);
+                unsupported::attachment_keys(&mut options);
                 options.end();
                 if check(&field, name) {
                     named.push((name.to_owned(), aliases, driver_opts));
@@ -158,6 +190,11 @@ pub(super) fn attachments(
         definition.spend(|| aliases_weight + known.get(name).map_or(0, |network| network.name.len()))
     });
     let attachment = |(name, mut aliases, driver_opts): (String, Vec<String>, _)| {
+        // Compose resolves `SERVICE.NETWORK`, so a network's name can stand for a domain.
+        let renamed =
+            known.get(&name).filter(|network| network.create.is_some() && network.name != network.compose_name);
+        let qualified = renamed.map(|network| format!("{service}.{}", network.compose_name));
+        aliases.extend(qualified.filter(|alias| !aliases.contains(alias)));
         let target = known.get(&name).map_or(name, |network| network.name.clone());
         if !PREDEFINED_NETWORKS.contains(&target.as_str()) {
             aliases.push(service.to_owned());

@@ -126,7 +126,7 @@ fn parse_short(text: &str) -> Result<(Vec<PortConfig>, Option<String>), String> 
 }
 
 /// Parses `8080` or `8080-8085`.
-fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
+pub(super) fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
     let port = |text: &str| text.trim().parse::<u16>().ok().map(u32::from);
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (port(first), port(last)) {

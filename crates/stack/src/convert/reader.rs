@@ -5,7 +5,7 @@ use super::{Origin, RelativeSource};
 use crate::budget::Budget;
 use crate::key_path::shortened;
 use crate::tree::add_note;
-use crate::{Diagnostic, Node, Value};
+use crate::{Diagnostic, Dialect, Node, Value};
 use compact::Collect;
 use docker_api::GoDuration;
 use std::cell::RefCell;
@@ -22,6 +22,7 @@ const MAX_DATA_BYTES: usize = 128 << 20;
 /// Collects errors and notes during the conversion.
 #[derive(Debug)]
 pub(super) struct Report {
+    dialect: Dialect,
     errors: RefCell<Vec<Diagnostic>>,
     notes: RefCell<Vec<Diagnostic>>,
     /// Limits how much the stack grows during the conversion. It grows when a port range is expanded, and when a
@@ -52,9 +53,10 @@ pub(super) struct Section<'a> {
 // === impl Report ===
 
 impl Report {
-    pub(super) fn new() -> Report {
+    pub(super) fn new(dialect: Dialect) -> Report {
         let (errors, notes, origins, relative_sources) = Default::default();
         Report {
+            dialect,
             errors,
             notes,
             budget: Budget::new().into(),
@@ -68,10 +70,9 @@ impl Report {
         Field { report: self, path: String::new(), node }
     }
 
-    /// Returns `value` with the notes, or the errors if there are any.
-    pub(super) fn end<T>(self, value: T) -> Result<(T, Vec<Diagnostic>), Vec<Diagnostic>> {
-        let errors = self.errors.into_inner();
-        if errors.is_empty() { Ok((value, self.notes.into_inner())) } else { Err(errors) }
+    /// Returns the errors and the notes.
+    pub(super) fn end(self) -> (Vec<Diagnostic>, Vec<Diagnostic>) {
+        (self.errors.into_inner(), self.notes.into_inner())
     }
 }
 
@@ -93,6 +94,19 @@ impl<'a> Field<'a> {
     /// Records a note: a warning that does not prevent deployment.
     pub(super) fn note(&self, text: impl Display) {
         add_note(&mut self.report.notes.borrow_mut(), || self.diagnostic(text));
+    }
+
+    /// Reports a value that a swarm cannot apply, and without which a container behaves differently than in Compose.
+    pub(super) fn unsupported(&self, remedy: impl Display) {
+        match self.report.dialect {
+            Dialect::Swarm => self.note(format_args!("is ignored: {remedy} (`swarmlite deploy` rejects it)")),
+            Dialect::Compose => self.error(format_args!("cannot be applied: {remedy}")),
+        }
+    }
+
+    /// Returns the value of a key of this map, without consuming it.
+    pub(super) fn child(&self, key: &str) -> Option<Field<'a>> {
+        Some(Field { report: self.report, node: self.node.get(key)?, path: self.child_path(key) })
     }
 
     /// Records that this value defines the object `name`.

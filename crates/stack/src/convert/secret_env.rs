@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const SECRET_ENV_LABEL: &str = labels::SECRET_ENV;
 
 /// The start of the target of a reference that exists only for a variable. The rest is the secret's name.
-const TARGET_PREFIX: &str = ".swarmlite-env.";
+pub(super) const TARGET_PREFIX: &str = ".swarmlite-env.";
 
 /// Moves the `secret://` variables from the container's environment to the service's `labels`, and adds the references
 /// that the container lacks. `environment` is the key that the variables came from.

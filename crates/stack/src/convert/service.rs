@@ -4,56 +4,11 @@ use super::build::{self, BuildMode};
 use super::build_secrets::SecretDefinitions;
 use super::deploy::{self, LegacyResources};
 use super::reader::{Field, Section};
-use super::{
-    Definitions, DependencyCondition, IMAGE_LABEL, StackScope, StackService, container, networks, ports, secret_env,
-};
+use super::unsupported;
+use super::{Definitions, IMAGE_LABEL, StackScope, StackService, container, networks, ports, secret_env};
 use crate::file_source::Variables;
-use compact::Collect;
 use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec, is_reference};
-use std::collections::{BTreeMap, BTreeSet};
-
-/// The note for the `models` keys.
-pub(super) const NO_MODELS: &str = "a swarm has no model runner; run the model as a service";
-
-/// The keys that a swarm ignores, each with the reason or an alternative.
-const IGNORED_KEYS: &[(&str, &str)] = &[
-    ("annotations", "use `labels`"),
-    ("attach", "use `swarmlite service logs` to see a service's output"),
-    ("blkio_config", "a swarm limits only CPU, memory and processes, under `deploy.resources`"),
-    ("cgroup", "each engine's cgroup settings apply"),
-    ("cgroup_parent", "each engine's cgroup settings apply"),
-    ("cgroupns_mode", "each engine's cgroup settings apply"),
-    ("cpu_count", "use `cpus`"),
-    ("cpu_percent", "use `cpus`"),
-    ("cpu_period", "use `cpus`"),
-    ("cpu_quota", "use `cpus`"),
-    ("cpu_rt_period", "use `cpus`"),
-    ("cpu_rt_runtime", "use `cpus`"),
-    ("cpu_shares", "use `cpus`, or reserve CPUs under `deploy.resources`"),
-    ("cpuset", "use `cpus`, because a service cannot be pinned to specific CPU cores"),
-    ("develop", "it applies only to `docker compose` on a single host"),
-    ("device_cgroup_rules", "list the devices under `devices`"),
-    ("domainname", "include the domain in `hostname`"),
-    ("expose", "services on the same network can reach each other on all ports"),
-    ("external_links", "services on the same network resolve each other by name"),
-    ("ipc", "services cannot share an IPC namespace; use `shm_size` for more shared memory"),
-    ("label_file", "use `labels`"),
-    ("links", "services on the same network resolve each other by name"),
-    ("mac_address", "the swarm assigns each task's addresses"),
-    ("models", NO_MODELS),
-    ("oom_kill_disable", "use `oom_score_adj`"),
-    ("pid", "a service cannot share the PID namespace of the host or another container"),
-    ("post_start", "run the command from the image's entrypoint"),
-    ("pre_start", "run the step as a job, and use `depends_on` with `condition: service_completed_successfully`"),
-    ("pre_stop", "handle the stop signal in the application"),
-    ("pull_policy", "a node pulls a tag when it starts tasks, and a digest only if it is missing"),
-    ("pull_refresh_after", "each deployment looks up the image's tag in the registry; see `--resolve-image`"),
-    ("runtime", "set `default-runtime` in Docker's `daemon.json` on each node"),
-    ("storage_opt", "set `storage-opts` in Docker's `daemon.json` on each node"),
-    ("use_api_socket", "mount `/var/run/docker.sock` under `volumes`"),
-    ("userns_mode", "set `userns-remap` in Docker's `daemon.json` on each node"),
-    ("uts", "a service cannot share the UTS namespace of the host or another container"),
-];
+use std::collections::BTreeMap;
 
 pub(super) fn service(
     scope: StackScope<'_>,
@@ -68,11 +23,19 @@ pub(super) fn service(
     let mut service = field.section();
     // The loader has already handled these keys. Consume them, so that they are not reported as unknown.
     let _ = ["env_file", "extends", "profiles"].map(|key| service.take(key));
-    let mut optional = BTreeSet::new();
-    let depends_on =
-        service.take("depends_on").map(|field| dependencies(scope, &field, &mut optional)).unwrap_or_default();
+    // These keys are converted once all services are known.
+    let _ = ["links", "pre_start"].map(|key| service.take(key));
+    let is_compose = scope.dialect == crate::Dialect::Compose;
+    if is_compose {
+        let _ = service.take("expose");
+        if name.contains('.') {
+            field.error("the name of a swarm's service has no dots: rename it, and keep this name as `container_name`");
+        }
+    }
+    let dependent = service.take("depends_on").map(|field| super::depends_on::read(scope, &field)).unwrap_or_default();
     let (access_labels, all_gpus) = (host_access_labels(&mut service), all_gpus(&mut service));
-    let (legacy, scale) = (legacy_resources(&mut service), service.take("scale").and_then(|scale| scale.number()));
+    let (legacy, scale) =
+        (legacy_resources(&mut service, is_compose), service.take("scale").and_then(|scale| scale.number()));
     let restart = service.take("restart");
     let networks = attachments((name, field), &mut service, definitions);
     let platform = service.text("platform");
@@ -97,7 +60,7 @@ pub(super) fn service(
         None
     });
     let mut deploy = service.section("deploy").unwrap_or_else(|| field.empty_section());
-    service.ignore(IGNORED_KEYS);
+    unsupported::service_keys(&mut service);
     if let Some(others) = service.take("volumes_from").filter(|others| !others.one_or_many().is_empty()) {
         others.error("not supported; to share a volume, define it in the top-level `volumes` section and mount it in each service");
     }
@@ -124,7 +87,9 @@ pub(super) fn service(
         field.note(format_args!("`platform: {platform}` is ignored: use OS/ARCHITECTURE, such as `linux/amd64`"));
     }
     let mut labels = scope.label(deploy.labels("labels"));
-    let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with(labels::PREFIX);
+    networks::rename_in_labels(&definitions.networks, &mut labels);
+    networks::rename_in_labels(&definitions.networks, &mut container.labels);
+    let is_route = |label: &&String| label.starts_with("traefik.") && !is_compose || label.starts_with(labels::PREFIX);
     let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
     // Traefik and Swarmlite labels belong in `deploy.labels`, not on the container. Warn if the container has such
     // labels and `deploy.labels` has none. The check is stricter for backup and volume labels, because data is at risk:
@@ -151,7 +116,7 @@ pub(super) fn service(
         task_template: TaskSpec {
             container_spec: Some(container),
             resources: Some(resources),
-            restart_policy: deploy::restart(deploy.section("restart_policy"), restart),
+            restart_policy: deploy::restart(scope.dialect, deploy.section("restart_policy"), restart),
             placement: Some(placement),
             networks,
             log_driver,
@@ -168,38 +133,7 @@ pub(super) fn service(
         field.error(error);
     }
     spec.store_host_ips();
-    StackService { spec, depends_on, optional, build }
-}
-
-/// Converts `depends_on`. Dependencies with `required: false` are added to `optional`.
-fn dependencies(
-    scope: StackScope<'_>,
-    field: &Field<'_>,
-    optional: &mut BTreeSet<String>,
-) -> BTreeMap<String, DependencyCondition> {
-    if let crate::Value::List(_) = field.node.value {
-        return field.texts().iter().map(|name| (scope.name(name), DependencyCondition::Running)).collect_map();
-    }
-    let one = |(name, field): (&str, Field<'_>)| {
-        let mut other = field.section();
-        let condition = match other.text("condition").as_str() {
-            "service_completed_successfully" => DependencyCondition::Completed,
-            "" | "service_started" | "service_healthy" => DependencyCondition::Running,
-            condition => {
-                field.error(format_args!(
-                    "unknown condition `{condition}`: expected `service_started`, `service_healthy` or `service_completed_successfully`"
-                ));
-                DependencyCondition::Running
-            }
-        };
-        other.ignore(&[("restart", "a service is not restarted when its dependency is updated")]);
-        if other.take("required").and_then(|required| required.flag()) == Some(false) {
-            optional.insert(scope.name(name));
-        }
-        other.end();
-        (scope.name(name), condition)
-    };
-    field.entries().into_iter().map(one).collect_map()
+    StackService { spec, build, ..dependent }
 }
 
 /// Converts `privileged`, `devices` and `shm_size` to Swarmlite labels, because Docker's service spec has no fields for
@@ -215,7 +149,7 @@ fn host_access_labels(service: &mut Section<'_>) -> BTreeMap<String, String> {
         labels.insert(labels::DEVICES.to_owned(), devices.join(","));
     }
     let shared_memory = service.text("shm_size");
-    if !shared_memory.is_empty() {
+    if !shared_memory.is_empty() && shared_memory != "0" {
         labels.insert(labels::SHM_SIZE.to_owned(), shared_memory);
     }
     labels
@@ -243,7 +177,17 @@ fn all_gpus(service: &mut Section<'_>) -> Option<String> {
     gpus.scalar().or_else(|| deploy::first_gpu(&gpus, true))
 }
 
-fn legacy_resources(service: &mut Section<'_>) -> LegacyResources {
+/// Converts `cpu_quota` and `cpu_period` to nano-CPUs.
+fn cpu_quota(service: &mut Section<'_>) -> Option<i64> {
+    /// The kernel's default period in microseconds.
+    const DEFAULT_PERIOD: i64 = 100_000;
+    let mut positive = |key| service.take(key)?.number::<i64>().filter(|number| *number > 0);
+    let (quota, period) = (positive("cpu_quota"), positive("cpu_period"));
+    Some(quota?.saturating_mul(1_000_000_000) / period.unwrap_or(DEFAULT_PERIOD))
+}
+
+fn legacy_resources(service: &mut Section<'_>, is_compose: bool) -> LegacyResources {
+    let quota = if is_compose { cpu_quota(service) } else { None };
     let mut bytes = |key| service.take(key).and_then(|size| size.bytes()).unwrap_or_default();
     let (memory_bytes, reserved_bytes) = (bytes("mem_limit"), bytes("mem_reservation"));
     let memory_and_swap = service.take("memswap_limit").and_then(|field| match field.scalar().as_deref() {
@@ -253,7 +197,11 @@ fn legacy_resources(service: &mut Section<'_>) -> LegacyResources {
     });
     LegacyResources {
         limits: Limit {
-            nano_cpus: service.take("cpus").and_then(|cpus| cpus.parse(deploy::nano_cpus)).unwrap_or_default(),
+            nano_cpus: service
+                .take("cpus")
+                .and_then(|cpus| cpus.parse(deploy::nano_cpus))
+                .or(quota)
+                .unwrap_or_default(),
             memory_bytes,
             pids: service.take("pids_limit").and_then(|pids| deploy::pids(&pids)).unwrap_or_default(),
         },
@@ -279,7 +227,8 @@ fn attachments(
         }
         Some((mode, field)) if mode != "default" => {
             field.error(format_args!(
-                "unsupported network mode `{mode}`: use `host`, `none` or `bridge`, or list `networks`"
+                "unsupported network mode `{mode}`: use `host`, `none` or `bridge`, or list `networks` and reach \
+                 the other service by its name"
             ));
             Vec::new()
         }

@@ -162,6 +162,23 @@ services:
 }
 
 #[test]
+fn wait_for_health_is_noted_where_compose_has_none() {
+    for (dependency, check, is_noted) in [
+        ("[db]", "{test: ping}", true),
+        ("{db: {condition: service_started}}", "{test: ping}", true),
+        ("{db: {condition: service_healthy, restart: false}}", "{test: ping}", false),
+        ("[db]", "{disable: true}", false),
+    ] {
+        let text = format!(
+            "services: {{web: {{image: a, depends_on: {dependency}}}, db: {{image: b, healthcheck: {check}}}}}"
+        );
+        let (stack, notes) = convert_text(&text).unwrap();
+        assert_eq!(notes.concat().contains("`service_started`"), is_noted, "{text}: {notes:?}");
+        assert_eq!(stack.services[1].spec.labels["swarmlite.depends-on"], "shop_db");
+    }
+}
+
+#[test]
 fn service_that_must_complete_becomes_a_job() {
     for (keys, completions, restart) in [
         ("", Some(None), "none"),
@@ -365,7 +382,8 @@ fn built(files: &[&str]) -> Result<super::StackService, String> {
     let sources: Vec<_> = files.iter().map(|text| Source { name: "shop.yml".into(), text: (*text).into() }).collect();
     let loaded = load(&sources, &[], &FakeFiles).unwrap();
     let directory = ProjectDirectory { path: "/srv/shop".into(), home: "/root".into() };
-    let converted = super::convert_with("Shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always);
+    let converted =
+        super::convert_with("Shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always, super::Dialect::Swarm);
     converted.map(|(mut stack, _)| stack.services.remove(0)).map_err(|errors| errors[0].to_string())
 }
 
@@ -420,8 +438,15 @@ fn build_paths_are_relative_to_their_file() {
         let mut loaded = load(&[Source { name: "shop.yml".into(), text: text.into() }], &[], &FakeFiles).unwrap();
         crate::paths::relocate_all(&mut loaded.tree, "parts");
         let directory = ProjectDirectory { path: "/srv/shop".into(), home: "/root".into() };
-        let (stack, _) =
-            super::convert_with("shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always).unwrap();
+        let (stack, _) = super::convert_with(
+            "shop",
+            &loaded,
+            &directory,
+            &FakeFiles,
+            super::BuildMode::Always,
+            super::Dialect::Swarm,
+        )
+        .unwrap();
         assert_eq!(stack.services[0].build.as_ref().unwrap().flags, [expected.replace("DIR", "/srv/shop/parts")]);
     }
 }
@@ -501,7 +526,9 @@ fn service_contexts_are_built_first() {
 ";
     let loaded = load(&[Source { name: "shop.yml".into(), text: text.into() }], &[], &FakeFiles).unwrap();
     let directory = ProjectDirectory { path: "/srv/shop".into(), home: "/root".into() };
-    let (stack, _) = super::convert_with("shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always).unwrap();
+    let (stack, _) =
+        super::convert_with("shop", &loaded, &directory, &FakeFiles, super::BuildMode::Always, super::Dialect::Swarm)
+            .unwrap();
     let order = stack.build_order();
     let names: Vec<&str> = order.iter().map(|service| service.spec.name.as_str()).collect();
     assert_eq!(names, ["shop_base", "shop_web", "shop_job"]);

@@ -21,7 +21,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use deploy::{AppliedStack, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
 use docker_api::{CommitResponse, DeploymentProgress, DryRunReport, GoDuration};
 use serde::Serialize;
-use stack::{BuildMode, Stack};
+use stack::{BuildMode, Dialect, Stack};
 use std::cell::RefCell;
 
 /// Arguments of `stack deploy` and `stack rollback`.
@@ -239,12 +239,14 @@ impl<'a> Invocation<'a> {
         let name = project.name(named, "name the file with --compose-file")?;
         self.report.progress.stack.clone_from(&name);
         let builds = if args.build.unwrap_or(self.has_safe_defaults) { BuildMode::Always } else { BuildMode::Never };
-        let ConvertedProject { mut stack, directory, variables } = project.convert(ctx, &name, &copy, builds).await?;
-        if !self.flags.plan.plan || args.run_secret_commands {
+        let dialect = if self.has_safe_defaults { Dialect::Compose } else { Dialect::Swarm };
+        let ConvertedProject { mut stack, directory, variables } =
+            project.convert(ctx, &name, &copy, builds, dialect).await?;
+        if stack.problems.is_empty() && (!self.flags.plan.plan || args.run_secret_commands) {
             secret_commands::run_all(&mut stack, &directory, &variables).await?;
         }
         let (session, commit) = tokio::join!(self.open("Deploying", &name), git::commit(&directory));
-        let session = session?;
+        let session = session.map_err(|error| deploy::with_problems(&stack, error))?;
         // The argument of `docker compose up` is a service.
         let is_service = stack.services.iter().any(|service| service.spec.name == format!("{name}_{name}"));
         if self.has_safe_defaults
@@ -258,7 +260,10 @@ impl<'a> Invocation<'a> {
                  services, or set COMPOSE_PROJECT_NAME={name} to deploy a second stack"
             )));
         }
-        relative_mounts::replace(&session, &name, &mut stack).await?;
+        let checkout = relative_mounts::DiskCheckout::new(&directory);
+        let problems = deploy::relative_mounts::replace(&session, &name, &mut stack, dialect, &copy, &checkout).await;
+        let problems = problems.map_err(|error| deploy::with_problems(&stack, error))?;
+        stack.problems.extend(problems);
         let sends_logins = args.with_registry_auth.or((!self.has_safe_defaults).then_some(false));
         let options =
             Options { prune: args.prune, resolve_image: args.resolve_image, sends_logins, commit, ..self.options() };

@@ -4,7 +4,7 @@ use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::CliError;
 use clap::Args;
 use deploy::{CopyFlags, load_project, print_notes};
-use stack::{BuildMode, FileSource, LoadedProject, ProjectDirectory, Source, Stack};
+use stack::{BuildMode, Dialect, FileSource, LoadedProject, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
@@ -43,8 +43,12 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     // Use absolute paths, so that the output is valid in any directory.
     ctx.out(&stack::to_yaml(&stack::with_absolute_paths(&loaded.tree, &directory)))?;
     // In a deployment, an unset `COMPOSE_PROJECT_NAME` is the stack's name.
-    let named = stack::load_with(&sources, stack::LoadOptions { profiles, stack_name: Some("stack") }, &files)?;
-    let errors = match stack::convert_with("stack", &named, &directory, &files, BuildMode::IfNoImage) {
+    let named = stack::load_with(
+        &sources,
+        stack::LoadOptions { profiles, stack_name: Some("stack"), dialect: Dialect::Swarm },
+        &files,
+    )?;
+    let errors = match stack::convert_with("stack", &named, &directory, &files, BuildMode::IfNoImage, Dialect::Swarm) {
         Ok((stack, notes)) => {
             print_notes(ctx, &notes);
             deploy::validate_offline(&stack, ctx.now())
@@ -101,18 +105,22 @@ impl<'a> Project<'a> {
         })
     }
 
-    /// Loads the files and converts them to the stack `name`.
+    /// Loads the files and converts them to the stack `name`. In Compose's dialect, the stack may have problems.
     pub(super) async fn convert(
         &self,
         ctx: &Context,
         name: &str,
         copy: &CopyFlags,
         builds: BuildMode,
+        dialect: Dialect,
     ) -> Result<ConvertedProject, CliError> {
-        let loaded = load_project(ctx, name, copy, &self.sources, &self.flags.profile, &self.files).await?;
+        let loaded = load_project(ctx, name, copy, &self.sources, &self.flags.profile, &self.files, dialect).await?;
         print_notes(ctx, &loaded.notes);
         let directory = directory(&loaded)?;
-        let (stack, notes) = stack::convert_with(name, &loaded, &directory, &self.files, builds)?;
+        let (stack, notes) = stack::convert_leniently(name, &loaded, &directory, &self.files, builds, dialect);
+        if !stack.problems.is_empty() && (dialect == Dialect::Swarm || stack.services.is_empty()) {
+            return Err(stack.problems.into());
+        }
         print_notes(ctx, &notes);
         Ok(ConvertedProject { stack, directory: directory.path.into(), variables: loaded.default_variables().clone() })
     }

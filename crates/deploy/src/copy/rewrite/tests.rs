@@ -23,7 +23,9 @@ impl FileSource for NoFiles {
 fn try_copy(text: &str, settings: Settings<'_>) -> Result<(Stack, Rewritten), String> {
     let loaded = stack::load(&[Source { name: "shop.yml".into(), text: text.into() }], &[], &NoFiles).unwrap();
     let directory = ProjectDirectory { path: "/srv".into(), home: "/root".into() };
-    let (mut stack, _) = stack::convert_with(settings.name, &loaded, &directory, &NoFiles, BuildMode::Always).unwrap();
+    let (mut stack, _) =
+        stack::convert_with(settings.name, &loaded, &directory, &NoFiles, BuildMode::Always, stack::Dialect::Swarm)
+            .unwrap();
     let done = rewrite(&mut stack, settings).map_err(|errors| errors.join("\n"))?;
     let invalid = validate_offline(&stack, Duration::from_secs(1_800_000_000));
     assert!(invalid.is_empty(), "{invalid:?}");

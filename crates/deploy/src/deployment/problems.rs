@@ -1,0 +1,156 @@
+//! Collects all reasons why a stack cannot be deployed, so that one run shows them.
+
+use super::{Deployment, NewObjects, PREDEFINED_NETWORKS, ResolveImage, remove_references};
+use crate::error::CommandError;
+use crate::grant::hidden_object_advice;
+use crate::lookup::{find_network, find_secret_or_config};
+use crate::{secrets, validate};
+use compact::Collect;
+use convert::validate::{fits_in_request, offline};
+use docker_api::{StackChanges, ValidationError};
+use stack::Stack;
+
+/// A network, secret or config that the services cannot use.
+struct Unusable {
+    kind: &'static str,
+    name: String,
+    reason: String,
+}
+
+/// Returns true if the files have a problem within the definition of an object.
+fn has_problem(stack: &Stack, kind: &str, name: &str) -> bool {
+    let Some(origin) = stack.origins.get(&(kind.to_owned(), name.to_owned())) else { return false };
+    let mut below = stack.problems.iter().filter_map(|problem| problem.key.strip_prefix(&origin.key));
+    below.any(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+/// Removes whatever has a known problem. The swarm would stop there, and not check the rest of the services.
+fn remove_unusable(stack: &mut Stack, unusable: &[Unusable]) {
+    let files =
+        stack.secrets.iter().map(|file| ("secret", file)).chain(stack.configs.iter().map(|file| ("config", file)));
+    let broken =
+        files.map(|(kind, file)| (kind, file.name.clone())).filter(|(kind, name)| has_problem(stack, kind, name));
+    let all: Vec<_> = broken.chain(unusable.iter().map(|object| (object.kind, object.name.clone()))).collect();
+    let all: NewObjects<'_> = all.iter().map(|(kind, name)| (*kind, name.as_str())).collect_set();
+    stack.networks.retain(|network| !all.contains(&("network", &network.name)));
+    stack.secrets.retain(|secret| !all.contains(&("secret", &secret.name)));
+    stack.configs.retain(|config| !all.contains(&("config", &config.name)));
+    for service in &mut stack.services {
+        remove_references(&mut service.spec.task_template, &all);
+        secrets::remove_unreferenced_variables(&mut service.spec);
+        if let Some(container) = &mut service.spec.task_template.container_spec {
+            container.mounts.retain(|mount| !stack.relative_sources.contains_key(&mount.source));
+        }
+    }
+}
+
+/// Puts the known problems of a stack, if it has any, before an error.
+pub fn with_problems(stack: &Stack, error: CommandError) -> CommandError {
+    if stack.problems.is_empty() {
+        return error;
+    }
+    CommandError::text(format!("{}\n{error}", CommandError::from(stack.problems.clone())))
+}
+
+impl Deployment<'_> {
+    /// Fails if the stack has problems, or lacks an object that it needs. With safe defaults, the error also has all
+    /// that the swarm would reject next.
+    pub(super) async fn check_problems(&mut self, stack: &mut Stack) -> Result<(), CommandError> {
+        let lists_all = self.options.has_safe_defaults;
+        let mut unusable = self.missing_networks(stack).await?;
+        if lists_all && self.ctx.state().is_some() {
+            unusable.extend(self.unusable_objects(stack).await?);
+        }
+        if unusable.is_empty() && stack.problems.is_empty() {
+            return Ok(());
+        }
+        remove_unusable(stack, &unusable);
+        let mut lines = Vec::from_iter(unusable.into_iter().map(|object| object.reason));
+        if lists_all {
+            let refused = self.check_rest(stack).await.err();
+            lines.push(refused.map_or_else(|| "Nothing was changed.".to_owned(), |error| error.to_string()));
+        } else if !stack.problems.is_empty() {
+            lines.push("Nothing was changed.".to_owned());
+        }
+        Err(with_problems(stack, CommandError::text(lines.join("\n"))))
+    }
+
+    async fn missing_networks(&self, stack: &Stack) -> Result<Vec<Unusable>, CommandError> {
+        let mut missing = Vec::new();
+        for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
+            let why = match find_network(self.ctx, name).await? {
+                Some(network) if network.scope == "swarm" => continue,
+                Some(network) => format!(
+                    "it is not in the right scope: \"{}\" instead of \"swarm\"; stop its containers, and run \
+                     `swarmlite network rm {name}` and `swarmlite network create -d overlay --attachable {name}`; \
+                     other Compose projects then join it with `docker compose up -d --force-recreate`",
+                    network.scope
+                ),
+                None => match hidden_object_advice(self.ctx, "network", name).await {
+                    Some(advice) => format!("could not be found: {advice}"),
+                    None if self.options.has_safe_defaults => format!(
+                        "the swarm does not have it: create it with `swarmlite network create -d overlay --attachable \
+                         {name}`; if a node has a bridge network of that name, first remove it there with `docker \
+                         network rm {name}`"
+                    ),
+                    None => format!("could not be found: create it with `swarmlite network create -d overlay {name}`"),
+                },
+            };
+            let reason = format!("network \"{name}\" is declared as external, but {why}");
+            missing.push(Unusable { kind: "network", name: name.clone(), reason });
+        }
+        Ok(missing)
+    }
+
+    /// Returns the networks that the stack cannot create, and the external secrets and configs that do not exist.
+    async fn unusable_objects(&self, stack: &Stack) -> Result<Vec<Unusable>, CommandError> {
+        let (mut found, mut new) = (Vec::new(), StackChanges::default());
+        for network in &stack.networks {
+            if !self.ctx.state().is_some_and(|state| state.networks.iter().any(|known| known.name == network.name)) {
+                new.networks.push(network.clone());
+            } else if let Err(error) = self.has_network(network).await {
+                found.push(Unusable { kind: "network", name: network.name.clone(), reason: error.to_string() });
+            }
+        }
+        for error in offline(new, self.ctx.unix_now()) {
+            let (name, reason) = (error.name.clone(), validate::to_diagnostic(stack, "failed to create", error));
+            found.push(Unusable { kind: "network", name, reason: reason.to_string() });
+        }
+        let containers = || stack.services.iter().flat_map(|service| &service.spec.task_template.container_spec);
+        let secrets = containers().flat_map(|c| &c.secrets).map(|secret| &secret.secret_name).collect_set();
+        let configs = containers().flat_map(|c| &c.configs).map(|config| &config.config_name).collect_set();
+        for (kind, used, own) in [("secret", secrets, &stack.secrets), ("config", configs, &stack.configs)] {
+            for name in &used - &own.iter().map(|object| &object.name).collect_set() {
+                if find_secret_or_config(self.ctx, kind, name).await?.is_none() {
+                    let advice = hidden_object_advice(self.ctx, kind, name).await;
+                    let advice = advice.unwrap_or_else(|| format!("create it with `swarmlite {kind} create`"));
+                    found.push(Unusable {
+                        kind,
+                        name: name.clone(),
+                        reason: format!("{kind} not found: {name}; {advice}"),
+                    });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Fails with the swarm's objections to a stack that is not going to be deployed. Builds and resolves no image.
+    async fn check_rest(&mut self, stack: &Stack) -> Result<(), CommandError> {
+        self.options.resolve_image = ResolveImage::Never;
+        self.read_services(stack).await?;
+        let steps = self.prepare(stack).await?;
+        let changes = self.change_set(stack, &steps).await?.unwrap_or_else(|| self.changes(stack, &steps));
+        if !fits_in_request(&changes) {
+            return Ok(());
+        }
+        let mut errors = validate::validate_on_daemon(self.ctx, &changes).await?.unwrap_or_default();
+        // An error in a service's definition leaves its spec incomplete, and the swarm would report that again.
+        let invalid = offline(validate::as_written(stack, &self.changes(stack, &steps)), self.ctx.unix_now());
+        let is_repeat = |error: &ValidationError| {
+            has_problem(stack, &error.kind, &error.name) && invalid.iter().any(|other| other.name == error.name)
+        };
+        errors.retain(|error| !is_repeat(error));
+        validate::reject(stack, errors, self.existence(&steps))
+    }
+}
