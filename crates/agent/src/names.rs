@@ -37,9 +37,30 @@ pub(crate) fn has_copied_labels(name: &str, labels: &BTreeMap<String, String>) -
     labels.get(TASK_NAME_LABEL).is_some_and(|of| of != name)
 }
 
+/// Adds the labels by which proxies and other tools group the containers of a Compose project. Compose itself manages
+/// only containers that also have its `config-hash` or `oneoff` label.
+fn add_compose_labels(task: &Task, labels: &mut BTreeMap<String, String>) {
+    let Some(stack) = labels.get(model::STACK_LABEL).cloned() else { return };
+    let Some(service) = task.service_name.as_str().strip_prefix(&format!("{stack}_")) else { return };
+    for (name, value) in [
+        (model::ComposeMember::PROJECT_LABEL, stack),
+        ("com.docker.compose.service", service.to_owned()),
+        (model::ComposeMember::NUMBER_LABEL, task.slot.max(1).to_string()),
+    ] {
+        labels.entry(name.to_owned()).or_insert(value);
+    }
+}
+
 /// Builds the container for a task on this node. `spec` is the task's spec with templates expanded.
 pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec) -> NewContainer {
     spec.env.extend(GenericResource::environment(&task.generic));
+    if task.data().is_compose && task.one_off().is_none() {
+        add_compose_labels(task, &mut spec.labels);
+    }
+    // A directory in the place of a socket would keep the socket's server from starting.
+    for mount in spec.mounts.iter_mut().filter(|m| m.kind == model::MountKind::Bind && !m.source.ends_with(".sock")) {
+        mount.bind_create_mountpoint |= task.data().creates_paths;
+    }
     let name = task.name();
     let mut labels: BTreeMap<String, String> = [
         (TASK_LABEL, String::new()),
@@ -124,6 +145,16 @@ mod tests {
         assert_eq!(created.labels["com.docker.swarm.task.name"], created.name);
         task.for_node = task.node_id.clone();
         assert_eq!(container(&task).name, created.name);
+    }
+
+    #[test]
+    fn compose_task_has_no_label_that_compose_manages() {
+        let mut task = test_task(2);
+        task.service_name = "shop_web".parse().unwrap();
+        let mut labels = BTreeMap::from([(model::STACK_LABEL.to_owned(), "shop".to_owned())]);
+        add_compose_labels(&task, &mut labels);
+        let added = labels.iter().filter_map(|(k, v)| Some((k.strip_prefix("com.docker.compose.")?, v.as_str())));
+        assert_eq!(Vec::from_iter(added), [("container-number", "2"), ("project", "shop"), ("service", "web")]);
     }
 
     #[test]

@@ -211,15 +211,21 @@ impl Api {
 
     /// Replaces backing network IDs with swarm network IDs in the engine's response about containers.
     pub(crate) async fn with_swarm_ids(&self, reply: Reply) -> Result<Reply, Failure> {
-        if self.known_networks().is_empty() {
+        let known = self.known_networks();
+        if known.is_empty() {
             return Ok(reply);
         }
         let ids = self.backing_network_ids().await;
-        rewrite_json(reply, |body| match body {
-            Value::Array(containers) => {
-                containers.iter_mut().for_each(|container| replace_network_ids(container, &ids))
+        let adapt = |container: &mut Value| {
+            replace_network_ids(container, &ids);
+            let labels = container.get("Labels").unwrap_or(&container["Config"]["Labels"]).clone();
+            if labels.get(TASK_LABEL).is_some() {
+                super::compose_view::adapt(container, &labels, &known);
             }
-            container => replace_network_ids(container, &ids),
+        };
+        rewrite_json(reply, |body| match body {
+            Value::Array(containers) => containers.iter_mut().for_each(adapt),
+            container => adapt(container),
         })
         .await
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod attachable;
+mod compose_view;
 pub(crate) mod containers;
 pub(crate) mod engine_info;
 pub(crate) mod exec;

@@ -186,7 +186,11 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     api.name_requested_object(&sent.name, &sent.labels);
     let spec = convert::network_spec(sent)?;
     let from_engine = api.engine_networks().await.unwrap_or_default();
-    if from_engine.iter().any(|n| n.name == spec.name.as_str() && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
+    let mut local =
+        from_engine.iter().filter(|n| n.name == spec.name.as_str() && !n.labels.contains_key(SWARM_NETWORK_LABEL));
+    // A stack may take the place of a Compose project whose networks still exist.
+    let is_of_stack = spec.labels.contains_key(model::STACK_LABEL);
+    if local.any(|n| !(is_of_stack && n.labels.contains_key(model::ComposeMember::PROJECT_LABEL))) {
         return Err(name_taken(Kind::Network, spec.name.as_str()));
     }
     let id: NetworkId = api.deps().env.rand.id25().parse().expect("id25 returns a valid ID");
