@@ -66,6 +66,9 @@ fn host_files(
 ) -> Result<Option<Vec<HostFile>>, EngineError> {
     let mut files = Vec::new();
     for file in directive.task.spec.dependency_files() {
+        if directive.task.spec.container().is_some_and(|container| container.delivery_mount(&file).is_some()) {
+            continue;
+        }
         let content = content(directive, &file, node);
         let data = match content {
             Ok(data) => Some(data),
@@ -172,6 +175,33 @@ impl Runner {
         files.set_note(&set_id, &note).await?;
         self.files.written_note = Some(note);
         Ok(Some(mounts))
+    }
+
+    /// Delivers the project's files into the task's volumes. Waits and returns false while a payload is still pending.
+    pub(super) async fn deliver_files(&mut self, directive: &TaskDirective) -> Result<bool, EngineError> {
+        let Some(container) = directive.task.spec.container() else { return Ok(true) };
+        for file in container.dependency_files() {
+            let Some(mount) = container.delivery_mount(&file) else { continue };
+            let failed =
+                |cause: &str| format!("cannot write {} into volume {}: {cause}", file.describe(), mount.source);
+            let Some(archive) = file.payload().and_then(|id| directive.payloads.data.get(&id)) else {
+                if directive.payloads.complete {
+                    return Err(EngineError::Rejected(failed("the config no longer exists")));
+                }
+                self.wait().await;
+                return Ok(false);
+            };
+            let volume = mount.source.parse().map_err(|_| EngineError::Rejected(failed("its name is not fixed")))?;
+            // The successor of a stopped task may already have delivered newer files.
+            if !self.directives.borrow().goal.is_live() {
+                return Ok(false);
+            }
+            self.context.engine.volume_deliver(&volume, archive).await.map_err(|error| match error.retryable {
+                true => EngineError::Failed(failed(&error.message)),
+                false => EngineError::Rejected(failed(&error.message)),
+            })?;
+        }
+        Ok(true)
     }
 
     /// Updates a running task's files to their current versions and signals the container. Removes the files of a task

@@ -12,6 +12,10 @@ use tar::EntryType;
 
 /// Creates the directory `path` from the archive. It is assembled at `scratch`, so that it appears only when complete.
 pub(super) fn unpack(archive: &[u8], file: &HostFile, path: &Path, scratch: &Path) -> Result<(), EngineError> {
+    if is_empty_file(archive) {
+        fs::File::create_new(path).map_err(io_error("write", path))?;
+        return set_owner_and_mode(path, file);
+    }
     ignore_not_found(fs::remove_dir_all(scratch))
         .and_then(|()| fs::create_dir(scratch))
         .map_err(io_error("create", scratch))?;
@@ -19,6 +23,13 @@ pub(super) fn unpack(archive: &[u8], file: &HostFile, path: &Path, scratch: &Pat
         .map_err(|error| EngineError::Rejected(format!("cannot unpack the config for {}: {error}", file.path)))?;
     fs::rename(scratch, path).map_err(io_error("write", path))?;
     set_owner_and_mode(path, file)
+}
+
+/// Returns true if the archive stands for an empty file, which a config cannot hold: its root is such a file.
+fn is_empty_file(archive: &[u8]) -> bool {
+    let mut archive = tar::Archive::new(archive);
+    let first = archive.entries().ok().and_then(|mut entries| entries.next()?.ok());
+    first.is_some_and(|root| *root.path_bytes() == *b"." && root.header().entry_type().is_file() && root.size() == 0)
 }
 
 fn extract(archive: &[u8], owner: &HostFile, root: &Path) -> io::Result<()> {
