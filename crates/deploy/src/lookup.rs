@@ -10,7 +10,7 @@ use stack::STACK_LABEL;
 ///
 /// # Errors
 /// Fails if the daemon does not answer.
-pub async fn is_swarmlite(ctx: &dyn Context) -> Result<bool, ClientError> {
+pub(crate) async fn is_swarmlite(ctx: &dyn Context) -> Result<bool, ClientError> {
     Ok(ctx.state().is_some() || ctx.client().is_swarmlite().await?)
 }
 
@@ -18,7 +18,7 @@ pub async fn is_swarmlite(ctx: &dyn Context) -> Result<bool, ClientError> {
 ///
 /// # Errors
 /// Fails if the daemon does not answer.
-pub async fn stack_services(ctx: &dyn Context, stack: &str) -> Result<Vec<Service>, ClientError> {
+pub(crate) async fn stack_services(ctx: &dyn Context, stack: &str) -> Result<Vec<Service>, ClientError> {
     let mut services: Vec<Service> = match ctx.state() {
         Some(state) => state.services.clone(),
         None => ctx.client().get("/services", &in_stack(stack)).await?,
@@ -31,7 +31,7 @@ pub async fn stack_services(ctx: &dyn Context, stack: &str) -> Result<Vec<Servic
 ///
 /// # Errors
 /// Fails if the daemon does not answer.
-pub async fn stack_configs(ctx: &dyn Context, stack: &str) -> Result<Vec<SecretOrConfig>, ClientError> {
+pub(crate) async fn stack_configs(ctx: &dyn Context, stack: &str) -> Result<Vec<SecretOrConfig>, ClientError> {
     let Some(state) = ctx.state() else { return ctx.client().get("/configs", &in_stack(stack)).await };
     Ok(state
         .configs
@@ -41,7 +41,7 @@ pub async fn stack_configs(ctx: &dyn Context, stack: &str) -> Result<Vec<SecretO
         .collect())
 }
 
-fn in_stack(stack: &str) -> Vec<(&'static str, String)> {
+pub(crate) fn in_stack(stack: &str) -> Vec<(&'static str, String)> {
     filters_query(&[("label".to_owned(), format!("{STACK_LABEL}={stack}"))])
 }
 

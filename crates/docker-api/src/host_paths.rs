@@ -1,5 +1,6 @@
 //! The bodies of `POST /swarmlite/host-paths`, which finds the sources of bind mounts on the nodes.
 
+use crate::go::omit;
 use std::collections::BTreeMap;
 
 bodies! {
@@ -7,6 +8,8 @@ bodies! {
     pub struct HostPathsRequest {
         /// Absolute paths.
         "Paths" paths: Vec<String>;
+        /// A Compose project whose containers to list. The response then also has `Details`.
+        "Project" project: String, "omit";
     }
 
     /// Where the paths exist.
@@ -17,5 +20,33 @@ bodies! {
         "Unsearched" unsearched: Vec<String>;
         /// The number of nodes that answered.
         "Searched" searched: u64;
+        /// Those of `Unsearched` that are known to have the project.
+        "UnsearchedWithProject" unsearched_with_project: Vec<String>, "omit";
+        /// What the nodes have at each path of `Found`.
+        "Details" details: BTreeMap<String, HostPath>, "omit";
+        /// The project's containers, running or not.
+        "Containers" containers: Vec<ProjectContainer>, "omit";
+    }
+
+    /// A path that exists on some nodes.
+    pub struct HostPath {
+        /// Whether it is not a directory.
+        "IsFile" is_file: bool;
+        /// Whether it is on a network file system.
+        "IsShared" is_shared: bool;
+        /// Whether it is or contains a file.
+        "HasData" has_data: bool;
+        /// Git's IDs of the contents of its files, by relative path. Absent if it is unreadable or larger than a config.
+        "Files" files: Option<BTreeMap<String, Vec<String>>>, "omit";
+    }
+
+    /// A container that Docker Compose created.
+    pub struct ProjectContainer {
+        /// The service's key in the Compose file.
+        "Service" service: String;
+        /// The project's directory on the node, or empty.
+        "Directory" directory: String;
+        /// The sources of its bind mounts, by target.
+        "Binds" binds: BTreeMap<String, String>;
     }
 }

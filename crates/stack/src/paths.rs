@@ -205,7 +205,7 @@ impl ProjectDirectory {
     pub const NONE: ProjectDirectory = ProjectDirectory { path: String::new(), home: String::new() };
 
     /// Resolves a path from a Compose file to an absolute path.
-    pub(crate) fn absolute(&self, path: &str) -> String {
+    pub fn absolute(&self, path: &str) -> String {
         let joined = match path.strip_prefix('~') {
             _ if self.path.is_empty() => return path.to_owned(),
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{}{rest}", self.home),

@@ -76,7 +76,13 @@ impl Deployment<'_> {
             restores: self.restores,
             has_safe_defaults: self.options.has_safe_defaults,
             timeout: self.options.timeout,
+            directories: stack.directories.clone(),
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),
+            start_rules: stack
+                .services
+                .iter()
+                .filter_map(|s| Some((s.spec.name.clone(), s.start_rules()?)))
+                .collect_map(),
         });
         Ok(Some(changes).filter(fits_in_request))
     }

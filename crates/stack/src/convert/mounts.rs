@@ -99,9 +99,14 @@ fn mount(scope: StackScope<'_>, definitions: &Definitions, field: &Field<'_>) ->
         ("bind", false) => {
             let absolute = scope.directory.absolute(&mount.source);
             // A template names a different path on each node.
-            if !mount.source.starts_with(['/', '~']) && !mount.source.contains("{{") {
-                let path = crate::paths::clean(&mount.source);
-                let start = if path == ".." || path.starts_with("../") { "" } else { "./" };
+            let in_home = mount.source.strip_prefix("~/").or((mount.source == "~").then_some(""));
+            if (in_home.is_some() || !mount.source.starts_with(['/', '~'])) && !mount.source.contains("{{") {
+                let path = crate::paths::clean(in_home.unwrap_or(&mount.source).trim_start_matches('/'));
+                let start = match in_home {
+                    Some(_) => "~/",
+                    None if path == ".." || path.starts_with("../") => "",
+                    None => "./",
+                };
                 field.mounts_relative(&absolute, format!("{start}{path}"), !mount.read_only && states_access(field));
             }
             mount.source = absolute;
@@ -244,6 +249,10 @@ fn tmpfs_mount(field: &Field<'_>) -> Option<Mount> {
                 // tmpfs options.
                 "noexec" => options.options.clear(),
                 "rw" | "nosuid" | "nodev" => {}
+                // With the default mode, any user can write there.
+                _ if words.contains("mode=") && !words.contains("777") && word.contains("id=") => field.unsupported(
+                    format_args!("a service's tmpfs belongs to root; replace `{word}` and the mode with `mode=1777`"),
+                ),
                 _ => field.note(format_args!(
                     "`{word}` is ignored: services support only `size`, `mode`, `ro`, `exec` and `noexec`"
                 )),

@@ -1,43 +1,118 @@
-//! Finds paths on the nodes, so that `stack deploy` can tell which relative mounts work as bind mounts.
+//! Finds paths and Compose projects on the nodes, so that a deployment can tell what its relative mounts stand for.
 
 use super::node_queries;
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use compact::Collect;
-use docker_api::{Failure, HostPaths, HostPathsRequest};
-use model::{Feature, NodeId, VolumeRequest, VolumeResponse};
+use docker_api::{Failure, HostPath, HostPaths, HostPathsRequest, ProjectContainer};
+use model::{
+    DataFindings, DataQuery, Feature, FileVersions, ForeignContainer, FoundData, MountKind, NodeId, VolumeRequest,
+    VolumeResponse,
+};
+use std::collections::BTreeMap;
 use std::time::Duration;
+use store::Snapshot;
 
 /// The maximum number of paths in a request.
 const PATHS_MAX: usize = 1000;
 /// The time that all nodes together have to answer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time that a node has to answer about a project that it is not known to have.
+const UNRELATED_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a node has found, with the files of its small paths.
+type Answer = (DataFindings, BTreeMap<String, FileVersions>);
 
 /// `POST /swarmlite/host-paths`
 pub(crate) async fn find(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    let HostPathsRequest { paths } = request.json().await?;
-    if paths.len() > PATHS_MAX {
+    let query: &HostPathsRequest = &request.json().await?;
+    if query.paths.len() > PATHS_MAX {
         return Err(Failure::bad_request(format_args!("cannot look for more than {PATHS_MAX} paths on the nodes")));
     }
-    let (state, paths) = (&api.read(&request).await?, &paths);
-    state.require(Feature::RelativeMounts).map_err(|error| Failure::new(501, error))?;
+    let state = &api.read(&request).await?;
+    let feature = if query.project.is_empty() { Feature::RelativeMounts } else { Feature::ProjectFiles };
+    state.require(feature).map_err(|error| Failure::new(501, error))?;
     let nodes: Vec<NodeId> = state.nodes().map(|node| node.id.clone()).collect();
-    let calls = nodes.into_iter().map(|node| async move {
-        let request = VolumeRequest::FindPaths { paths: paths.clone() };
-        match node_queries::call(api, state, &node, request, SEARCH_TIMEOUT).await {
-            Ok(VolumeResponse::Paths(found)) => Some((node, found)),
-            _ => None,
-        }
-    });
+    let calls =
+        nodes.into_iter().map(|node| async move { ask(api, state, &node, query).await.map(|found| (node, found)) });
     let mut answers = node_queries::collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect_map();
     let mut result = HostPaths { searched: answers.len() as u64, ..HostPaths::default() };
     for node in state.nodes() {
         let name = node_queries::hostname(state, &node.id);
-        match answers.remove(&node.id) {
-            Some(found) => found.into_iter().for_each(|path| result.found.entry(path).or_default().push(name.clone())),
-            None => result.unsearched.push(name),
+        let Some((findings, mut files)) = answers.remove(&node.id) else {
+            result.unsearched_with_project.extend(has_project(state, &node.id, query).then(|| name.clone()));
+            result.unsearched.push(name);
+            continue;
+        };
+        result.containers.extend(findings.containers.into_iter().filter_map(container));
+        for (path, found) in findings.paths {
+            if !query.project.is_empty() {
+                let first = HostPath { files: Some(BTreeMap::new()), ..HostPath::default() };
+                merge(result.details.entry(path.clone()).or_insert(first), &found, files.remove(&path));
+            }
+            result.found.entry(path).or_default().push(name.clone());
         }
     }
     Ok(json(&result))
+}
+
+/// Returns true if the engine of a node cannot mount a part of a volume.
+pub(crate) fn lacks_subpaths(state: &Snapshot) -> bool {
+    /// The first release of Docker Engine that can.
+    const FIRST_RELEASE: u32 = 26;
+    let versions = state.nodes().filter_map(|node| node.description.as_ref()).map(|node| &node.engine.version);
+    versions.filter_map(|version| version.split('.').next()?.parse().ok()).any(|major: u32| major < FIRST_RELEASE)
+}
+
+fn has_project(state: &Snapshot, node: &NodeId, query: &HostPathsRequest) -> bool {
+    let description = state.node(node).and_then(|node| node.description.as_ref());
+    description.is_some_and(|description| description.compose_projects.contains(&query.project))
+}
+
+async fn ask(api: &Api, state: &Snapshot, node: &NodeId, query: &HostPathsRequest) -> Option<Answer> {
+    let (request, limit) = if query.project.is_empty() {
+        (VolumeRequest::FindPaths { paths: query.paths.clone() }, SEARCH_TIMEOUT)
+    } else {
+        let (paths, project) = (query.paths.iter().cloned().collect_set(), Some(query.project.clone()));
+        let limit = if has_project(state, node, query) { SEARCH_TIMEOUT } else { UNRELATED_TIMEOUT };
+        (VolumeRequest::FindData(DataQuery { paths, project, ..DataQuery::default() }), limit)
+    };
+    match node_queries::call(api, state, node, request, limit).await.ok()? {
+        VolumeResponse::Paths(found) => {
+            let paths = found.into_iter().map(|path| (path, FoundData::default())).collect_map();
+            Some((DataFindings { paths, ..DataFindings::default() }, BTreeMap::new()))
+        }
+        VolumeResponse::Data(findings) if findings.paths.is_empty() => Some((findings, BTreeMap::new())),
+        VolumeResponse::Data(findings) => {
+            let request = VolumeRequest::HashFiles { paths: findings.paths.keys().cloned().collect() };
+            match node_queries::call(api, state, node, request, SEARCH_TIMEOUT / 2).await {
+                Ok(VolumeResponse::Files(files)) => Some((findings, files)),
+                _ => Some((findings, BTreeMap::new())),
+            }
+        }
+        _ => None,
+    }
+}
+
+fn container(found: ForeignContainer) -> Option<ProjectContainer> {
+    let member = found.compose?;
+    let binds = found.mounts.into_iter().filter(|mount| mount.kind == MountKind::Bind);
+    let binds = binds.map(|mount| (mount.target, mount.source)).collect_map();
+    Some(ProjectContainer { service: member.service, directory: member.directory, binds })
+}
+
+/// Adds what one more node has at a path.
+fn merge(path: &mut HostPath, found: &FoundData, files: Option<FileVersions>) {
+    path.is_file |= found.is_file;
+    path.is_shared |= found.is_shared;
+    path.has_data |= found.has_data;
+    path.files = path.files.take().zip(files).map(|(mut all, files)| {
+        for (name, ids) in files {
+            let known = all.entry(name).or_default();
+            known.retain(|id| !ids.contains(id));
+            known.extend(ids);
+        }
+        all
+    });
 }

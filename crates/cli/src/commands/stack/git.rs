@@ -19,9 +19,14 @@ pub(super) fn short(commit: &str) -> String {
 }
 
 async fn run(directory: &Path, args: &[&str]) -> Option<String> {
+    String::from_utf8(output(directory, args).await?).ok()
+}
+
+/// Returns the output of a command that has succeeded.
+pub(super) async fn output(directory: &Path, args: &[&str]) -> Option<Vec<u8>> {
     let mut command = tokio::process::Command::new("git");
     command.args(["--no-optional-locks", "-c", "core.fsmonitor=false"]).args(args).current_dir(directory);
     let output =
         tokio::time::timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await.ok()?.ok()?;
-    String::from_utf8(output.stdout).ok().filter(|_| output.status.success())
+    output.status.success().then_some(output.stdout)
 }

@@ -2,9 +2,19 @@
 
 #![allow(clippy::disallowed_methods)] // the tests write the user's files
 
+mod compose;
+
 use super::*;
-use std::fs;
+use bytes::Bytes;
+use deploy::{CommandError, Context, CopyFlags};
+use docker_api::client::{ClientError, Transport};
+use docker_api::{HostPaths, Mount, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec, StackState};
+use serde_json::json;
+use stack::{BuildMode, Dialect, Stack};
 use std::os::unix::fs::PermissionsExt as _;
+use std::rc::Rc;
+use std::sync::Mutex;
+use std::time::Duration;
 
 struct NoFiles;
 
@@ -22,14 +32,73 @@ struct Project {
     directory: tempfile::TempDir,
     running: Vec<ServiceSpec>,
     configs: Vec<SecretOrConfigSpec>,
-    notes: String,
+    notes: Mutex<String>,
     on_nodes: HostPaths,
+    dialect: Dialect,
+    /// The stack that the deployments copy. Its services are `running`.
+    original: Option<String>,
+}
+
+fn mounts_of(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    spec.task_template.container_spec.iter().flat_map(|container| &container.mounts)
+}
+
+#[async_trait]
+impl Transport for Project {
+    async fn exchange(
+        &self,
+        operation: &str,
+        _: http::request::Builder,
+        _: Bytes,
+        _: Duration,
+    ) -> Result<http::Response<Bytes>, ClientError> {
+        let body = match (operation, self.configs.iter().find(|config| operation.ends_with(&config.name))) {
+            ("POST /swarmlite/host-paths", _) => json!(self.on_nodes),
+            ("GET /services", _) => json!([{"Spec": self.running[0]}]),
+            (_, Some(config)) => json!({"Spec": config}),
+            _ => return Err(ClientError::Daemon { status: 404, message: operation.into() }),
+        };
+        Ok(http::Response::new(body.to_string().into()))
+    }
+}
+
+impl Context for Project {
+    fn client(&self) -> &dyn Transport {
+        self
+    }
+
+    fn unix_now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn step(&self, _text: &str) -> Result<(), CommandError> {
+        Ok(())
+    }
+
+    fn warn(&self, text: &str) {
+        self.notes.lock().unwrap().push_str(text);
+    }
+
+    fn state(&self) -> Option<Rc<StackState>> {
+        let own = self.running.iter().filter(|_| self.original.is_none());
+        Some(Rc::new(StackState {
+            services: own.map(|spec| Service { spec: spec.clone(), ..Service::default() }).collect(),
+            configs: self
+                .configs
+                .iter()
+                .map(|spec| SecretOrConfig { spec: spec.clone(), ..Default::default() })
+                .collect(),
+            delivers_files: true,
+            ..StackState::default()
+        }))
+    }
 }
 
 impl Project {
     fn with(files: &[(&str, &str)]) -> Project {
-        let (running, configs, notes, on_nodes) = Default::default();
-        let project = Project { directory: tempfile::tempdir().unwrap(), running, configs, notes, on_nodes };
+        let (running, configs, notes, on_nodes, original) = Default::default();
+        let (directory, dialect) = (tempfile::tempdir().unwrap(), Dialect::Swarm);
+        let project = Project { directory, running, configs, notes, on_nodes, dialect, original };
         files.iter().for_each(|(name, text)| project.write(name, text));
         project
     }
@@ -47,10 +116,17 @@ impl Project {
         let text = format!("services: {{web: {{image: web, volumes: [{mounts}]}}}}\nvolumes: {{named: }}").into_bytes();
         let loaded = stack::load(&[stack::Source { name: "compose.yml".into(), text }], &[], &NoFiles).unwrap();
         let directory = stack::ProjectDirectory { path: self.path(""), home: "/user".into() };
-        let (mut stack, _) = stack::convert("shop", &loaded, &directory, &NoFiles).unwrap();
-        let sources = sources("shop", &stack, &self.running, &self.configs);
-        let notes = convert(&mut stack, &sources, &self.on_nodes).map_err(|errors| format_errors(&errors))?;
-        self.notes = format_errors(&notes);
+        let name = if self.original.is_some() { "copy" } else { "shop" };
+        let (mut stack, _) =
+            stack::convert_with(name, &loaded, &directory, &NoFiles, BuildMode::Never, self.dialect).unwrap();
+        let copy = CopyFlags { data_from: self.original.clone(), ..CopyFlags::default() };
+        let checkout = DiskCheckout::new(self.directory.path());
+        let replace = deploy::relative_mounts::replace(self, name, &mut stack, self.dialect, &copy, &checkout);
+        let errors =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(replace).unwrap();
+        if !errors.is_empty() {
+            return Err(CommandError::from(errors).to_string());
+        }
         self.configs.extend(stack.configs.clone());
         self.running = vec![stack.services[0].spec.clone()];
         Ok(stack)
@@ -138,8 +214,8 @@ fn source_keeps_its_meaning_in_a_running_stack() {
     let first = project.deploy(mounts).unwrap();
     project.write("data/rows", &"x".repeat(CONFIG_BYTES_LIMIT));
     project.on_nodes.found = ["data", "config"].map(|name| (project.path(name), vec!["one".to_owned()])).into();
-    assert_eq!(project.deploy(mounts).unwrap(), first);
-    assert!(project.notes.contains("`./data` stays a volume"), "{}", project.notes);
+    assert_eq!(project.deploy(mounts).unwrap().services, first.services);
+    assert!(project.notes.lock().unwrap().contains("`./data` stays a volume"));
     project.write("data/rows", "from docker compose");
     assert_eq!(project.outcome("./data:/backup:ro, ./config:/config"), "volume shop_data");
     project.deploy(mounts).unwrap();
@@ -147,6 +223,41 @@ fn source_keeps_its_meaning_in_a_running_stack() {
     assert_eq!(project.outcome("./data:/data:ro, ./config:/config"), "sent");
     fs::remove_dir_all(project.path("config")).unwrap();
     assert!(project.outcome("./config:/config").contains("was sent earlier"));
+}
+
+#[test]
+fn umask_changes_no_service() {
+    let mut project = Project::with(&[("init.sql", "x"), ("conf/a", "x")]);
+    let mounts = "./init.sql:/init.sql:ro, ./conf:/conf:ro";
+    let specs = [0o664, 0o644, 0o755].map(|mode| {
+        for name in ["init.sql", "conf/a"] {
+            fs::set_permissions(project.path(name), fs::Permissions::from_mode(mode)).unwrap();
+        }
+        project.deploy(mounts).unwrap().services
+    });
+    assert!(specs[0] == specs[1] && specs[1] != specs[2]);
+
+    // Release 0.4.0 sent the group's write permission.
+    let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    header.set_mode(0o775);
+    header.set_size(1);
+    archive.append_data(&mut header, "a", &b"x"[..]).unwrap();
+    let (name, data) = ("shop_conf-old".to_owned(), docker_api::Data(archive.into_inner().unwrap()));
+    let references = &mut project.running[0].task_template.container_spec.as_mut().unwrap().configs;
+    references.iter_mut().flat_map(|reference| &mut reference.file).for_each(|file| file.mode |= 0o020);
+    references[0].config_name.clone_from(&name);
+    project.configs.push(SecretOrConfigSpec { name, data, ..project.configs[0].clone() });
+    let running = project.running[0].clone();
+    assert_eq!(project.deploy(mounts).unwrap().services[0].spec, running);
+}
+
+#[test]
+fn copy_has_the_volumes_of_its_original() {
+    let mut project = Project::with(&[]);
+    project.deploy("./pgdata:/data").unwrap();
+    project.write("pgdata/table", "local");
+    project.original = Some("shop".into());
+    assert_eq!(project.outcome("./pgdata:/data"), "volume copy_pgdata");
 }
 
 #[test]

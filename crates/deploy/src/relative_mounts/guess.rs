@@ -1,10 +1,10 @@
-//! Tells configuration from data, for a relative source that no node has.
+//! Tells configuration from data by names and content, for `stack deploy` and for the files that Git does not track.
 //!
 //! A read-only source is always sent, and a directory without files becomes a volume. Most Compose files omit `:ro`, so
 //! a writable source is also sent if everything about it says configuration. It is mounted read-only all the same, so a
 //! wrong guess fails the first write instead of losing it. The words come from public Compose files.
 
-use super::content::{Content, Entry};
+use super::content::{Content, Kind};
 use docker_api::Mount;
 use std::path::Path;
 
@@ -76,6 +76,10 @@ const ASSET_EXTENSIONS: [&str; 9] = ["gif", "ico", "jpeg", "jpg", "png", "ttf", 
 /// The directory from which the images of databases run scripts at their first start.
 const INIT_SCRIPTS: &str = "/docker-entrypoint-initdb.d";
 
+/// The reason for which a source with credentials is not sent.
+pub(super) const HAS_CREDENTIALS: &str =
+    "has a private key or a `.env` file, which belongs in `secrets`, because users can read configs";
+
 /// The purpose of a relative source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Meaning {
@@ -90,24 +94,19 @@ pub(super) fn meaning(path: &str, mounts: &[&Mount], content: &Content) -> Resul
     let names = || written.iter().copied().chain([path]);
     let is_init_script = written.iter().all(|target| Path::new(target).starts_with(INIT_SCRIPTS));
     let is_data = !is_init_script && names().any(|name| names_data(Path::new(name)));
-    match content {
-        Content::Absent if written.is_empty() || names().any(names_file) => Err("does not exist".into()),
-        Content::File { data, .. } if data.is_empty() => Err("is an empty file, which cannot be sent".into()),
+    match content.root().map(|root| root.kind) {
+        None if written.is_empty() || names().any(names_file) => Err("does not exist".into()),
+        _ if content.is_empty_file() => Err("is an empty file, which cannot be sent".into()),
         _ if written.is_empty() => Ok(Meaning::Configuration),
-        _ if has_credentials(content) => {
-            Err("has a private key or a `.env` file, which belongs in `secrets`, because users can read configs".into())
-        }
-        Content::File { data, .. } if is_data || is_binary(Path::new(path), data) => {
+        _ if content.has_credentials() => Err(HAS_CREDENTIALS.into()),
+        Some(Kind::File) if is_data || content.root().is_some_and(|file| is_binary(Path::new(path), &file.data)) => {
             Err("may be a file with data".into())
         }
-        Content::File { .. } => Ok(Meaning::Configuration),
-        Content::Directory { entries, .. } if content.has_files() => {
-            let holds_data = |(name, entry): (&std::path::PathBuf, &Entry)| {
-                !is_init_script && names_data(name)
-                    || matches!(entry, Entry::File { data, .. } if is_binary(name, data))
-            };
+        Some(Kind::File) => Ok(Meaning::Configuration),
+        _ if content.has_files() => {
             let is_configuration = names().flat_map(words).any(|word| CONFIGURATION_WORDS.contains(&word.as_str()));
-            match entries.iter().find(|entry| holds_data(*entry)) {
+            let mut entries = content.entries.iter();
+            match entries.find(|(name, entry)| !is_init_script && names_data(name) || is_binary(name, &entry.data)) {
                 Some((name, _)) => Err(format!("contains {}, which may be data", name.display())),
                 None if is_data || !is_configuration => Err("has files that may be configuration or data".into()),
                 None => Ok(Meaning::Configuration),
@@ -128,24 +127,13 @@ pub(super) fn names_file(path: &str) -> bool {
 }
 
 /// Returns true if the last part of the path is a name for data, such as `db` or `data.json`, but not `database.yml`.
-fn names_data(path: &Path) -> bool {
+pub(super) fn names_data(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_data = |word: String| {
         DATA_WORDS.contains(&word.as_str()) || word.ends_with("data") || word.ends_with("db") && word != "initdb"
     };
     // Traefik stores its certificates in `acme.json`.
     name == "acme.json" || !has_extension(path, &TEXT_EXTENSIONS) && words(&name).any(is_data)
-}
-
-fn has_credentials(content: &Content) -> bool {
-    let is_key = |data: &[u8]| String::from_utf8_lossy(data).contains("PRIVATE KEY-----");
-    match content {
-        Content::Absent => false,
-        Content::File { data, .. } => is_key(data),
-        Content::Directory { entries, .. } => entries
-            .iter()
-            .any(|(name, entry)| matches!(entry, Entry::File { data, .. } if name.ends_with(".env") || is_key(data))),
-    }
 }
 
 fn is_binary(path: &Path, data: &[u8]) -> bool {

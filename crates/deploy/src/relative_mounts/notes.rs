@@ -1,0 +1,102 @@
+//! Tells the user what became of a relative source.
+
+use super::content::Content;
+use super::guess::Meaning;
+use super::rule::{Plan, tracked_files};
+use super::source::{Facts, Source};
+
+/// Returns the sentences about a source, each without the source's path at its start.
+pub(super) fn notes(source: &Source, plan: &Plan, facts: &Facts) -> Vec<String> {
+    let mut notes = Vec::from_iter(match plan {
+        Plan::Bind(host_path) => bind(source, host_path, facts),
+        Plan::Send { is_tracked } => sent(source, *is_tracked, facts),
+        Plan::Volume { is_tracked } => volume(source, *is_tracked, facts),
+        Plan::Part(outer) => source.is_new().then(|| format!("is a part of volume {}", facts.name(outer))),
+    });
+    let is_on_node = facts.nodes_with(&source.absolute).is_some();
+    let omits = match plan {
+        Plan::Send { is_tracked } => *is_tracked,
+        Plan::Volume { is_tracked } => *is_tracked && !is_on_node,
+        Plan::Bind(_) | Plan::Part(_) => return notes,
+    };
+    let filled =
+        if *plan == (Plan::Send { is_tracked: true }) { source.filled_templates() } else { Content::default() };
+    notes.extend(filled.files().map(|(name, _)| format!("is sent with {}, whose template Git tracks", name.display())));
+    let untracked = source.local.git.iter().flat_map(|git| &git.untracked);
+    let omitted = untracked.filter(|name| omits && !filled.entries.contains_key(*name));
+    let names = Vec::from_iter(omitted.map(|name| name.display().to_string())).join(", ");
+    if !names.is_empty() {
+        notes
+            .push(format!("is sent without untracked files such as {names}; to send one, run `git add --force` on it"));
+    }
+    if source.is_staged {
+        notes.push("is also on a node, so the changes to its tracked files count as data until you commit them".into());
+    }
+    notes
+}
+
+fn bind(source: &Source, host_path: &String, facts: &Facts) -> Option<String> {
+    let nodes = facts.nodes_with(host_path)?;
+    let (names, is_new) = (nodes.join(", "), !source.earlier.binds.contains(host_path));
+    if facts.is_compose {
+        let is_hidden = *host_path != source.absolute && source.is_local_file.is_some();
+        return (is_new || is_hidden).then(|| {
+            format!(
+                "is not sent, and mounts {host_path} of {names}; change it there, and copy it before its services move"
+            )
+        });
+    }
+    (is_new && (nodes.len() as u64) < facts.on_nodes.as_ref()?.searched).then(|| {
+        format!(
+            "is not sent, because {host_path} exists on {names}; its tasks cannot run on the other nodes, so use \
+             `swarmlite deploy`, or deploy from a machine that is not a node"
+        )
+    })
+}
+
+fn sent(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
+    if source.is_in_home() {
+        return Some("was not found on a node, so it is an empty, read-only directory".into());
+    }
+    if !source.content(is_tracked).is_ok_and(Content::has_files) && facts.is_compose {
+        return Some("has no files to send, so it is an empty, read-only directory".into());
+    }
+    let mut note = "is sent with the stack as a config, and mounted read-only".to_owned();
+    if source.is_written() && is_tracked {
+        note += "; add `:rw` if a container writes to it";
+    }
+    if source.content(is_tracked).is_ok_and(Content::is_private) {
+        note += "; with its modes, a container reads all of it only as root or a numeric `user`";
+    }
+    (source.earlier.meaning != Some(Meaning::Configuration)).then_some(note)
+}
+
+fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
+    let name = facts.name(&source.path);
+    if let Some(reason) = (facts.is_compose && source.is_tracked()).then(|| tracked_files(source).err()).flatten() {
+        return Some(format!("is volume {name}, whose tracked files are not updated; the source {reason}"));
+    }
+    if source.is_volume() {
+        let is_data = facts.is_compose && source.local.git.is_some();
+        return (!is_tracked && !is_data && source.is_written() && source.local.has_files)
+            .then(|| "stays a volume, so its files are not sent; if they should be, add `:ro`".to_owned());
+    }
+    Some(match facts.server_path(source).filter(|(_, found)| found.has_data) {
+        Some((host_path, _)) => {
+            format!(
+                "has files in {host_path} on {}, and becomes volume {name}",
+                facts.nodes_with(host_path)?.join(", ")
+            )
+        }
+        None if is_tracked => format!(
+            "becomes volume {name}, which receives the files that Git tracks; if no container writes to it, add `:ro`, so \
+             that its services can fail over"
+        ),
+        None if source.is_in_home() => format!("was not found on a node, so it becomes volume {name}"),
+        None if source.local.has_files => format!(
+            "becomes volume {name}, without the files on this machine, because Git does not track them; to send them, \
+             commit them or add `:ro`"
+        ),
+        None => format!("has no files on this machine, so it becomes volume {name}"),
+    })
+}
