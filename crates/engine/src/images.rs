@@ -48,6 +48,9 @@ pub trait Images {
     /// Returns the digests of an image's uncompressed layers, starting with the base layer. Returns `None` unless the
     /// engine has the complete image.
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError>;
+
+    /// Returns the paths of an image's `VOLUME` instructions. Fails with [`EngineError::NotFound`] without the image.
+    async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, EngineError>;
     /// Loads a tar archive that contains the image `name`, as `docker load` does. Drop the future to cancel it.
     /// Fails unless the image is then complete and unpacked, and in that case removes `name` again.
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError>;

@@ -9,11 +9,13 @@
 #![forbid(unsafe_code)]
 
 mod blame;
+pub mod data_search;
 mod docker;
 pub mod embedded;
 mod error;
 mod exec;
 mod files;
+mod host;
 mod images;
 mod log_filter;
 mod networks;
@@ -30,6 +32,7 @@ pub use embedded::EmbeddedEngine;
 pub use error::EngineError;
 pub use exec::{Archive, EXEC_CHUNK_BYTES, ExecIo, ExecStart, ExecState, Execs, ExtractOptions, NewExec, TerminalSize};
 pub use files::{FileMount, FileSetId, HostFile, HostFiles};
+pub use host::{ForeignSettings, ForeignSummary, Host, VolumePlace, bind_options};
 pub use images::{DiskSpace, ImageState, Images};
 pub use log_filter::{InvalidLogPattern, LogFilter};
 pub use networks::{NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
@@ -54,7 +57,7 @@ use std::time::Duration;
 
 /// The container engine operations that the agent uses.
 #[async_trait]
-pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send + Sync + 'static {
+pub trait Engine: Execs + Host + Images + Networks + Plugins + Usage + Volumes + Send + Sync + 'static {
     /// Describes the engine and its host. Also serves as the reachability check.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
     /// Returns whether the engine's built-in swarm mode is active, that is, whether it belongs to a Docker swarm.
@@ -75,6 +78,9 @@ pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send +
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError>;
     /// Force-removes a container and its anonymous volumes. Succeeds if it does not exist.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
+
+    /// Like [`Engine::remove`], but leaves the container's anonymous volumes.
+    async fn remove_keeping_volumes(&self, id: &str) -> Result<(), EngineError>;
     /// Returns the container's state, or `None` if it does not exist.
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError>;
     /// Returns whether the engine's event history shows that the container exited on its own, rather than being stopped
@@ -88,6 +94,13 @@ pub trait Engine: Execs + Images + Networks + Plugins + Usage + Volumes + Send +
     /// Streams future events of containers with this label (`key` or `key=value`). The stream ends when the connection
     /// to the engine is lost; use [`Engine::list`] to catch up.
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError>;
+    /// Reports the Compose projects and the ports of foreign containers: at once, and again whenever they may have
+    /// changed. Returns when the connection to the engine is lost. By default, there are none.
+    async fn watch_foreign_use(&self, report: &(dyn Fn(model::ForeignUse) + Sync)) -> Result<(), EngineError> {
+        report(model::ForeignUse::default());
+        std::future::pending().await
+    }
+
     /// Streams a container's logs.
     async fn logs(
         &self,

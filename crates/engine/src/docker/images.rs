@@ -10,7 +10,7 @@
 //!
 //! To avoid untagging an image that is in use, `image_remove` first checks that no container uses it.
 
-use super::pull::{PULL_TIMEOUT, check_reference};
+use super::pull::{ImageReference, PULL_TIMEOUT, check_reference};
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::{DiskSpace, EngineError, ImageState, Images};
@@ -115,6 +115,12 @@ impl Images for DockerEngine {
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError> {
         let found = self.inspect_image(reference, "?manifests=1").await?.filter(is_complete);
         Ok(found.map(|mut image| serde_json::from_value(image["RootFS"]["Layers"].take()).unwrap_or_default()))
+    }
+
+    async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, EngineError> {
+        let image = self.inspect_image(&ImageReference::parse(reference).full, "").await?;
+        let image = image.ok_or_else(|| EngineError::NotFound(format!("No such image: {reference}")))?;
+        Ok(image["Config"]["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()).collect())
     }
 
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {

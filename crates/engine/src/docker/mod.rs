@@ -5,6 +5,7 @@ mod connect;
 mod create;
 mod describe;
 mod exec;
+mod foreign_use;
 mod images;
 mod kernel_counters;
 mod log_rotation;
@@ -291,6 +292,18 @@ impl DockerEngine {
         Ok(created.id)
     }
 
+    async fn remove_container(&self, id: &str, with_volumes: bool) -> Result<(), EngineError> {
+        let client = self.client().await?;
+        let options = query::RemoveContainerOptionsBuilder::new().force(true).v(with_volumes).build();
+        let call = client.remove_container(id, Some(options));
+        match self.call_with_timeout("remove a container", WRITE_TIMEOUT, call).await {
+            Err(EngineError::NotFound(_)) => Ok(()),
+            // "removal of container … is already in progress" is transient, so the caller should retry.
+            Err(EngineError::Conflict(message)) => Err(EngineError::Failed(message)),
+            done => done,
+        }
+    }
+
     fn cache_root(&self, info: &SystemInfo) -> ContainerRoot {
         *self.root.lock().insert(ContainerRoot::from_info(info))
     }
@@ -438,17 +451,11 @@ impl Engine for DockerEngine {
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
-        let client = self.client().await?;
-        let options = query::RemoveContainerOptionsBuilder::new().force(true).v(true).build();
-        match self
-            .call_with_timeout("remove a container", WRITE_TIMEOUT, client.remove_container(id, Some(options)))
-            .await
-        {
-            Err(EngineError::NotFound(_)) => Ok(()),
-            // "removal of container … is already in progress" is transient, so the caller should retry.
-            Err(EngineError::Conflict(message)) => Err(EngineError::Failed(message)),
-            done => done,
-        }
+        self.remove_container(id, true).await
+    }
+
+    async fn remove_keeping_volumes(&self, id: &str) -> Result<(), EngineError> {
+        self.remove_container(id, false).await
     }
 
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError> {
@@ -510,6 +517,10 @@ impl Engine for DockerEngine {
         let cached = Arc::clone(&self.client);
         let reset_client = stream::once(async move { *cached.lock() = None }).filter_map(|()| std::future::ready(None));
         Ok(observe::events(&client, label, since).chain(reset_client).boxed())
+    }
+
+    async fn watch_foreign_use(&self, report: &(dyn Fn(model::ForeignUse) + Sync)) -> Result<(), EngineError> {
+        foreign_use::watch(self, report).await
     }
 
     async fn logs(

@@ -7,7 +7,10 @@
 //! stores its index of received files next to `_data`.
 
 mod directories;
+mod host;
 mod keeper;
+mod probes;
+mod project_files;
 mod threads;
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, label_filters, observe};
@@ -121,7 +124,14 @@ impl DockerEngine {
 }
 
 fn state_of(volume: Volume) -> VolumeState {
-    VolumeState { unsupported: unsupported(&volume), labels: volume.labels.into_iter().collect_map() }
+    let is_adopted = adopted_dir(&volume).is_some();
+    let unsupported = unsupported(&volume).filter(|_| !is_adopted);
+    VolumeState { unsupported, is_adopted, labels: volume.labels.into_iter().collect_map() }
+}
+
+/// Returns the adopted directory that the volume binds. The label alone proves nothing, because a user can set it.
+fn adopted_dir(volume: &Volume) -> Option<PathBuf> {
+    host_dir(volume).filter(|_| !volume.options.is_empty() && volume.labels.contains_key(crate::staging::ADOPTED_LABEL))
 }
 
 fn unsupported(volume: &Volume) -> Option<String> {
@@ -147,6 +157,14 @@ fn restic(access: RepositoryAccess<'_>) -> Restic {
 impl Volumes for DockerEngine {
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure> {
         Ok(self.inspect_volume(name).await?.map(state_of))
+    }
+
+    async fn volume_deliver(&self, name: &VolumeName, archive: &model::Data) -> Result<(), VolumeFailure> {
+        project_files::deliver(self, name, archive).await
+    }
+
+    async fn hash_files(&self, paths: Vec<String>) -> Result<BTreeMap<String, model::FileVersions>, VolumeFailure> {
+        project_files::hash(self, paths).await
     }
 
     async fn volumes_with_label(
@@ -281,7 +299,10 @@ impl Volumes for DockerEngine {
         stream: &mut BoxStream,
         work: &VolumeWork,
     ) -> Result<u64, VolumeFailure> {
-        let dir = self.data_dir(name).await?;
+        let dir = match self.inspect_volume(name).await?.as_ref().and_then(adopted_dir) {
+            Some(dir) => self.volumes_dir().await.map(|_| dir)?,
+            None => self.data_dir(name).await?,
+        };
         let pass = match pass {
             CopyPass::Live => Pass::Live,
             CopyPass::Final => Pass::Final,

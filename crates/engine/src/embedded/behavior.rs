@@ -10,6 +10,7 @@
 //! | `slow:MS` | The pull takes `MS` milliseconds |
 //! | `stubborn` or `stubborn:…` | Ignores the stop signal and is killed, with code 137 |
 //! | `lines:N` | Prints N lines at startup (at most [`MAX_LINES`]) |
+//! | `volume` or `volume:…` | The image declares a volume at `/data` |
 //! | anything else | Runs until it is stopped, then exits with code 0 |
 //!
 //! A container with a health check becomes healthy [`HEALTH_DELAY`] after it starts. By default a container prints two
@@ -43,6 +44,8 @@ pub struct Behavior {
     pub pull_duration: Duration,
     /// Lines printed at the start.
     pub lines: u64,
+    /// The path at which the image declares a volume.
+    pub volume: Option<&'static str>,
 }
 
 // === impl Behavior ===
@@ -64,6 +67,7 @@ impl Behavior {
             exits: (name == "exit")
                 .then(|| (second.and_then(ms).unwrap_or(Duration::from_secs(1)), first.parse().unwrap_or(1))),
             ignores_stop: name == "stubborn",
+            volume: (name == "volume").then_some("/data"),
             pull_duration: (name == "slow").then(|| ms(first)).flatten().unwrap_or(Duration::from_millis(20)),
             lines: if name == "lines" { first.parse().unwrap_or(2).min(MAX_LINES) } else { 2 },
         }

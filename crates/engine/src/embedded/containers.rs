@@ -54,6 +54,11 @@ struct ContainerRecord {
     lines: u64,
 }
 
+/// Returns the name of the anonymous volume that is created for a container's mount.
+pub(crate) fn anonymous_name(id: &str, index: usize) -> String {
+    format!("{id:0>56.56}{index:08x}")
+}
+
 pub(crate) fn no_such_container(id: &str) -> EngineError {
     EngineError::NotFound(format!("No such container: {id}"))
 }
@@ -94,9 +99,12 @@ impl Containers {
         labels.extend(new.labels.clone());
         let (name, stop_grace) = (new.name.clone(), new.spec.stop_grace_period);
         let mut new = new.clone();
+        if let Some(path) = behavior.volume.filter(|path| new.spec.mounts.iter().all(|mount| mount.target != *path)) {
+            new.spec.mounts.push(model::Mount { target: path.into(), ..model::Mount::default() });
+        }
         for (index, mount) in new.spec.mounts.iter_mut().enumerate() {
             if mount.kind == MountKind::Volume && mount.source.is_empty() {
-                mount.source = format!("{id:0>56.56}{index:08x}");
+                mount.source = anonymous_name(&id, index);
             }
         }
         let writable = new.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.read_only);

@@ -1,6 +1,7 @@
 //! Simulated images and disk space for the embedded engine. The [`Images`] calls take no time, and fail only while the
 //! engine is stopped.
 
+use super::behavior::Behavior;
 use super::{EmbeddedEngine, State, engine_stopped};
 use crate::{DiskSpace, EngineError, ImageState, Images};
 use async_trait::async_trait;
@@ -81,6 +82,10 @@ impl Images for EmbeddedEngine {
     /// A simulated image has no layers.
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError> {
         Ok(self.image(reference).await?.map(|_| Vec::new()))
+    }
+
+    async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, EngineError> {
+        self.image_call(|_| Behavior::for_image(reference).volume.map(str::to_owned).into_iter().collect())
     }
 
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {

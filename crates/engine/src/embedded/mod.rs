@@ -15,6 +15,7 @@ mod containers;
 mod execs;
 mod faults;
 mod files;
+mod host;
 mod images;
 mod networks;
 mod plugins;
@@ -100,6 +101,7 @@ pub(crate) struct State {
     execs: execs::ExecTable,
     /// The files of the containers, by container ID.
     file_trees: BTreeMap<String, archives::FileTree>,
+    host: host::HostTable,
     images: images::ImageTable,
     networks: networks::NetworkTable,
     /// The sockets that the engine reports for every container, set by tests.
@@ -313,6 +315,7 @@ impl Engine for EmbeddedEngine {
         let id = self.new_id();
         self.call(EngineCall::Create, Duration::from_millis(10), |s, _| {
             container.networks.iter().take(1).try_for_each(|endpoint| s.networks.check(endpoint))?;
+            s.host.create_sources(container)?;
             let id = s.containers.create(id, container)?;
             s.containers.created(&id).into_iter().for_each(|created| s.volumes.create_for(created));
             Ok(id)
@@ -322,7 +325,8 @@ impl Engine for EmbeddedEngine {
 
     async fn start_obstacle(&self, container: &NewContainer) -> Result<Option<String>, EngineError> {
         let is_rejected = Behavior::for_image(&container.spec.image).create_fails;
-        Ok(is_rejected.then(|| "bind source path does not exist".to_owned()))
+        let missing = self.inner.with(|s, _| s.host.missing_source(container));
+        Ok(is_rejected.then(|| "bind source path does not exist".to_owned()).or(missing))
     }
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {
@@ -355,6 +359,15 @@ impl Engine for EmbeddedEngine {
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        self.wait_while_hung(EngineCall::Remove, id).await?;
+        self.call(EngineCall::Remove, Duration::from_millis(10), |s, now| {
+            volumes::remove_with_anonymous_volumes(s, id, now);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn remove_keeping_volumes(&self, id: &str) -> Result<(), EngineError> {
         self.wait_while_hung(EngineCall::Remove, id).await?;
         self.call(EngineCall::Remove, Duration::from_millis(10), |s, now| {
             s.containers.remove(id, now);

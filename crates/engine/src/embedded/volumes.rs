@@ -5,12 +5,13 @@
 //! host.
 
 use super::backups::BackupStorage;
+use super::containers::anonymous_name;
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, State, summary};
 use crate::volumes::{FreeSpace, no_such_volume, unsupported_reason};
 use crate::{
-    ContainerPhase, NewBackup, NewContainer, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser,
-    VolumeWork, Volumes,
+    ContainerPhase, NewBackup, NewContainer, RepositoryAccess, VolumeDirectory, VolumePlace, VolumeSize, VolumeState,
+    VolumeUser, VolumeWork, Volumes,
 };
 use async_trait::async_trait;
 use compact::Collect;
@@ -46,6 +47,8 @@ struct VolumeRecord {
     directory: Directory,
     /// The owners of its keepers, and whether each keeper is running.
     keepers: BTreeMap<String, bool>,
+    /// The host directory that it binds.
+    bound: Option<String>,
 }
 
 #[derive(Clone)]
@@ -62,15 +65,33 @@ impl VolumeTable {
         for mount in container.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.source.is_empty()) {
             let has_options = !mount.volume_driver_opts.is_empty();
             let unsupported = unsupported_reason(&mount.source, &mount.volume_driver, has_options);
-            self.create(&mount.source, VolumeState { labels: mount.volume_labels.clone(), unsupported });
+            self.create(
+                &mount.source,
+                VolumeState { labels: mount.volume_labels.clone(), unsupported, is_adopted: false },
+            );
         }
+    }
+
+    /// Creates a volume that binds a host directory with these writes, unless the volume exists.
+    pub(super) fn bind(&mut self, name: &str, path: &str, labels: &BTreeMap<String, String>, writes: Vec<String>) {
+        if !self.by_name.contains_key(name) {
+            let record = self.create(name, VolumeState { labels: labels.clone(), is_adopted: true, unsupported: None });
+            (record.bound, record.directory.writes) = (Some(path.to_owned()), writes);
+        }
+    }
+
+    /// Returns the place of a volume, with a directory only if the volume binds one.
+    pub(super) fn place(&self, name: &str) -> Option<VolumePlace> {
+        let VolumeRecord { state, bound, .. } = self.by_name.get(name)?;
+        let is_shared = bound.is_none() && state.unsupported.is_some();
+        Some(VolumePlace { labels: state.labels.clone(), directory: bound.clone(), is_shared })
     }
 
     fn create(&mut self, name: &str, state: VolumeState) -> &mut VolumeRecord {
         self.by_name.entry(name.to_owned()).or_insert_with(|| {
             self.last_directory_id += 1;
             let directory = Directory { id: self.last_directory_id, writes: Vec::new() };
-            VolumeRecord { state, directory, keepers: BTreeMap::new() }
+            VolumeRecord { state, directory, keepers: BTreeMap::new(), bound: None }
         })
     }
 
@@ -115,6 +136,19 @@ fn users(state: &State, volume: &VolumeName, now: Duration) -> Vec<VolumeUser> {
     containers.filter_map(user).collect()
 }
 
+/// Removes a container, and the anonymous volumes that were created for it and have no other user.
+pub(super) fn remove_with_anonymous_volumes(state: &mut State, container: &str, now: Duration) {
+    let Some(id) = state.containers.get(container, now).map(|found| found.id) else { return };
+    let mounts = state.containers.created(&id).map_or(0, |created| created.spec.mounts.len());
+    state.containers.remove(&id, now);
+    for name in (0..mounts).filter_map(|index| anonymous_name(&id, index).parse::<VolumeName>().ok()) {
+        let lacks_keeper = state.volumes.by_name.get(name.as_str()).is_some_and(|record| record.keepers.is_empty());
+        if lacks_keeper && users(state, &name, now).is_empty() {
+            state.volumes.by_name.remove(name.as_str());
+        }
+    }
+}
+
 fn connection_failed(error: impl Into<io::Error>) -> VolumeFailure {
     VolumeFailure::transient(format!("volume transfer between nodes failed: {}", error.into()))
 }
@@ -128,8 +162,12 @@ impl EmbeddedEngine {
         self.inner.with(|s, now| {
             let is_running = s.containers.get(container, now).is_some_and(|c| c.phase == ContainerPhase::Running);
             let is_allowed = is_running && can_write(s, container, volume) == Some(true);
-            let record = s.volumes.by_name.get_mut(volume).filter(|_| is_allowed);
-            record.map(|record| record.directory.writes.push(write.to_owned())).is_some()
+            let Some(record) = s.volumes.by_name.get_mut(volume).filter(|_| is_allowed) else { return false };
+            record.directory.writes.push(write.to_owned());
+            if let Some(path) = &record.bound {
+                s.host.put(path, record.directory.writes.clone());
+            }
+            true
         })
     }
 
@@ -231,7 +269,7 @@ impl Volumes for EmbeddedEngine {
 
     async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure> {
         self.volume_call(|table| {
-            table.create(name.as_str(), VolumeState { labels: labels.clone(), unsupported: None });
+            table.create(name.as_str(), VolumeState { labels: labels.clone(), ..VolumeState::default() });
             Ok(())
         })
         .await

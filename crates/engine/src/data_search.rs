@@ -1,0 +1,155 @@
+//! Finds the data that a host has, and the foreign containers that write to it.
+
+use crate::{Engine, ForeignSummary, VolumePlace, check_volume_name};
+use compact::Collect;
+use futures::future::join;
+use futures::{StreamExt as _, stream};
+use model::{DataFindings, DataQuery, ForeignContainer, ForeignMount, FoundData, MountKind, VolumeFailure, VolumeName};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const MAX_CONCURRENT_INSPECTIONS: usize = 16;
+/// The time for inspecting the volumes of foreign containers. A hung volume plugin must not block unrelated searches.
+const PLACES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The real directories behind volumes and host paths. It recognizes the same data under different names.
+#[derive(Debug, Default)]
+pub struct Locations {
+    /// The directory of each volume.
+    volumes: BTreeMap<String, String>,
+    resolved: BTreeMap<String, PathBuf>,
+}
+
+/// Answers a query without changing anything.
+///
+/// # Errors
+/// Fails if the engine cannot list its containers or inspect one of the requested volumes.
+pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings, VolumeFailure> {
+    let mut foreign = engine.foreign_containers().await?;
+    let is_member =
+        |c: &&ForeignSummary| !c.is_one_off && c.project().is_some() && c.project() == query.project.as_deref();
+    let containers: Vec<ForeignContainer> = foreign.iter().filter(is_member).map(|c| c.container.clone()).collect();
+    foreign.retain(|c| c.container.is_running);
+
+    let mut names = query.volumes.clone();
+    let mounts = containers.iter().flat_map(|c| &c.mounts).filter(|mount| mount.kind == MountKind::Volume);
+    names.extend(mounts.filter_map(|mount| mount.source.parse::<VolumeName>().ok()).filter(VolumeName::is_anonymous));
+    let mut places = Vec::new();
+    for name in names {
+        // No engine has a local volume with an invalid name.
+        if check_volume_name(&name).is_ok() {
+            places.extend(engine.volume_place(&name).await?.map(|place| (name, place)));
+        }
+    }
+    let requested: BTreeSet<String> = query.paths.iter().filter(|path| is_path(path)).cloned().collect_set();
+    let (mut paths, mut sources) = (requested.clone(), requested.clone());
+    paths.extend(places.iter().filter_map(|(_, place)| place.directory.clone()));
+    sources.extend(places.iter().map(|(name, _)| name.to_string()));
+    let (examined, locations) = join(engine.examine_paths(&paths), Locations::of(engine, &sources, &foreign)).await;
+
+    let writers = |source: &str| -> Vec<ForeignContainer> {
+        foreign.iter().map(|c| &c.container).filter(|c| locations.writes_to(c, source)).cloned().collect()
+    };
+    let volumes = places.into_iter().map(|(name, VolumePlace { labels, directory, is_shared })| {
+        let found = match directory {
+            Some(directory) => examined.get(&directory).cloned().unwrap_or_default(),
+            None => FoundData { has_data: true, is_shared, ..FoundData::default() },
+        };
+        let writers = writers(name.as_str());
+        (name, FoundData { labels, writers, ..found })
+    });
+    let paths = examined.iter().filter(|(path, _)| requested.contains(*path));
+    let paths = paths.map(|(path, found)| (path.clone(), FoundData { writers: writers(path), ..found.clone() }));
+    Ok(DataFindings { volumes: volumes.collect_map(), paths: paths.collect_map(), containers })
+}
+
+/// Returns true if the source of a mount is a host path, and not the name of a volume.
+fn is_path(source: &str) -> bool {
+    source.starts_with('/')
+}
+
+fn writable(container: &ForeignContainer) -> impl Iterator<Item = &ForeignMount> {
+    container.mounts.iter().filter(|mount| !mount.read_only)
+}
+
+async fn volume_directory(engine: &dyn Engine, name: String) -> Option<(String, String)> {
+    let volume: VolumeName = name.parse().ok()?;
+    Some((name, engine.volume_place(&volume).await.ok()??.directory?))
+}
+
+// === impl Locations ===
+
+impl Locations {
+    /// Locates `sources`, which are volume names and absolute paths, and the data of `containers`. Whatever cannot be
+    /// located is compared by its name.
+    pub async fn of(engine: &dyn Engine, sources: &BTreeSet<String>, containers: &[ForeignSummary]) -> Locations {
+        if sources.is_empty() || containers.is_empty() {
+            return Locations::default();
+        }
+        let mut paths = sources.clone();
+        paths.extend(containers.iter().flat_map(|c| writable(&c.container)).map(|mount| mount.source.clone()));
+        let names: Vec<String> = paths.iter().filter(|source| !is_path(source)).cloned().collect();
+        let found = stream::iter(names).map(|name| volume_directory(engine, name));
+        let found = found.buffer_unordered(MAX_CONCURRENT_INSPECTIONS).take_until(tokio::time::sleep(PLACES_TIMEOUT));
+        let volumes: BTreeMap<String, String> = found.collect::<Vec<_>>().await.into_iter().flatten().collect_map();
+        paths.extend(volumes.values().cloned());
+        paths.extend(containers.iter().filter_map(|c| Some(c.container.compose.as_ref()?.directory.clone())));
+        paths.retain(|source| is_path(source));
+        Locations { volumes, resolved: engine.resolve_paths(&paths).await }
+    }
+
+    /// Returns true if the container mounts the volume or path for writing. A parent or a child counts only inside the
+    /// directory of the container's Compose project, because monitoring and backup tools often mount the whole host.
+    pub fn writes_to(&self, container: &ForeignContainer, source: &str) -> bool {
+        let project = container.compose.as_ref().map(|member| self.locate(&member.directory));
+        let project = project.filter(|directory| directory.is_absolute() && directory.parent().is_some());
+        let contains =
+            |outer: &Path, inner: &Path| inner.starts_with(outer) && project.is_some_and(|p| outer.starts_with(p));
+        let data = self.locate(source);
+        let mut mounted = writable(container).map(|mount| self.locate(&mount.source));
+        mounted.any(|mounted| mounted == data || contains(mounted, data) || contains(data, mounted))
+    }
+
+    fn locate<'a>(&'a self, source: &'a str) -> &'a Path {
+        let path = self.volumes.get(source).map_or(source, String::as_str);
+        self.resolved.get(path).map_or(Path::new(path), PathBuf::as_path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::ComposeMember;
+
+    #[test]
+    fn writers_are_recognized_under_other_names() {
+        let locations = Locations {
+            volumes: [("bound".into(), "/link".into())].into(),
+            resolved: [("/link".into(), "/srv/shop/data".into())].into(),
+        };
+        for (project, mounted, source, expected) in [
+            ("", "rows", "rows", true),
+            ("", "rows", "other", false),
+            ("", "/srv/shop/data/", "/link", true),
+            ("", "bound", "/srv/shop/data", true),
+            ("", "/srv/shop/data", "bound", true),
+            ("/srv/shop", "/srv/shop", "bound", true),
+            ("/srv/shop", "/srv/shop/data/db", "/srv/shop/data", true),
+            ("/srv/shop", "/srv/shop/database", "/srv/shop/data", false),
+            ("/srv/shop", "/srv", "/srv/shop/data", false),
+            ("/srv/shop", "/srv/shop/data", "/srv", false),
+            ("", "/srv/shop", "/srv/shop/data", false),
+            ("/", "/", "/srv/shop/data", false),
+        ] {
+            let mut container = ForeignContainer {
+                compose: Some(ComposeMember { directory: project.into(), ..ComposeMember::default() }),
+                mounts: vec![ForeignMount { source: mounted.into(), ..ForeignMount::default() }],
+                ..ForeignContainer::default()
+            };
+            assert_eq!(locations.writes_to(&container, source), expected, "{project} {mounted} {source}");
+            container.mounts[0].read_only = true;
+            assert!(!locations.writes_to(&container, source));
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The [`Host`] implementation for Docker.
+
+use super::{host_dir, keeper, probes};
+use crate::docker::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
+use crate::{Engine as _, EngineError, ForeignSettings, ForeignSummary, Host, NewContainer, VolumePlace, bind_options};
+use async_trait::async_trait;
+use bollard::models::{
+    ContainerUpdateBody, MountPoint, PortMap, RestartPolicy, RestartPolicyNameEnum as Policy, VolumeCreateRequest,
+};
+use bollard::query_parameters as query;
+use compact::{Collect, Sort};
+use futures::{StreamExt as _, stream};
+use model::{
+    ContainerSpec, ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, VolumeFailure,
+    VolumeName,
+};
+use probes::{MountTable, Probe};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The time after which the file systems that have not answered count as hung.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_CONCURRENT_PROBES: usize = 32;
+
+/// The part of the engine's host that this process sees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum View {
+    All,
+    /// This process runs in a container, which may mount some of the host's directories.
+    Mounts,
+    Nothing,
+}
+
+// === impl DockerEngine ===
+
+impl DockerEngine {
+    #[allow(clippy::disallowed_methods)] // this crate is the I/O boundary to the engine
+    async fn view(&self) -> View {
+        let Endpoint::Unix(path) = &self.endpoint else { return View::Nothing };
+        // A connection to a Unix socket never waits. The peer's process ID is 0 if it is outside this PID namespace.
+        let peer = tokio::net::UnixStream::connect(path).await.and_then(|socket| socket.peer_cred());
+        if peer.is_ok_and(|peer| peer.pid() == Some(0)) { View::Mounts } else { View::All }
+    }
+
+    /// Describes a path, unless it is known not to exist. The engine has the last word on that.
+    async fn examine_path(
+        &self,
+        path: String,
+        view: View,
+        mounts: &MountTable,
+        deadline: Instant,
+    ) -> Option<(String, FoundData)> {
+        let unknown =
+            FoundData { has_data: true, is_shared: mounts.is_shared(Path::new(&path)), ..FoundData::default() };
+        let is_visible = view == View::All || view == View::Mounts && mounts.is_mounted(Path::new(&path));
+        let probe = if is_visible { probes::run(&path, true, deadline).await } else { Some(Probe::Unreadable) };
+        // The engine would hang on this path too.
+        let Some(probe) = probe else { return Some((path, unknown)) };
+
+        let mount = Mount { kind: MountKind::Bind, source: path.clone(), target: "/path".into(), ..Mount::default() };
+        let spec = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
+        let check = NewContainer { name: "swarmlite-path-check".into(), spec, ..NewContainer::default() };
+        let obstacle = timeout_at(deadline, self.start_obstacle(&check)).await.ok().and_then(Result::ok);
+        match (probe, obstacle.map(|obstacle| obstacle.is_none())) {
+            // The engine may have other reasons to reject the check, so data that this process sees always counts.
+            (Probe::Found(resolved, found), exists) if found.has_data || exists != Some(false) => {
+                Some((path, FoundData { is_shared: mounts.is_shared(&resolved), ..found }))
+            }
+            (_, Some(false)) | (Probe::Missing, None) => None,
+            _ => Some((path, unknown)),
+        }
+    }
+}
+
+fn foreign_mount(mount: MountPoint) -> Option<ForeignMount> {
+    let (kind, source) = match mount.typ.as_deref()? {
+        "bind" => (MountKind::Bind, mount.source?),
+        "volume" => (MountKind::Volume, mount.name?),
+        _ => return None,
+    };
+    Some(ForeignMount { kind, source, target: mount.destination?, read_only: mount.rw == Some(false) })
+}
+
+fn host_ports(bindings: PortMap) -> Vec<PortConfig> {
+    let (bindings, mut ports): (BTreeMap<_, _>, _) = (bindings.into_iter().collect_map(), Vec::new());
+    for (key, bindings) in bindings {
+        let (target, protocol) = key.split_once('/').unwrap_or((&key, "tcp"));
+        let protocol = [Protocol::Udp, Protocol::Sctp].into_iter().find(|known| known.as_str() == protocol);
+        ports.extend(bindings.into_iter().flatten().filter_map(|binding| {
+            Some(PortConfig {
+                protocol: protocol.unwrap_or(Protocol::Tcp),
+                target_port: target.parse().ok()?,
+                published_port: binding.host_port?.parse().ok().filter(|port: &u16| *port != 0)?,
+                mode: PublishMode::Host,
+                host_ips: binding.host_ip.iter().filter_map(|ip| ip.parse().ok()).collect(),
+                name: String::new(),
+                allow_from: Vec::new(),
+            })
+        }));
+    }
+    ports
+}
+
+#[async_trait]
+impl Host for DockerEngine {
+    async fn foreign_containers(&self) -> Result<Vec<ForeignSummary>, EngineError> {
+        let client = self.client().await?;
+        let call = client.list_containers(Some(query::ListContainersOptionsBuilder::new().all(true).build()));
+        let mut found = Vec::new();
+        for mut listed in self.call_with_timeout("list containers", READ_TIMEOUT, call).await? {
+            let mut mounts: Vec<_> = listed.mounts.take().into_iter().flatten().filter_map(foreign_mount).collect();
+            mounts.sort_compact_by(|a, b| a.target.cmp(&b.target));
+            let listed = observe::summary(listed);
+            if !listed.labels.contains_key(keeper::VOLUME_LABEL) {
+                found.extend(ForeignSummary::new(listed, mounts));
+            }
+        }
+        found.sort_compact_by(|a: &ForeignSummary, b| a.container.name.cmp(&b.container.name));
+        Ok(found)
+    }
+
+    async fn foreign_settings(&self, id: &str) -> Result<Option<ForeignSettings>, EngineError> {
+        let client = self.client().await?;
+        let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
+        let host = match self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await {
+            Err(EngineError::NotFound(_)) => return Ok(None),
+            found => found?.host_config.unwrap_or_default(),
+        };
+        Ok(Some(ForeignSettings {
+            host_ports: host.port_bindings.map(host_ports).unwrap_or_default(),
+            restarts_always: host.restart_policy.is_some_and(|policy| policy.name == Some(Policy::ALWAYS)),
+        }))
+    }
+
+    async fn restart_unless_stopped(&self, id: &str) -> Result<(), EngineError> {
+        let restart_policy = Some(RestartPolicy { name: Some(Policy::UNLESS_STOPPED), maximum_retry_count: None });
+        let client = self.client().await?;
+        let call =
+            client.update_container(id, ContainerUpdateBody { restart_policy, ..ContainerUpdateBody::default() });
+        match self.call_with_timeout("update a container", WRITE_TIMEOUT, call).await {
+            Err(EngineError::NotFound(_)) => Ok(()),
+            done => done,
+        }
+    }
+
+    async fn volume_place(&self, name: &VolumeName) -> Result<Option<VolumePlace>, VolumeFailure> {
+        Ok(self.inspect_volume(name).await?.map(|volume| VolumePlace {
+            directory: host_dir(&volume).map(|dir| dir.display().to_string()),
+            is_shared: !Mount::is_on_local_disk(&volume.driver, &volume.options.into_iter().collect_map()),
+            labels: volume.labels.into_iter().collect_map(),
+        }))
+    }
+
+    async fn volume_bind(
+        &self,
+        name: &VolumeName,
+        directory: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<(), VolumeFailure> {
+        let request = VolumeCreateRequest {
+            name: Some(name.to_string()),
+            driver: Some("local".into()),
+            driver_opts: Some(bind_options(directory).into_iter().collect()),
+            labels: Some(labels.clone().into_iter().collect()),
+            ..VolumeCreateRequest::default()
+        };
+        let client = self.client().await?;
+        self.call_with_timeout("create a volume", WRITE_TIMEOUT, client.create_volume(request)).await?;
+        Ok(())
+    }
+
+    async fn examine_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, FoundData> {
+        let view = self.view().await;
+        let mounts = if view == View::Nothing { MountTable::default() } else { MountTable::read().await };
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let found = stream::iter(paths.clone()).map(|path| self.examine_path(path, view, &mounts, deadline));
+        found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect_map()
+    }
+
+    async fn resolve_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, PathBuf> {
+        if let Endpoint::Tcp(_) = self.endpoint {
+            return BTreeMap::new();
+        }
+        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let found = stream::iter(paths.clone()).map(|path| async move {
+            let Probe::Found(resolved, _) = probes::run(&path, false, deadline).await? else { return None };
+            Some((path, resolved))
+        });
+        found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect_map()
+    }
+}
