@@ -64,6 +64,8 @@ pub struct NodeNetworks {
     pub traffic: crate::traffic::TrafficInbox,
     /// The reason why this node's HTTP proxy does not start.
     pub proxy_error: watch::Sender<Option<ProxyError>>,
+    /// What the engine holds apart from the swarm. `None` until it is known.
+    pub foreign_use: watch::Sender<Option<model::ForeignUse>>,
     /// The last panic or hang of the daemon, the data path or the proxy, if it is recent.
     pub last_fault: watch::Sender<Option<String>>,
     /// The access log of this node's HTTP proxy. Unset if the node cannot run a proxy.
@@ -245,6 +247,7 @@ impl NodeNetworks {
         self.synced.send_replace(true);
         self.unresponsive.send_replace(BTreeSet::new());
         self.routing.send_replace(Routing::Off);
+        self.foreign_use.send_replace(None);
         self.payloads.send_replace(None);
     }
 }
@@ -403,9 +406,11 @@ fn required_action(network: &Network, config: &AgentConfig, existing: &[NetworkS
     }
 }
 
-/// Ensures that the engine has a network.
-pub(crate) async fn ensure_network(context: &AgentContext, network: &Arc<Network>) -> Result<(), EngineError> {
-    ensure_networks(context, std::slice::from_ref(network)).await
+/// Ensures that the engine has a network of a task.
+pub(crate) async fn ensure_network(context: &AgentContext, network: &Network, task: &Task) -> Result<(), EngineError> {
+    let _guard = context.networks.change_lock.lock().await;
+    let existing = context.engine.networks().await?;
+    create_if_missing(context, network, &existing, task.data().is_compose).await
 }
 
 /// Ensures that the engine has these networks. A failure for one does not stop the others.
@@ -414,7 +419,7 @@ pub(crate) async fn ensure_networks(context: &AgentContext, networks: &[Arc<Netw
     let existing = context.engine.networks().await?;
     let mut outcome = Ok(());
     for network in networks {
-        let created = create_if_missing(context, network, &existing).await;
+        let created = create_if_missing(context, network, &existing, false).await;
         outcome = outcome.and(created);
     }
     outcome
@@ -424,9 +429,13 @@ async fn create_if_missing(
     context: &AgentContext,
     network: &Network,
     existing: &[NetworkState],
+    is_for_compose: bool,
 ) -> Result<(), EngineError> {
     let (engine, config, name) = (&context.engine, &context.config, engine_network_name(network));
     let mut engine_network = engine_network_for(network, &config.node_id);
+    let other_name = format!("{name}.{}", network.id.as_str().get(..SHORT_ID_LEN).unwrap_or_default());
+    let is_of_compose =
+        |found: &NetworkState| found.name == name && found.labels.contains_key(model::ComposeMember::PROJECT_LABEL);
     match required_action(network, config, existing) {
         NetworkAction::Nothing => {
             let found = find_engine_network(network, config, existing)
@@ -445,12 +454,19 @@ async fn create_if_missing(
                 removed => removed?,
             };
             if !removed {
-                engine_network.name = format!("{name}.{}", network.id.as_str().get(..SHORT_ID_LEN).unwrap_or_default());
+                engine_network.name = other_name;
                 tracing::info!(
                     "the engine still has the removed network {name}, so the new one is named {} on this node",
                     engine_network.name
                 );
             }
+        }
+        // The stopped containers of a Compose project need their networks, including external ones, to start again.
+        NetworkAction::NameConflict
+            if is_for_compose && !network.spec.ingress || existing.iter().any(is_of_compose) =>
+        {
+            tracing::info!("the engine has a local network {name}, so the swarm's is named {other_name} on this node");
+            engine_network.name = other_name;
         }
         NetworkAction::NameConflict => {
             return Err(EngineError::Rejected(format!(

@@ -67,6 +67,26 @@ async fn networks_are_created_first_and_removed_last() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn networks_of_a_compose_project_stay_beside_those_of_its_stack() {
+    let mut fixture = Fixture::new(1);
+    let labels = [(model::ComposeMember::PROJECT_LABEL.into(), "shop".into())].into();
+    for (name, labels) in [("shop_default", labels), ("external", Default::default())] {
+        fixture
+            .engine
+            .network_create(&NewNetwork { name: name.into(), labels, ..NewNetwork::default() })
+            .await
+            .unwrap();
+    }
+    fixture.start().await;
+    set_networks(&fixture, &[(1, "shop_default"), (2, "external")]);
+    let mut deployed = on_networks(2, &[2]);
+    deployed.set_data(model::TaskData { is_compose: true, ..Default::default() });
+    fixture.manager().assign(1, vec![on_networks(1, &[1]), deployed]);
+    fixture.until("both tasks run", |w| w.running().len() == 2).await;
+    assert_eq!(networks(&fixture).len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn network_creation_failure_rejects_the_task() {
     let mut fixture = Fixture::new(1);
     let local = NewNetwork { name: "taken".into(), ..NewNetwork::default() };

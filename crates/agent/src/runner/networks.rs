@@ -25,7 +25,7 @@ impl Runner {
         }
         let Some(known) = self.wait_for_networks(&directive.task).await else { return Ok(None) };
         for network in &known {
-            attach::ensure_network(&self.context, network).await?;
+            attach::ensure_network(&self.context, network, &directive.task).await?;
         }
         self.context.networks.endpoints(&directive.task, &known).map(Some)
     }
@@ -43,7 +43,7 @@ impl Runner {
         // If the daemon has restarted since the container was created, the agent no longer knows the engine's names for
         // the networks. `ensure_network` looks them up again.
         for network in known.iter().filter(|network| !self.context.networks.is_known(network)) {
-            attach::ensure_network(&self.context, network).await?;
+            attach::ensure_network(&self.context, network, &directive.task).await?;
         }
         for (endpoint, _) in self.context.networks.endpoints(&directive.task, &known)?.iter().skip(1) {
             self.context.engine.network_connect(container, endpoint).await?;
