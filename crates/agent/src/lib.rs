@@ -11,7 +11,7 @@
 //!
 //! The agent must never need a manager's permission to keep running. Assignments are on disk, so the agent continues
 //! without managers, and after a restart it adopts its containers instead of restarting them. It never touches a
-//! container that lacks its node's label ([`NODE_LABEL`]).
+//! container that lacks its node's label ([`NODE_LABEL`]), except that `takeover` changes a restart policy.
 //!
 //! # Components
 //! - `worker` holds the assignment set and every task's status, and writes them to disk before acting on them.
@@ -36,13 +36,16 @@ pub mod calls;
 mod connector;
 mod disk;
 mod exec;
+mod foreign_use;
 mod handle;
 mod images;
 mod keepers;
+mod kept_volumes;
 mod logs;
 mod names;
 mod networks;
 mod outbox;
+mod own_data;
 mod plugin;
 mod plugin_owners;
 mod requests;
@@ -53,6 +56,7 @@ mod standalone;
 mod start_faults;
 mod state_file;
 pub mod step;
+mod takeover;
 #[cfg(test)]
 mod testing;
 mod traffic;
@@ -67,6 +71,7 @@ pub use attach::{NodeNetworks, ProxyError, RoutedService, Routing};
 pub use connector::{ManagerConnector, ManagerUnreachable, SessionInfo};
 pub use logs::saved::directory as saved_logs_directory;
 pub use names::{NODE_LABEL, TASK_LABEL};
+pub use own_data::data_known_to_managers;
 pub use shutdown::stop_tasks;
 pub use standalone::StandaloneContainers;
 pub use state_file::StateFileError;
@@ -147,6 +152,8 @@ pub(crate) struct AgentContext {
     pub(crate) transfer_limiter: requests::RequestLimiter,
     pub(crate) volume_calls: volumes::VolumeCalls,
     pub(crate) keepers: keepers::Keepers,
+    pub(crate) kept_volumes: kept_volumes::KeptVolumes,
+    pub(crate) takeovers: takeover::Takeovers,
     pub(crate) plugins: plugin::PluginLocks,
     pub(crate) networks: attach::EngineNetworks,
 }
@@ -222,6 +229,8 @@ impl Agent {
             let images = images::PulledImages::read(&*disk, &config.state_file).await;
             let group = tasks.child();
             let context = AgentContext {
+                kept_volumes: kept_volumes::KeptVolumes::new(saved.kept_volumes.clone()),
+                takeovers: takeover::Takeovers::default(),
                 keepers: keepers::Keepers::new(Arc::clone(&engine), config.node_id.clone()),
                 config,
                 env,
@@ -250,6 +259,8 @@ impl Agent {
             group.spawn("agent worker", worker.run());
             let own_context = Arc::clone(&context);
             group.spawn("agent volume keepers", async move { own_context.keepers.maintain().await });
+            let (own, worker) = (Arc::clone(&context), handle.clone());
+            group.spawn("agent takeovers", async move { own.takeovers.maintain(&*own.engine, &worker).await });
             group.spawn_graceful(
                 "agent networks",
                 networks::persist(disk, networks_file, network_state_rx, group.clone()),
@@ -261,6 +272,7 @@ impl Agent {
             group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
             group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
             group.spawn("agent disk space", disk::watch(Arc::clone(&context)));
+            group.spawn("agent foreign use", foreign_use::watch(Arc::clone(&context)));
             group.spawn("agent saved logs", logs::saved::expire(Arc::clone(&context)));
             group.spawn("agent start faults", start_faults::maintain(Arc::clone(&context)));
             group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
@@ -318,7 +330,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     let cleared = if plugins.0.is_empty() {
         disk.remove(file).await
     } else {
-        state_file::write(disk, file, None, Vec::new(), plugins.clone()).await
+        state_file::write(disk, file, None, Vec::new(), plugins.clone(), Default::default()).await
     };
     let cleared = cleared.and(images::forget_all(disk, file).await);
     // A leftover file is harmless: it only names tasks that no longer exist.
@@ -333,8 +345,9 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     let mut first_error = None;
     let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);
     let containers = task_containers(&config.node_id, engine).await?;
+    let remove = |container| stop_and_remove(engine, container, &removals);
     // Stop all containers concurrently, so that this takes only one grace period.
-    let removed = futures::future::join_all(containers.iter().map(|c| stop_and_remove(engine, c, &removals))).await;
+    let removed = futures::future::join_all(containers.iter().map(remove)).await;
     for (container, removed) in containers.iter().zip(removed) {
         if let Err(error) = removed {
             tracing::warn!(container = container.name, "failed to remove the container: {error}");
@@ -375,7 +388,8 @@ async fn stop_and_remove(
     engine.stop(&container.id, model::limits::STOP_GRACE_PERIOD_DEFAULT).await?;
     // The semaphore is never closed.
     let _permit = removals.acquire().await;
-    engine.remove(&container.id).await
+    // `leave` names the anonymous volumes, so that the user can still copy their data.
+    engine.remove_keeping_volumes(&container.id).await
 }
 
 /// Stops the containers of a node whose agent is not running. The containers and their data stay.

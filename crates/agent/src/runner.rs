@@ -2,6 +2,7 @@
 //! called the worker. It sends directives to the runner and receives the runner's status updates.
 
 mod anonymous;
+pub(crate) mod existing_data;
 mod files;
 mod interrupted;
 mod listeners;
@@ -232,7 +233,7 @@ impl Runner {
                 let _ = self.wakeup.notified().now_or_never();
                 let losses = self.engine_losses();
                 let observed = must_finish(NAME, self.inspect(&directive.task)).await?;
-                self.track_exit(&observed, losses).await?;
+                self.track_exit(&directive.task, &observed, losses).await?;
                 self.observed = observed;
             }
             Action::Prepare => self.prepare(directive).await?,
@@ -248,7 +249,7 @@ impl Runner {
                 let Some(id) = self.container.clone() else { return Ok(()) };
                 self.save_log(&directive.task, &id).await;
                 self.observed = ObservedContainer::Unknown;
-                self.context.engine.remove(&id).await?;
+                self.remove_container(&directive.task, &id).await?;
                 self.observed = ObservedContainer::Absent;
             }
             Action::Pause(time) => drop(timeout(time, self.wait()).await),
@@ -364,7 +365,7 @@ impl Runner {
         let node = self.node_info(directive).await?;
         let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
         let mut container = names::new_container(&directive.task, &config.node_id, spec.into_owned());
-        anonymous::mount_inherited(&directive.task, &mut container.spec);
+        existing_data::mount_directories(&directive.task, &mut container.spec.mounts);
         socket::substitute_api_socket(&directive.task, config.api_socket.as_deref(), &mut container.spec);
         if !self.required_volumes_exist(directive, &container.spec.mounts).await? {
             return Ok(());
@@ -384,6 +385,11 @@ impl Runner {
             return Ok(());
         }
         self.attempts.is_pulling = false;
+        match self.mount_inherited(&directive.task, &mut container.spec).await {
+            // The image was pruned right after the pull.
+            Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => return Ok(()),
+            mounted => mounted?,
+        }
         let Some(endpoints) = self.prepare_networks(directive).await? else { return Ok(()) };
         names::set_networks(&mut container, endpoints);
         let Some(files) = self.write_files(directive).await? else {
@@ -396,9 +402,12 @@ impl Runner {
             return Ok(());
         };
         container.spec.env.extend(secret_variables);
-        // Check again, because a volume may have been pruned during the pull.
-        if !self.required_volumes_exist(directive, &container.spec.mounts).await? {
-            return Ok(());
+        // Check again, because the inherited volumes are now known, and a volume may have been pruned during the pull.
+        // Wait here, so that the image is not pulled for each check.
+        while !self.required_volumes_exist(directive, &container.spec.mounts).await? {
+            if *self.directives.borrow() != *directive {
+                return Ok(());
+            }
         }
         let permit = self.acquire_permit().await;
         if !self.directives.borrow().goal.is_live() {

@@ -3,9 +3,10 @@
 use crate::assignment_set::Position;
 use crate::plugin_owners::OwnedPlugins;
 use bytes::Bytes;
-use model::Task;
+use model::{Task, VolumeName};
 use seams::Disk;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The file format version. Fields are only ever added. A higher version means that a newer release wrote the file.
@@ -21,6 +22,9 @@ pub(crate) struct SavedState {
     pub(crate) tasks: Vec<Task>,
     /// The plugins that the agent installed.
     pub(crate) plugins: OwnedPlugins,
+    /// The anonymous volumes that are not deleted with their tasks.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) kept_volumes: BTreeSet<VolumeName>,
 }
 
 /// The error for an unusable state file.
@@ -79,8 +83,9 @@ pub(crate) async fn write(
     position: Option<Position>,
     tasks: Vec<Task>,
     plugins: OwnedPlugins,
+    kept_volumes: BTreeSet<VolumeName>,
 ) -> std::io::Result<()> {
-    let saved = SavedState { version: VERSION, position, tasks, plugins };
+    let saved = SavedState { version: VERSION, position, tasks, plugins, kept_volumes };
     let bytes = model::persisted::encode(&saved).map_err(std::io::Error::other)?;
     // Only the owner may read the file, because environment variables of containers often hold passwords.
     disk.write_atomic(path, Bytes::from(bytes), 0o600).await

@@ -114,6 +114,8 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
         R::Progress { .. }
         | R::CheckTasks { .. }
         | R::FindPaths { .. }
+        | R::HashFiles { .. }
+        | R::FindData(_)
         | R::Pull { .. }
         | R::RunCommand { .. }
         | R::ListOfStack { .. } => Vec::new(),
@@ -122,6 +124,7 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
         R::Activate { volume, staging } => vec![volume, &staging.name],
         R::Receive { staging, .. } | R::Restore { staging, .. } => vec![&staging.name],
         R::Send { volume, .. }
+        | R::Bind { volume, .. }
         | R::Remove { volume }
         | R::RemoveOfStack { volume, .. }
         | R::Backup { volume, .. }
@@ -146,7 +149,9 @@ async fn execute(
         VolumeRequest::CheckTasks { tasks } => {
             start_check::obstacles(context, &tasks).await.map(VolumeResponse::Obstacles)
         }
+        VolumeRequest::HashFiles { paths } => context.engine.hash_files(paths).await.map(VolumeResponse::Files),
         VolumeRequest::FindPaths { paths } => start_check::existing(context, paths).await.map(VolumeResponse::Paths),
+        VolumeRequest::FindData(query) => engine::data_search::find(engine, &query).await.map(VolumeResponse::Data),
         VolumeRequest::Progress { operation } => Ok(VolumeResponse::Progress(calls.fences.progress(&operation))),
         VolumeRequest::Pull { images } => pull(context, &images).await.map(done),
         VolumeRequest::Stage { volume, staging, labels, required_bytes, required_files } => {
@@ -180,6 +185,10 @@ async fn execute(
             Ok(VolumeResponse::Transferred { bytes: received? })
         }
         VolumeRequest::Activate { volume, staging } => {
+            if engine.volume(&volume).await?.is_some_and(|state| state.is_adopted) {
+                staging::verify(engine, &staging).await?;
+                remove(node, &volume).await?;
+            }
             // Protect the volume before it receives the data.
             staging::create_target(engine, &volume, &staging).await?;
             protect(context, &volume).await?;
@@ -191,6 +200,7 @@ async fn execute(
             context.keepers.release(&staging).await;
             staging::discard(engine, &volume, &staging, directory_id.as_deref(), work).await.map(staging_response)
         }
+        VolumeRequest::Bind { volume, directory } => bind(node, &volume, &directory).await.map(done),
         VolumeRequest::Remove { volume } => remove(node, &volume).await.map(done),
         VolumeRequest::ListOfStack { stack } => {
             let found = engine.volumes_with_label(STACK_LABEL, &stack).await?.into_iter();
@@ -288,16 +298,34 @@ async fn check_no_writers(engine: &dyn Engine, volume: &VolumeName) -> Result<()
     }
 }
 
+/// Makes a volume bind an adopted directory, unless it has other data.
+async fn bind(node: &RequestContext, volume: &VolumeName, directory: &str) -> Result<(), VolumeFailure> {
+    let engine = &*node.context.engine;
+    let is_plain = engine.volume(volume).await?.is_some_and(|state| state.unsupported.is_none() && !state.is_adopted);
+    if is_plain && engine.volume_directory(volume).await?.is_some_and(|found| found.is_empty) {
+        remove(node, volume).await?;
+    }
+    match crate::runner::existing_data::bind(engine, volume, directory, &model::Mount::default()).await? {
+        None => Ok(()),
+        Some(obstacle) => Err(VolumeFailure::permanent(format!("cannot use volume {volume}: {obstacle}"))),
+    }
+}
+
 /// Removes a volume. The engine cannot remove a volume that a container refers to, so the leftover containers of
 /// finished tasks are removed first. If any other container uses the volume, nothing is removed.
 async fn remove(node: &RequestContext, volume: &VolumeName) -> Result<(), VolumeFailure> {
     let engine = &node.context.engine;
-    let users = engine.volume_users(volume).await?;
+    let mut users = engine.volume_users(volume).await?;
+    // Containers that bind the directory itself, as those of Compose do, keep it. The engine reports any others.
+    if engine.volume(volume).await?.is_some_and(|state| state.is_adopted) {
+        users.retain(|user| check_removable(node, volume, user).is_ok());
+    }
     for user in &users {
         check_removable(node, volume, user)?;
     }
     for user in &users {
-        engine.remove(&user.container.id).await?;
+        // The task's runner deletes those of its anonymous volumes that are not kept.
+        engine.remove_keeping_volumes(&user.container.id).await?;
     }
     node.context.volume_calls.sizes.forget(volume);
     node.context.keepers.release(volume).await;

@@ -7,6 +7,7 @@
 use crate::assignment::Assignment;
 use crate::assignment_set::{ApplyOutcome, AssignmentSet};
 use crate::handle::{WorkerHandle, WorkerMessage, is_newer};
+use crate::kept_volumes::Holder;
 use crate::networks::{NetworksDelta, ReceivedNetworks};
 use crate::plugin::{self, PluginRunner};
 use crate::plugin_owners::{ClaimOutcome, OwnedPlugins, PluginClaim};
@@ -220,7 +221,14 @@ impl Worker {
     async fn save(&self) {
         let AgentContext { config, env, .. } = &*self.context;
         let (tasks, plugins) = (self.tasks(), self.plugins.clone());
-        if let Err(error) = state_file::write(&*env.disk, &config.state_file, self.set.position, tasks, plugins).await {
+        let holders = self.runners.iter().map(|(id, runner)| Holder {
+            task: Arc::clone(&runner.directives.borrow().task),
+            status: &runner.status,
+            is_deleted: self.set.task(id).is_none(),
+        });
+        let kept = self.context.kept_volumes.update(&tasks, holders);
+        let written = state_file::write(&*env.disk, &config.state_file, self.set.position, tasks, plugins, kept);
+        if let Err(error) = written.await {
             tracing::error!("failed to write the agent's state file {}: {error}", config.state_file.display());
         }
     }
@@ -368,7 +376,8 @@ impl Worker {
             self.group.spawn("agent orphan", async move {
                 let removed = async {
                     crate::shutdown::stop_gracefully(&*context.engine, &container.id).await?;
-                    context.engine.remove(&container.id).await
+                    // Without the task, it is unknown whether the anonymous volumes are kept.
+                    context.engine.remove_keeping_volumes(&container.id).await
                 };
                 if let Err(error) = removed.await {
                     tracing::warn!(

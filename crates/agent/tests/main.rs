@@ -11,6 +11,7 @@ mod docker_networks;
 mod docker_plugins;
 mod docker_secrets;
 mod exec;
+mod existing_data;
 mod faulty_engines;
 mod kept_volumes;
 mod logs;

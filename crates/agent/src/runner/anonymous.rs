@@ -1,32 +1,52 @@
 //! Passes anonymous volumes from one task's container to the next, and deletes them with the last task that has them.
 
 use super::Runner;
+use engine::EngineError;
 use model::{ContainerSpec, Mount, MountKind, Task};
 use std::path::Path;
-
-/// Mounts the volumes that the task inherits, in place of the empty ones that the engine would create.
-pub(super) fn mount_inherited(task: &Task, spec: &mut ContainerSpec) {
-    for (path, name) in &task.inherited_volumes {
-        let source = name.to_string();
-        match spec.mounts.iter_mut().find(|mount| Path::new(&mount.target) == Path::new(path)) {
-            Some(mount) if mount.kind == MountKind::Volume && mount.source.is_empty() => mount.source = source,
-            Some(_) => {}
-            None => {
-                spec.mounts.push(Mount { kind: MountKind::Volume, source, target: path.clone(), ..Mount::default() });
-            }
-        }
-    }
-}
 
 // === impl Runner ===
 
 impl Runner {
-    /// Deletes the anonymous volumes of a deleted task, unless another task has them. The engine does not delete an
-    /// inherited volume with its container, because the container mounts it by name.
+    /// Mounts the volumes that the task inherits, in place of the empty ones that the engine would create for a mount
+    /// without a source or for a `VOLUME` of the image. The engine must have the image.
+    pub(super) async fn mount_inherited(&self, task: &Task, spec: &mut ContainerSpec) -> Result<(), EngineError> {
+        // If the container is created again, the leader may have recorded the names of the first one's volumes.
+        let mut volumes = self.status.container.as_ref().map(|c| c.anonymous_names.clone()).unwrap_or_default();
+        volumes.extend(task.inherited_volumes.clone());
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        let declared = self.context.engine.image_volumes(&spec.image).await?;
+        for (target, name) in volumes {
+            let (source, is_target) = (name.to_string(), |path: &String| Path::new(path) == Path::new(&target));
+            match spec.mounts.iter_mut().find(|mount| is_target(&mount.target)) {
+                Some(mount) if mount.kind == MountKind::Volume && mount.source.is_empty() => mount.source = source,
+                None if declared.iter().any(is_target) => {
+                    spec.mounts.push(Mount { kind: MountKind::Volume, source, target, ..Mount::default() });
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the task's container. If one of its anonymous volumes may be needed, all stay until the task is deleted.
+    pub(super) async fn remove_container(&self, task: &Task, id: &str) -> Result<(), EngineError> {
+        let task = Task { status: self.status.clone(), ..task.clone() };
+        let has_heir = task.anonymous_volumes().values().any(|v| self.worker.has_other_task_with(v, &task.id));
+        if has_heir || self.context.kept_volumes.may_include(&task) {
+            self.context.engine.remove_keeping_volumes(id).await
+        } else {
+            self.context.engine.remove(id).await
+        }
+    }
+    /// Deletes the anonymous volumes of a deleted task, unless they are kept or another task has them. The engine does
+    /// not delete an inherited volume with its container, because the container mounts it by name.
     pub(super) async fn remove_anonymous_volumes(&self, task: &Task) {
         let task = Task { status: self.status.clone(), ..task.clone() };
         for volume in task.anonymous_volumes().values() {
-            if self.worker.has_other_task_with(volume, &task.id) {
+            if self.context.kept_volumes.contains(volume) || self.worker.has_other_task_with(volume, &task.id) {
                 continue;
             }
             self.context.keepers.release(volume).await;

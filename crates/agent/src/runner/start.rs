@@ -50,7 +50,7 @@ impl Runner {
             // is created again with its networks.
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => {
                 (self.attempts.is_unstarted, self.observed) = (true, ObservedContainer::Unknown);
-                self.context.engine.remove(&id).await?;
+                self.remove_container(&directive.task, &id).await?;
                 self.observed = ObservedContainer::Absent;
                 Ok(())
             }
@@ -67,6 +67,9 @@ impl Runner {
             return Ok(());
         }
         if !self.volumes_are_free(directive).await? || !self.connect(directive, id).await? {
+            return Ok(());
+        }
+        if !self.deliver_files(directive).await? {
             return Ok(());
         }
         let (permit, context) = (self.acquire_permit().await, Arc::clone(&self.context));

@@ -7,11 +7,11 @@
 //! volume's writers, because a restarted agent has no record of removed tasks. A task waits only for containers that
 //! are being stopped, or that run and cannot share a volume with a one-off command, so tasks cannot deadlock.
 
-use super::{Runner, TaskDirective};
+use super::{Runner, TaskDirective, existing_data};
 use crate::{names, step};
 use compact::Collect;
 use engine::{ContainerPhase, ContainerSummary, EngineError};
-use model::{Mount, MountKind, Task, TaskCause, TaskState};
+use model::{Mount, MountKind, Task, TaskCause, TaskState, VolumeName};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -32,8 +32,9 @@ impl Runner {
         Ok(self.wait_for_volume(directive, reason).await)
     }
 
-    /// Returns whether the task's required volumes exist. If not, reports the reason in the task's status and waits
-    /// briefly. `mounts` are the container's mounts, with templates expanded.
+    /// Creates the volumes of adopted directories, and returns whether the task's required volumes exist. If not,
+    /// reports the reason in the task's status and waits briefly. `mounts` are the container's mounts, with templates
+    /// expanded.
     ///
     /// # Errors
     /// Fails instead of waiting if the task belongs to a job. Restoring the missing volume requires the job's tasks to
@@ -43,36 +44,49 @@ impl Runner {
         directive: &TaskDirective,
         mounts: &[Mount],
     ) -> Result<bool, EngineError> {
-        if directive.task.required_volumes.is_empty() || !self.context.engine.has_durable_volumes() {
-            // The managers may have dropped a requirement for which the task was waiting.
-            return Ok(self.wait_for_volume(directive, None).await);
+        let task = &directive.task;
+        let obstacle = match existing_data::bind_directories(&*self.context.engine, task, mounts).await {
+            None => self.missing_volume(task, mounts).await,
+            obstacle => obstacle,
+        };
+        if let Some((name, cause)) = obstacle.as_ref().filter(|_| task.job_iteration.is_some()) {
+            return Err(EngineError::Rejected(format!("cannot use volume {name}: {cause}")));
         }
-        let mut reason = None;
-        for name in &directive.task.required_volumes {
-            // A volume with driver options keeps its data elsewhere, so the engine can safely create it again.
-            if mounts.iter().any(|mount| mount.source == name.as_str() && !mount.volume_driver_opts.is_empty()) {
+        let reason = obstacle.map(|(name, cause)| format!("waiting for volume {name}: {cause}"));
+        Ok(self.wait_for_volume(directive, reason).await)
+    }
+
+    /// Returns the first required volume that is not known to exist, and the reason.
+    async fn missing_volume(&self, task: &Task, mounts: &[Mount]) -> Option<(VolumeName, String)> {
+        if !self.context.engine.has_durable_volumes() {
+            return None;
+        }
+        for name in &task.required_volumes {
+            let mount = mounts.iter().find(|mount| mount.source == name.as_str());
+            // A volume with driver options keeps its data elsewhere, so the engine can safely create it again. An
+            // anonymous volume is not mounted if the image no longer declares it.
+            if mount.map_or(name.is_anonymous(), |mount| !mount.volume_driver_opts.is_empty()) {
                 continue;
             }
+            let is_in = |volumes: &model::AnonymousVolumes| volumes.values().any(|volume| volume == name);
+            // An update of a Compose service passes its anonymous volumes on.
+            let is_reset_by_update = is_in(&task.inherited_volumes) && !task.data().is_compose;
             let cause = match self.context.engine.volume(name).await {
                 Ok(Some(_)) => continue,
-                Ok(None) if directive.task.inherited_volumes.values().any(|inherited| inherited == name) => format!(
+                Ok(None) if is_reset_by_update => format!(
                     "this anonymous volume of the previous task is missing; to start with an empty one, run \
                      `swarmlite service update --force {}`",
-                    directive.task.service_name
+                    task.service_name
                 ),
                 Ok(None) => format!(
-                    "it is missing on this node; if it has a backup, run `swarmlite volume restore {name}`, or to start \
-                     with an empty volume, run `docker volume create {name}` on the node"
+                    "it is missing on this node; if it has a backup, run `swarmlite volume restore {name}`, or to \
+                     start with an empty volume, run `docker volume create {name}` on the node"
                 ),
                 Err(error) => format!("failed to check that it exists: {}", error.message),
             };
-            if directive.task.job_iteration.is_some() {
-                return Err(EngineError::Rejected(format!("cannot use volume {name}: {cause}")));
-            }
-            reason = Some(format!("waiting for volume {name}: {cause}"));
-            break;
+            return Some((name.clone(), cause));
         }
-        Ok(self.wait_for_volume(directive, reason).await)
+        None
     }
 
     /// Returns true if there is no reason to wait. Otherwise, reports the reason and waits briefly.
@@ -94,8 +108,9 @@ impl Runner {
     /// Describes the first volume that the task has to wait for.
     async fn busy_volume(&self, directive: &TaskDirective) -> Result<Option<String>, EngineError> {
         let label = names::node_label_filter(&self.context.config.node_id);
-        for volume in self.writable_volumes(directive).await? {
-            let reason = match self.context.engine.volume_writers(&label, &volume).await {
+        let written = self.written_data(directive).await?;
+        for volume in written.iter().filter(|source| !source.starts_with('/')) {
+            let reason = match self.context.engine.volume_writers(&label, volume).await {
                 Ok(writers) => match self.stopping_writer(&directive.task, &writers) {
                     Some(old) => {
                         format!("container {} of an earlier task still uses it and has to stop first", old.name)
@@ -106,18 +121,23 @@ impl Runner {
             };
             return Ok(Some(format!("waiting for volume {volume}: {reason}")));
         }
-        Ok(None)
+        Ok(self.take_over(directive, &written).await)
     }
 
-    /// The names of the volumes that the task mounts writable, with templates expanded.
-    async fn writable_volumes(&self, directive: &TaskDirective) -> Result<BTreeSet<String>, EngineError> {
-        let is_written = |m: &&Mount| m.kind == MountKind::Volume && !m.source.is_empty() && !m.read_only;
-        let Some(spec) = directive.task.spec.container().filter(|c| c.mounts.iter().any(|m| is_written(&m))) else {
-            return Ok(BTreeSet::new());
-        };
+    /// Returns the names of the volumes and the host paths in which the task can write data, with templates expanded.
+    async fn written_data(&self, directive: &TaskDirective) -> Result<BTreeSet<String>, EngineError> {
+        let task = &directive.task;
+        let mut written: BTreeSet<String> = task.inherited_volumes.values().map(ToString::to_string).collect_set();
+        let Some(container) = task.spec.container().filter(|_| task.spec.writes_data()) else { return Ok(written) };
         let node = self.node_info(directive).await?;
-        let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
-        Ok(spec.mounts.iter().filter(is_written).map(|m| m.source.clone()).collect_set())
+        let expanded = node.expand(task, container).map_err(|e| EngineError::Rejected(e.to_string()))?;
+        for (mount, expanded) in container.mounts.iter().zip(&expanded.mounts) {
+            let is_data = mount.kind == MountKind::Volume || task.spec.data_binds().any(|path| path == mount.source);
+            if is_data && !mount.read_only && !expanded.source.is_empty() {
+                written.insert(expanded.source.clone());
+            }
+        }
+        Ok(written)
     }
 
     /// Finds a container that has to stop before the task may use the volume. Returns `None` while another task of the
