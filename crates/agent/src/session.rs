@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -272,10 +272,16 @@ impl Session {
     /// Builds the node description. If the engine fails or is slow, the last known engine information is used, so that
     /// the node can still open a session.
     async fn describe(&self) -> NodeDescription {
-        let engine = match timeout(DESCRIBE_TIMEOUT, self.context.engine.describe()).await {
-            Ok(Ok(description)) => description,
+        let (node, deadline) = (&self.context.networks.node, Instant::now() + DESCRIBE_TIMEOUT);
+        let engine = match timeout_at(deadline, self.context.engine.describe()).await {
+            Ok(Ok(description)) => {
+                // Without this wait, the managers would forget the node's Compose projects at each start of the daemon.
+                let _ = timeout_at(deadline, node.foreign_use.subscribe().wait_for(Option::is_some)).await;
+                description
+            }
             _ => self.description.lock().clone(),
         };
+        let engine = self.with_foreign_use(engine, node.foreign_use.borrow().as_ref());
         let tls = self.context.connector.tls().and_then(|tls| tls.borrow().clone());
         self.context.networks.node.set_mapped_hosts_dir(self.context.engine.mapped_hosts_dir());
         let routes = self.context.networks.node.routes().await;
@@ -298,6 +304,13 @@ impl Session {
             last_fault,
             ..described
         }
+    }
+
+    fn with_foreign_use(&self, mut node: NodeDescription, found: Option<&model::ForeignUse>) -> NodeDescription {
+        if let Some(found) = found {
+            node.set_foreign_use(found, &self.context.networks.node.proxy_ports.get().copied().unwrap_or_default());
+        }
+        node
     }
 
     fn apply_session_message(&self, message: proto::SessionMessage) {
@@ -377,9 +390,11 @@ impl Session {
         let mut disk_full = self.context.disk_full.subscribe();
         let mut start_failures = self.context.start_faults.report.subscribe();
         let mut last_fault = self.context.networks.node.last_fault.subscribe();
+        let mut foreign_use = self.context.networks.node.foreign_use.subscribe();
         loop {
             let sent = self.description.lock().clone();
             let sent_error = sent.proxy_error.as_ref();
+            let mut is_foreign_change = false;
             // The TLS information may have changed before this function subscribed to it. In that case, skip the wait
             // and send the change immediately.
             if tls.as_mut().is_none_or(|t| *t.borrow_and_update() == sent.tls) {
@@ -395,11 +410,21 @@ impl Session {
                     _ = disk_full.wait_for(|is_full| *is_full != sent.is_disk_full) => {}
                     _ = start_failures.wait_for(|report| *report != sent.start_failures) => {}
                     _ = last_fault.wait_for(|fault| *fault != sent.last_fault) => {}
+                    _ = foreign_use.wait_for(|found| self.with_foreign_use(sent.clone(), found.as_ref()) != sent) => {
+                        is_foreign_change = true;
+                    }
                     () = wait => {}
                 }
             }
+            // A deployment may follow `docker compose stop` at once, so that change does not wait for the engine.
+            if is_foreign_change {
+                let now = self.with_foreign_use(sent.clone(), foreign_use.borrow().as_ref());
+                self.description.lock().clone_from(&now);
+                // The session ends on its own if the stream is closed.
+                let _ = requests.send(describe_request(&now)).await;
+            }
             let now = self.describe().await;
-            if now != sent {
+            if now != *self.description.lock() {
                 self.description.lock().clone_from(&now);
                 if requests.send(describe_request(&now)).await.is_err() {
                     return SessionEnd::Closed("session");
@@ -435,9 +460,7 @@ impl Session {
             loop {
                 let message = match behind_until {
                     None => stream.message().await,
-                    Some(until) => {
-                        tokio::time::timeout_at(until, stream.message()).await.map_err(|_| SessionEnd::Behind)?
-                    }
+                    Some(until) => timeout_at(until, stream.message()).await.map_err(|_| SessionEnd::Behind)?,
                 };
                 let message =
                     message.map_err(rpc_error("send assignments"))?.ok_or(SessionEnd::Closed("assignments"))?;

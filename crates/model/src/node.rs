@@ -104,6 +104,12 @@ pub struct NodeDescription {
     /// Describes the last panic or hang of the node's daemon, data path or proxy, if it is recent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_fault: Option<String>,
+    /// The Compose projects that have containers or volumes on the node, sorted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub compose_projects: Vec<String>,
+    /// The ports that running containers outside the swarm publish.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub foreign_ports: Vec<crate::ForeignPort>,
 }
 
 /// The information that a node reports about its certificate.

@@ -36,6 +36,12 @@ pub fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Like [`shell_quote`], but leaves a word that needs no quotes as it is. For commands that a user reads.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "@=:,./_+-".contains(c));
+    if is_plain { word.to_owned() } else { shell_quote(word) }
+}
+
 /// Decodes a UTF-8 or UTF-16 file and strips its byte-order mark.
 ///
 /// # Errors

@@ -68,6 +68,7 @@ fn merged_description<'a>(node: &Node, session: &'a SessionRecord) -> Option<Cow
         resources: known.resources,
         generic: known.generic.clone(),
         engine: known.engine.clone(),
+        compose_projects: known.compose_projects.clone(),
         ..reported.clone()
     }))
 }
