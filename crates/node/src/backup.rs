@@ -207,6 +207,7 @@ async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
         layout.networks_socket(),
         layout.proxy_lock(),
         layout.proxy_socket(),
+        layout.shared_proxy_ports(),
         // Created by the file system.
         layout.root().join("lost+found"),
     ];

@@ -156,7 +156,7 @@ pub fn run_with_socket<'a>(
                 }
                 dirs.extend((*dir != config.data_dir).then(|| dir.clone()));
                 let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
-                proxy::supervise(&networks, proxy.clone(), &tasks);
+                proxy::supervise(&networks, proxy.clone(), env.disk.clone(), &tasks);
                 tasks.spawn(
                     "watch the engine's firewall rules",
                     crate::member::host_facts::watch_engine_rules(networks.clone()),

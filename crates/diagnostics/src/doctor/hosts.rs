@@ -5,6 +5,7 @@ use super::finding::Severity::{self, Advice, NotChecked, Problem};
 use super::{Case, NAMED_MAX, NoFacts};
 use crate::why::format::join_list;
 use control::backup_settings::SwarmBackup;
+use control::foreign_ports::ForeignPorts;
 use control::volume_location::node_name;
 use features::backup_health::{self, BackupHealth};
 use model::{EngineRules, Node, NodeId, ResticState, SystemFacts};
@@ -24,6 +25,18 @@ const DATA_DIR_FREE_MIB_MIN: u64 = 256;
 pub(super) const RETRY: &str = "Run the check again. If it keeps failing, read `journalctl -u swarmlite` on the node.";
 pub(super) const FREE_SPACE: &str =
     "Free space on the node or enlarge its disk. `docker system df` shows what uses it.";
+
+/// Reports the ports that both a service and a container outside the swarm publish.
+pub(super) fn port_conflicts(case: &Case<'_>) -> Vec<Finding> {
+    let (mut all, ports) = (Vec::new(), ForeignPorts::new(case.snapshot));
+    for service in case.snapshot.services() {
+        for conflict in ports.published_by(service) {
+            let remedy = format!("Run {}, or publish another port.", conflict.command);
+            all.push(Problem.finding("port-conflict", service.spec.name.as_str(), &conflict.message, &remedy));
+        }
+    }
+    all
+}
 
 pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     let (mut all, mut simulated) = (Vec::new(), Vec::new());

@@ -105,6 +105,7 @@ pub fn examine(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> Exam
     let mut findings = if evidence.is_leaderless { swarm::without_leader(&case) } else { Vec::new() };
     findings.extend(swarm::slow_disks(&case));
     findings.extend(hosts::findings(&case));
+    findings.extend(hosts::port_conflicts(&case));
     findings.extend(firewall::findings(&case));
     if let Some(report) = &connectivity {
         findings.extend(network_findings(&case, report));

@@ -66,7 +66,9 @@ pub(super) fn compare(
             .keys()
             .filter_map(|id| opened_port_warning(&base.service(id)?.spec, &run_result.changed.service(id)?.spec)),
     );
+    let foreign_ports = control::foreign_ports::ForeignPorts::new(&run_result.changed);
     for service in affected.keys().filter_map(|id| run_result.changed.service(id)) {
+        warnings.extend(foreign_ports.warnings(service));
         let before = base.service(&service.id).map(|before| &before.spec);
         warnings.extend(newline_warnings(&run_result.changed, &service.spec, before));
     }

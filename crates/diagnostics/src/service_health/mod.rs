@@ -120,6 +120,10 @@ impl ServiceHealth {
             None if case.serving.is_empty() => case.without_serving_task(desired),
             None => case.with_serving_task(desired, routes, load),
         };
+        let problem = match (problem, routes.foreign_ports().published_by(service).first()) {
+            (Some(problem), Some(conflict)) => Some(format!("{conflict}; {problem}")),
+            (problem, conflict) => problem.or(conflict.map(ToString::to_string)),
+        };
         let desired = if matches!(health, Health::Inactive | Health::Completed) { 0 } else { desired };
         let serving = case.serving.iter().map(|task| task.slot_key()).collect_set().len() as u64;
         ServiceHealth { health, inactivity, serving: serving.min(desired), desired, problem }

@@ -3,6 +3,7 @@
 
 use super::format::{DisplayNames, join_list};
 use compact::{Collect, Sort};
+use control::foreign_ports::ForeignPorts;
 use control::routing;
 use model::{Listeners, NodeState, ProxyFault, Service, ServiceId, Task, TaskState, Timestamp};
 use routes::Route;
@@ -36,6 +37,7 @@ pub struct RouteHealth<'a> {
     now: Timestamp,
     node_faults: OnceCell<Vec<String>>,
     has_traefik: OnceCell<bool>,
+    foreign_ports: OnceCell<ForeignPorts<'a>>,
     forwarded_ports: OnceCell<BTreeMap<ServiceId, RoutePorts>>,
 }
 
@@ -52,8 +54,14 @@ impl<'a> RouteHealth<'a> {
             now,
             node_faults: OnceCell::new(),
             has_traefik: OnceCell::new(),
+            foreign_ports: OnceCell::new(),
             forwarded_ports: OnceCell::new(),
         }
+    }
+
+    /// Returns the ports of the containers outside the swarm.
+    pub(crate) fn foreign_ports(&self) -> &ForeignPorts<'a> {
+        self.foreign_ports.get_or_init(|| ForeignPorts::new(self.snapshot))
     }
 
     /// Returns the faults of a service's routes.

@@ -133,6 +133,10 @@ impl Layout {
     pub(crate) fn last_fault(&self) -> PathBuf {
         self.0.join("last-fault")
     }
+    /// Exists if the proxy shares its ports with another server on the host.
+    pub(crate) fn shared_proxy_ports(&self) -> PathBuf {
+        self.0.join("proxy-ports-shared")
+    }
     /// The [`Membership`] file.
     pub fn membership(&self) -> PathBuf {
         self.0.join("node.json")

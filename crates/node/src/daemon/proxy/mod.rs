@@ -6,6 +6,7 @@
 //! ports, so no connection is refused during the switch.
 
 mod process;
+mod shared_ports;
 
 pub use process::{BoundProxy, ProxyOptions, open_proxy};
 pub use proxy::process::drop_privileges;
@@ -21,7 +22,8 @@ use model::{Data, DependencyId, NetworkId, PackedEndpoint, PayloadId, Protocol, 
 use network::{DesiredNetworks, frames};
 use proxy::process::{AccessLogReader, ProxyCommand, ResponseCounts, Welcome, handshake, ports, watch_traffic};
 use proxy::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails, UsersFile};
-use seams::Tasks;
+use seams::{Disk, Tasks};
+use shared_ports::SharedPorts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
@@ -85,21 +87,25 @@ struct ProxySupervisor {
     payloads: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// The reason why the proxy serves no requests, which the agent reports to the managers.
     error: watch::Sender<Option<ProxyError>>,
+    foreign_use: watch::Receiver<Option<model::ForeignUse>>,
+    /// See [`SharedPorts::in_use`].
+    in_use: watch::Sender<()>,
 }
 
 /// Keeps a proxy running while this node serves routes, until `tasks` stops. The proxy outlives the daemon.
-pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
-    networks.proxy_ports.get_or_init(|| [config.options.http_port, config.options.https_port]);
-    let supervisor = ProxySupervisor::new(networks, config, tasks);
+pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, disk: Arc<dyn Disk>, tasks: &Tasks) {
+    let ports = *networks.proxy_ports.get_or_init(|| [config.options.http_port, config.options.https_port]);
+    let file = Layout::new(&config.options.dir).shared_proxy_ports();
+    let (effective, routing) = watch::channel(Routing::Unknown);
+    let supervisor = ProxySupervisor { routing: routing.clone(), ..ProxySupervisor::new(networks, config, tasks) };
+    let (assigned, foreign_use) = (networks.routing.subscribe(), networks.foreign_use.subscribe());
+    let shared = SharedPorts { ports, disk, file, assigned, foreign_use, in_use: supervisor.in_use.subscribe() };
+    tasks.spawn("shared proxy ports", shared.run(effective));
     let socket = supervisor.socket.clone();
     networks.access_log.get_or_init(|| AccessLogReader::new(socket.clone()));
     tasks.spawn("proxy supervisor", supervisor.run());
-    tasks
-        .spawn("route traffic", report_traffic(networks.traffic.clone(), socket.clone(), networks.routing.subscribe()));
-    tasks.spawn(
-        "route request counts",
-        poll_request_counts(networks.route_requests.clone(), socket, networks.routing.subscribe()),
-    );
+    tasks.spawn("route traffic", report_traffic(networks.traffic.clone(), socket.clone(), routing.clone()));
+    tasks.spawn("route request counts", poll_request_counts(networks.route_requests.clone(), socket, routing));
 }
 
 /// Passes the proxy's traffic samples to the agent while this node serves routes.
@@ -250,6 +256,8 @@ impl ProxySupervisor {
             desired: networks.for_data_path(tasks),
             payloads: networks.payloads.subscribe(),
             error: networks.proxy_error.clone(),
+            foreign_use: networks.foreign_use.subscribe(),
+            in_use: watch::Sender::new(()),
         }
     }
 
@@ -275,7 +283,7 @@ impl ProxySupervisor {
     async fn sync(&mut self) -> io::Result<()> {
         let connected = self.connect().await;
         self.report(connected.as_ref().err().map(|error| not_running(error.to_string())));
-        let mut stream = connected?;
+        let Some(mut stream) = connected? else { return Ok(()) };
         let mut sent = None;
         self.desired.mark_changed();
         loop {
@@ -326,13 +334,14 @@ impl ProxySupervisor {
         }
     }
 
-    /// Connects to a proxy of this build, starting one if necessary.
-    async fn connect(&self) -> io::Result<UnixStream> {
+    /// Connects to a proxy of this build, starting one if necessary. Returns `None` if none is needed any longer.
+    async fn connect(&self) -> io::Result<Option<UnixStream>> {
         let connecting = async {
-            let (mut is_started, since) = (false, Instant::now());
+            let (mut is_started, mut is_told, since) = (false, false, Instant::now());
             loop {
                 match handshake(&self.socket).await {
-                    Ok((stream, Welcome { name })) if name == self.config.options.name() => return Ok(stream),
+                    Ok((stream, Welcome { name })) if name == self.config.options.name() => return Ok(Some(stream)),
+                    _ if !is_started && *self.routing.borrow() == Routing::Off => return Ok(None),
                     // Start a proxy if the ports are free, or if the previous proxy can hand them over. If another
                     // program, such as Traefik, holds the ports, keep polling until they are free.
                     previous if !is_started && (previous.is_ok() || self.port_error().is_none()) => {
@@ -341,7 +350,10 @@ impl ProxySupervisor {
                     }
                     Err(_) if since.elapsed() >= CHECK_PORTS_AFTER => {
                         if let Some(error) = self.port_error() {
-                            self.report(Some(not_running(error)));
+                            let is_other_server = !is_started && error.kind() == io::ErrorKind::AddrInUse;
+                            self.in_use
+                                .send_if_modified(|()| is_other_server && !std::mem::replace(&mut is_told, true));
+                            self.report(Some(not_running(error.to_string())));
                         }
                     }
                     _ => {}
@@ -350,15 +362,29 @@ impl ProxySupervisor {
             }
         };
         let timed_out = |_| {
-            let unknown = || "the new HTTP proxy does not respond; look for its errors in the daemon's log".to_owned();
-            io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
+            let unknown = "the new HTTP proxy does not respond; look for its errors in the daemon's log";
+            self.port_error().unwrap_or_else(|| io::Error::new(io::ErrorKind::TimedOut, unknown))
         };
         timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?
     }
 
     /// Checks whether the proxy's ports can be bound. If not, returns the error that a new proxy would get.
-    fn port_error(&self) -> Option<String> {
-        let error = |port| ports::check(port).err().map(|source| DaemonError::RoutePort { port, source }.to_string());
+    fn port_error(&self) -> Option<io::Error> {
+        let error = |port| {
+            let source = ports::check(port).err()?;
+            let (kind, found) = (source.kind(), self.foreign_use.borrow());
+            let mut held = found.iter().flat_map(|found| &found.ports);
+            let message = match held.find(|held| (held.protocol, held.port) == (Protocol::Tcp, port)) {
+                Some(held) => format!(
+                    "cannot listen on port {port} for HTTP routes, because container {} has it; to free the port, run \
+                     `{}` on that node",
+                    held.container,
+                    held.stop_command()
+                ),
+                None => DaemonError::RoutePort { port, source }.to_string(),
+            };
+            Some(io::Error::new(kind, message))
+        };
         error(self.config.options.http_port).or_else(|| error(self.config.options.https_port))
     }
 
