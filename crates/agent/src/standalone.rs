@@ -127,6 +127,10 @@ impl StandaloneContainers {
         self.outward.subscribe()
     }
 
+    pub(crate) fn current_session(&self) -> Option<ManagerSession> {
+        self.session.borrow().clone()
+    }
+
     pub(crate) fn register_session(&self, session: ManagerSession) -> SessionGuard<'_> {
         self.session.send_replace(Some(session));
         SessionGuard(&self.session)

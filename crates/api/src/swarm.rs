@@ -62,6 +62,11 @@ pub trait Swarm: Send + Sync + 'static {
     async fn join(&self, options: JoinOptions) -> Result<(), SwarmError>;
     /// Leaves the cluster and deletes its local state. On a manager, the API calls this only if `force` is set.
     async fn leave(&self, force: bool) -> Result<(), SwarmError>;
+
+    /// Returns a line for each volume and host path whose data only this node has.
+    async fn own_data(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Decrypts a locked manager's data and starts the manager, which rejoins the Raft group shortly afterward.
     async fn unlock(&self, _key: seal::Key) -> Result<(), SwarmError> {
         Err(SwarmError::NotLocked)

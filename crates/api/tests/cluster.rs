@@ -397,6 +397,32 @@ async fn node_removal_requires_a_down_worker() {
     world.delete("/nodes/host3?force=true").await.ok(200);
 }
 
+#[tokio::test]
+async fn node_removal_names_the_only_copy_of_a_volume() {
+    let world = manager().await;
+    world.add_node(2, Role::Worker).await;
+    let copy = model::VolumeCopy {
+        node: node_id(2),
+        hostname: "host2".into(),
+        engine_id: String::new(),
+        since: Timestamp(1),
+        services: ["db".parse().expect("a name")].into(),
+        origin: model::CopyOrigin::Swarm,
+    };
+    let stale = model::VolumeCopy { services: [].into(), ..copy.clone() };
+    let mut tx = Transaction::new(Timestamp(1));
+    for (name, copy) in [("orders", copy), ("moved", stale)] {
+        tx.create(model::Volume { copies: vec![copy], ..model::Volume::new(name.parse().expect("a name")) });
+    }
+    world.store.propose(tx).await.expect("new volumes");
+    let line = "node host2 has the only current copy of volume orders, which has no backup (used by db)";
+    assert!(world.delete("/nodes/host2").await.ok(400).message().contains(line));
+    for path in ["/nodes/host2?force=1&plan=1", "/nodes/host2?force=1"] {
+        let warnings = world.delete(path).await.ok(200).json()["Warnings"].to_string();
+        assert!(warnings.contains(line) && !warnings.contains("volume moved"), "{warnings}");
+    }
+}
+
 /// A long task list must be serialized on the blocking pool. The test occupies the pool's only thread, then checks that
 /// the list request waits while other requests are served.
 #[test]

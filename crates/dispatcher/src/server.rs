@@ -22,8 +22,9 @@ use rpc::proto::dispatcher::dispatcher_server::Dispatcher as Service;
 use rpc::proto::dispatcher::session_request::Body;
 use rpc::proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, CheckImagesRequest, CheckImagesResponse, GiveAddressRequest,
-    GiveAddressResponse, Position, ReportPlacesRequest, ReportPlacesResponse, SessionMessage, SessionRequest,
-    UpdateTaskStatusRequest, UpdateTaskStatusResponse, WatchServicesRequest, WatchServicesResponse,
+    GiveAddressResponse, ListDataRequest, ListDataResponse, Position, ReportPlacesRequest, ReportPlacesResponse,
+    SessionMessage, SessionRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse, WatchServicesRequest,
+    WatchServicesResponse,
 };
 use seams::{Clock, Rand, RandExt as _, Tasks};
 use std::net::{IpAddr, SocketAddr};
@@ -254,6 +255,13 @@ impl Service for Dispatcher {
         unknown.retain(|key| key.parse::<model::Digest>().is_ok_and(|id| snapshot.image(&id).is_none()));
         let grace_period_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX).max(1);
         Ok(Response::new(CheckImagesResponse { grace_period_ms, needed, unknown }))
+    }
+
+    async fn list_data(&self, request: Request<ListDataRequest>) -> Result<Response<ListDataResponse>, Status> {
+        let node = Caller::from_request(&request)?.node;
+        self.shared.check_session(&node, &request.get_ref().session_id).await?;
+        // The local state is recent enough for a warning, and is available without a quorum.
+        Ok(Response::new(ListDataResponse { lines: control::node_data::of_node(&self.shared.store.local(), &node) }))
     }
 
     async fn watch_services(
@@ -609,6 +617,9 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
     description.start_failures.take_if(|_| !can_store(Feature::StartFailures));
     description.last_fault.take_if(|_| !can_store(Feature::InternalErrors));
     description.is_proxy_port_published = description.is_proxy_port_published && can_store(Feature::ProxyPortConflicts);
+    description.limit_foreign_use();
+    description.compose_projects.retain(|_| can_store(Feature::ForeignUse));
+    description.foreign_ports.retain(|_| can_store(Feature::ForeignUse));
     Ok(description)
 }
 

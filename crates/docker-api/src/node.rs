@@ -6,6 +6,12 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 bodies! {
+    /// The response to `POST /swarm/leave` and `DELETE /nodes/{id}` if the node has data. Docker sends no body.
+    pub struct NodeRemoval {
+        /// The data that only the node has, and how to get it back.
+        "Warnings" warnings: Vec<String>, "omit";
+    }
+
     /// A node.
     pub struct Node {
         /// The node ID.

@@ -60,6 +60,7 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.dispatcher.v1.Dispatcher/GiveAddress", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/ReportPlaces", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/CheckImages", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/ListData", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/WatchServices", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.logs.v1.Logs/Listen", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.logs.v1.Logs/Publish", RequiredRole::Member, RpcKind::Streaming),

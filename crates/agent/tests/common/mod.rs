@@ -308,6 +308,10 @@ impl Dispatcher for MockManager {
         Ok(Response::new(proto::ReportPlacesResponse {}))
     }
 
+    async fn list_data(&self, _: Request<proto::ListDataRequest>) -> Result<Response<proto::ListDataResponse>, Status> {
+        Ok(Response::new(proto::ListDataResponse::default()))
+    }
+
     async fn watch_services(
         &self,
         request: Request<proto::WatchServicesRequest>,

@@ -1,6 +1,7 @@
 //! Handlers of Docker's `/swarm` endpoints: init, join, leave, inspect and update. An update can also rotate the join
 //! tokens.
 
+use super::node_data;
 use crate::swarm::{InitOptions, JoinOptions, LocalState};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
@@ -137,11 +138,12 @@ pub(crate) async fn join(api: &Api, mut request: Request) -> Result<Reply, Failu
 pub(crate) async fn leave(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let force = request.query.is_on("force");
     let swarm = &api.deps().swarm;
+    let data = swarm.own_data().await;
     if !force && swarm.local().state == LocalState::Manager {
-        return Err(Failure::leave_needs_force(leave_risk(api)));
+        return Err(node_data::refusal(Failure::leave_needs_force(leave_risk(api)), data));
     }
     swarm.leave(force).await?;
-    Ok(empty())
+    Ok(node_data::removed(data))
 }
 
 /// Determines the effect on the quorum if this manager leaves (moby `daemon/cluster/swarm.go`).

@@ -7,6 +7,7 @@ pub(crate) mod info;
 pub(crate) mod lock;
 pub(crate) mod logs;
 pub(crate) mod networks;
+mod node_data;
 pub(crate) mod nodes;
 pub(crate) mod secrets;
 pub(crate) mod service_update;

@@ -1,5 +1,6 @@
 //! `/nodes`: list, inspect, update (availability, labels, role), remove.
 
+use super::node_data;
 use crate::Api;
 use crate::state::repository::repository;
 use crate::transport::reply::{Reply, empty, json};
@@ -63,13 +64,21 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
 
 /// `DELETE /nodes/{id}`
 pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
-    let force = request.query.is_on("force");
-    api.change(|state, now| {
+    let (force, mut data) = (request.query.is_on("force"), Vec::new());
+    let removal = api.change(|state, now| {
         let node = lookup::node(state, id)?;
+        data = control::node_data::of_node(state, &node.id);
         Ok(node::remove(state, node, force, group_of(api, node).as_ref(), now)?)
-    })
-    .await?;
-    Ok(empty())
+    });
+    let outcome = removal.await;
+    match (outcome, &api.0.dry_run) {
+        (Err(failure), _) => Err(node_data::refusal(failure, data)),
+        (Ok(()), None) => Ok(node_data::removed(data)),
+        (Ok(()), Some(dry_run)) => {
+            dry_run.warn(node_data::before_removal(data));
+            Ok(empty())
+        }
+    }
 }
 
 /// Returns the Raft group if the node is a member of it.

@@ -168,7 +168,8 @@ pub(crate) async fn run(ctx: &Context, command: SwarmCommand) -> Result<(), CliE
         SwarmCommand::JoinToken(args) => join_token::run(ctx, args).await,
         SwarmCommand::Leave(args) => {
             let query = if args.force { vec![("force", "1".to_owned())] } else { vec![] };
-            ctx.client.post("/swarm/leave", &query, &serde_json::json!({})).await?;
+            let response = ctx.client.post("/swarm/leave", &query, &serde_json::json!({})).await?;
+            super::node::remove::warn_about_data(ctx, &response);
             ctx.line("Node left the swarm.")
         }
         SwarmCommand::Update(args) => update(ctx, &args).await,

@@ -288,6 +288,11 @@ impl Member {
         self.session.clone()
     }
 
+    /// Returns the agent's tasks, or none if it has stopped.
+    pub(crate) fn assigned_tasks(&self) -> Vec<model::Task> {
+        self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::tasks).unwrap_or_default()
+    }
+
     /// Returns the secret and config payloads in the agent's memory, or `None` if it has stopped.
     pub(crate) fn cached_payloads(&self) -> Option<Vec<model::PayloadId>> {
         self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::payload_ids)

@@ -144,6 +144,15 @@ impl Swarm for Node {
         self.leave_swarm(force).await
     }
 
+    async fn own_data(&self) -> Vec<String> {
+        if let (Ok(store), Some(id)) = (Swarm::store(self), self.local().node_id) {
+            return control::node_data::of_node(&store.local(), &id);
+        }
+        let Some(member) = self.member() else { return Vec::new() };
+        let known = agent::data_known_to_managers(&self.context().networks).await;
+        known.unwrap_or_else(|| control::node_data::of_own_tasks(&member.assigned_tasks()))
+    }
+
     async fn unlock(&self, key: seal::Key) -> Result<(), SwarmError> {
         self.unlock_swarm(&key).await
     }

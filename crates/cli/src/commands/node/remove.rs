@@ -7,7 +7,7 @@ use crate::contexts::Store;
 use crate::error::CliError;
 use crate::ssh::Destination;
 use docker_api::client::Query;
-use docker_api::{ClusterInfo, Node};
+use docker_api::{ClusterInfo, Node, NodeRemoval};
 
 /// Removes the node at the API's `path`.
 pub(super) async fn remove(ctx: &Context, path: &str, query: Query<'_>) -> Result<(), CliError> {
@@ -16,13 +16,20 @@ pub(super) async fn remove(ctx: &Context, path: &str, query: Query<'_>) -> Resul
         Host::Ssh(_) => ctx.client.get::<Node>(path, &[]).await.ok(),
         _ => None,
     };
-    ctx.client.delete(path, query).await?;
+    warn_about_data(ctx, &ctx.client.delete_raw(path, query).await?);
     if let Some(address) = node.as_ref().and_then(ssh_address)
         && let Err(error) = forget(ctx, &address).await
     {
         ctx.note(format_args!("Warning: the node was removed, but your context may still list {address}: {error}"));
     }
     Ok(())
+}
+
+/// Prints the warnings in the response to `leave` or `node rm`. It is empty if the node has no data.
+pub(crate) fn warn_about_data(ctx: &Context, response: &[u8]) {
+    for warning in serde_json::from_slice::<NodeRemoval>(response).unwrap_or_default().warnings {
+        ctx.note(format_args!("Warning: {warning}"));
+    }
 }
 
 async fn forget(ctx: &Context, address: &Destination) -> Result<(), CliError> {
