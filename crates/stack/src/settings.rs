@@ -10,7 +10,7 @@ use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The file names to try if the user specifies no Compose file, in order of preference.
-const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+pub const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// The override files that `docker compose` merges into the default file. They usually hold development settings, so
 /// the loader does not merge them and only tells the user about them.

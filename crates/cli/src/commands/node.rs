@@ -4,9 +4,10 @@ pub(super) mod add;
 pub(super) mod add_plan;
 mod address;
 mod cloud_init;
+mod compose_projects;
 pub(super) mod facts;
 pub(super) mod machine;
-mod remove;
+pub(super) mod remove;
 #[cfg(all(test, target_os = "linux"))]
 mod script_tests;
 pub(super) mod software;

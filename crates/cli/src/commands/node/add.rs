@@ -317,7 +317,16 @@ fn print_plan(ctx: &Context, jobs: &[Job<'_>], has_firewall_changes: bool) -> Re
             job.machine.report(ctx, format!("would {step}"))?;
         }
     }
+    note_compose_projects(ctx, jobs);
     if has_changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
+}
+
+fn note_compose_projects(ctx: &Context, jobs: &[Job<'_>]) {
+    for Job { machine, facts, .. } in jobs {
+        for advice in facts.compose_projects.advice(&machine.destination.to_string(), facts.membership().is_some()) {
+            ctx.note(format_args!("\n{advice}"));
+        }
+    }
 }
 
 async fn apply(
@@ -364,7 +373,9 @@ async fn apply(
     }
     run_all(MAX_PARALLEL, jobs.iter().filter(|job| !job.is_manager).map(|job| job.enter_swarm(ctx))).await?;
     ctx.line("")?;
-    doctor::after_node_add(ctx).await
+    let checked = doctor::after_node_add(ctx).await;
+    note_compose_projects(ctx, jobs);
+    checked
 }
 
 async fn add_to_context(client: &Client, name: &str, manager: &Destination) -> Result<(), CliError> {

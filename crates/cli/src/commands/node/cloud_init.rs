@@ -121,9 +121,15 @@ pub(super) fn user_data(
     ];
     let scripts = scripts.map(|(name, script)| format!("{name}={}\n", shell_quote(&compact(script)))).concat();
     let main = compact(include_str!("scripts/cloud-init.sh"));
-    let arguments = software.install_arguments().into_iter().map(shell_quote).collect::<Vec<_>>().join(" ");
+    let arguments = software.install_arguments().into_iter().map(|word| shell_quote(&without_comments(word)));
+    let arguments = arguments.collect::<Vec<_>>().join(" ");
     // `set -f` disables globbing, so that the shell does not treat the brackets of an IPv6 address as a pattern.
     format!("#!/bin/sh\nset -euf\n{values}{scripts}set -- {arguments}\n{main}")
+}
+
+/// Removes the comment lines of a systemd unit, and leaves other arguments as they are.
+fn without_comments(argument: &str) -> String {
+    argument.split_inclusive('\n').filter(|line| !line.starts_with('#')).collect()
 }
 
 /// Removes the comment lines and the indentation of a script, because cloud providers limit the size of user data.

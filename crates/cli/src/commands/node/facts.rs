@@ -1,6 +1,7 @@
 //! Preflight checks for installing Swarmlite on a remote machine. `scripts/inspect.sh` runs on the machine and prints
 //! `key=value` lines, which this module parses into [`Facts`].
 
+use super::compose_projects::ComposeProjects;
 use super::software::{Kind, Software, major_minor};
 use docker_api::SwarmInfo;
 use std::collections::BTreeSet;
@@ -37,6 +38,8 @@ pub(crate) struct Facts {
     ports: BTreeSet<String>,
     /// Docker Engine's version and its swarm mode state. `None` if the engine does not respond.
     engine: Option<(String, String)>,
+    /// The Compose projects that have containers or volumes.
+    pub(super) compose_projects: ComposeProjects,
     /// The name of the SSH user, if that user lacks access to the API socket. Root and the socket's group have access.
     pub(super) user_without_access: Option<String>,
     /// The status of the Swarmlite daemon, if it responds.
@@ -73,6 +76,7 @@ impl Facts {
                 }
                 "port" => facts.ports.extend([value.to_owned()]),
                 "engine" if !first.is_empty() => facts.engine = Some((first.into(), second.into())),
+                "compose" => facts.compose_projects.add(value),
                 "user-without-access" => facts.user_without_access = Some(value.into()),
                 "swarm" => facts.swarm = serde_json::from_slice(value.as_bytes()).ok(),
                 "daemon-pid" => facts.daemon_pid = value.parse().ok(),

@@ -71,6 +71,8 @@ fn prerequisites_come_from_the_package_manager() {
         ("fake dnf dockerd docker", "nftables"),
         ("fake dnf dockerd docker; touch start-limit-hit", "nftables"),
         ("fake dockerd docker nft", ""),
+        ("use_apt; fake docker; echo 1a2b >containers", "nftables"),
+        ("fake dnf docker; echo 1a2b >containers", "nftables"),
     ] {
         let run = run(setup, PREREQUISITES, &[]);
         assert!(run.is_ok && run.log.contains("systemctl start docker.service"), "{setup}: {}", run.stderr);

@@ -37,6 +37,7 @@ case $call in
     "systemctl start docker.service") [ ! -e start-limit-hit ] ;;
     modprobe*) [ -e modules ] ;;
     "docker --version") cat docker-version 2>/dev/null || echo "Docker version 28.2.2" ;;
+    "docker ps -aq") cat containers ;;
     curl*) while [ "$1" != --output ]; do shift; done && cat served >"$2" ;;
 esac
 END

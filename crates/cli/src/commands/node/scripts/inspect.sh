@@ -6,6 +6,17 @@ is_writable() {
     if [ -e "$1" ]; then [ -w "$1" ]; else is_writable "$(dirname "$1")"; fi
 }
 
+# Prints a JSON array for each container and each volume of a Compose project.
+compose_projects() {
+    project=com.docker.compose.project
+    name="{{json (.Label \"$project\")}}"
+    state='{{json (.Label "com.docker.swarm.task.id")}},{{json .State}},{{json .Ports}}'
+    files="{{json (.Label \"$project.working_dir\")}},{{json (.Label \"$project.config_files\")}}"
+    timeout 20 docker ps --all --filter label=com.docker.compose.oneoff=False \
+        --format "compose=[$name,$state,$files]" 2>/dev/null | awk '!seen[$0]++ && ++count <= 300'
+    timeout 20 docker volume ls --filter "label=$project" --format "compose=[$name]" 2>/dev/null | sort -u | head -n 300
+}
+
 echo "architecture=$(uname -m)"
 echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"
 ! ldd --version 2>&1 | grep -q '^musl' || echo "has=musl"
@@ -42,7 +53,8 @@ fi
 if is_podman; then
     echo "has=podman-docker"
 elif has docker; then
-    timeout 20 docker info --format 'engine={{.ServerVersion}} {{.Swarm.LocalNodeState}}' 2>/dev/null || true
+    timeout 20 docker info --format 'engine={{.ServerVersion}} {{.Swarm.LocalNodeState}}' 2>/dev/null &&
+        compose_projects
 fi
 if [ "${SUDO_USER:-root}" != root ] && ! id -Gn "$SUDO_USER" | tr ' ' '\n' | grep -qx swarmlite; then
     echo "user-without-access=$SUDO_USER"

@@ -2,6 +2,9 @@
 # Installs Docker Engine, its CLI and nftables from the machine's repositories, if they are missing.
 
 ! is_podman || fail "the docker command is Podman, not Docker Engine: remove the package podman-docker"
+# An engine with containers counts as installed, even outside the search path. A second one would take its socket.
+# shellcheck disable=SC2317,SC2329 # `has` finds the function.
+[ -z "$(timeout 20 docker ps -aq 2>/dev/null)" ] || dockerd() { :; }
 set --
 case $(package_manager) in
     apt)
