@@ -135,7 +135,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    async fn init_and_join(&mut self) -> Outcome<()> {
+    /// Creates a swarm of the daemons from [`Cluster::start_daemons`], and waits until all its nodes are ready.
+    pub async fn init_and_join(&mut self) -> Outcome<()> {
         self.nodes[0].init().await?;
         let (manager, worker) = self.tokens().await?;
         let remote = self.nodes[0].control_addr();

@@ -8,6 +8,8 @@ mod alerts;
 mod autoscale;
 #[path = "operations/canary.rs"]
 mod canary;
+#[path = "operations/compose/mod.rs"]
+mod compose;
 #[path = "operations/deploy.rs"]
 mod deploy;
 #[path = "operations/support.rs"]

@@ -96,11 +96,12 @@ pub(crate) const EXTENDED: &[Step] = &[
     }),
     step("postgres-ha", "the replicated PostgreSQL example loses each machine", Foreground, 30, postgres_ha),
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
-        on_hosts(c, "operations", &skip(DEPLOY_TESTS))
+        on_hosts(c, "operations", &skip(&[DEPLOY_TESTS, COMPOSE_TESTS].concat()))
     }),
     step("deploy", "`swarmlite deploy` with bad releases under traffic", Foreground, 25, |c| {
         on_hosts(c, "operations", DEPLOY_TESTS)
     }),
+    step("compose", "the same projects under a real Docker Compose, and a move of WordPress", Foreground, 40, compose),
     step("internet", "DNS failover, encryption of all traffic, and NAT", Foreground, 25, internet),
     step("newer-engine", "the newest Docker Engine in Debian, with both image stores", Foreground, 10, newer_engine),
     step("compare", "the same commands against a real Docker Swarm", Foreground, 21, compare),
@@ -129,6 +130,8 @@ const BASIC_VOLUME_TESTS: &[&str] = &["basic::"];
 const COPY_TESTS: &[&str] = &["copies::", "debugging::", "drills::", "restores::"];
 /// The tests of the `deploy` step. The `operations` step skips them.
 const DEPLOY_TESTS: &[&str] = &["deploy::"];
+/// The tests of the `compose` step. The `operations` step skips them.
+const COMPOSE_TESTS: &[&str] = &["compose::"];
 /// The volume tests of the `postgres-ha` step. The `volumes` step skips them.
 const POSTGRES_HA_TESTS: &[&str] = &["postgres_ha::"];
 /// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.
@@ -222,6 +225,17 @@ fn on_hosts(context: Context, target: &str, filters: &[&str]) -> StepResult {
 fn postgres_ha(context: Context) -> StepResult {
     tools::ensure(&[("mmdebstrap", "mmdebstrap")]).map_err(Outcome::failed)?;
     on_hosts(context, "volumes", POSTGRES_HA_TESTS)
+}
+
+/// Runs on a current Docker Engine, because Docker Compose needs one for some keys.
+fn compose(context: Context) -> StepResult {
+    let mut command = context.test_command("operations")?;
+    docker::ensure_installed().map_err(Outcome::failed)?;
+    tools::ensure(&[("git", "git"), ("mmdebstrap", "mmdebstrap")]).map_err(Outcome::failed)?;
+    let install_root = newer_engine::ensure_unpacked().map_err(Outcome::failed)?;
+    let plugins = newer_engine::ensure_plugins().map_err(Outcome::failed)?;
+    end_to_end::set_test_env(command.args(end_to_end::test_args("operations")).args(COMPOSE_TESTS), None);
+    Ok(context.tests(command.env("PATH", docker::path_with(&install_root)).env("SWARMLITE_TEST_PLUGINS", plugins)))
 }
 
 fn internet(context: Context) -> StepResult {

@@ -1,0 +1,1 @@
+sed -i s/release-1/release-2/ app.env
