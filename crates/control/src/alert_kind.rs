@@ -36,6 +36,8 @@ pub enum AlertKind {
     RotationStuck,
     /// An automatic move or restore failed, or a volume operation does not end.
     VolumeStuck,
+    /// A task runs without the data that its slot has in a bind mount or an anonymous volume on another node.
+    DataLeftBehind,
     /// Tasks fit on no node.
     CapacityMissing,
     /// An update paused, was rolled back automatically, or has a canary that does not start.
@@ -76,7 +78,7 @@ pub fn one_line(text: &str) -> String {
 
 impl AlertKind {
     /// All kinds, in order.
-    pub const ALL: [AlertKind; 27] = [
+    pub const ALL: [AlertKind; 28] = [
         AlertKind::WebhookFailing,
         AlertKind::StateMismatch,
         AlertKind::QuorumLost,
@@ -90,6 +92,7 @@ impl AlertKind {
         AlertKind::NodeCertificateExpiring,
         AlertKind::RotationStuck,
         AlertKind::VolumeStuck,
+        AlertKind::DataLeftBehind,
         AlertKind::CapacityMissing,
         AlertKind::UpdateFailed,
         AlertKind::UpdateStuck,
@@ -122,6 +125,7 @@ impl AlertKind {
             AlertKind::NodeCertificateExpiring => "node-certificate-expiring",
             AlertKind::RotationStuck => "rotation-stuck",
             AlertKind::VolumeStuck => "volume-stuck",
+            AlertKind::DataLeftBehind => "data-left-behind",
             AlertKind::CapacityMissing => "capacity-missing",
             AlertKind::UpdateFailed => "update-failed",
             AlertKind::UpdateStuck => "update-stuck",

@@ -44,6 +44,43 @@ fn listed(world: &World, inputs: &AlertInputs) -> String {
     all.iter().map(|c| format!("{}: {}", c.key.kind, c.message(&snapshot, world.now))).collect::<Vec<_>>().join("\n")
 }
 
+// Promise: alert-left-data
+#[test]
+fn data_that_was_left_behind_fires_until_the_user_decides() {
+    let remedies: [fn(&mut ServiceSpec, &NodeId); 3] = [
+        |spec, _| Arc::make_mut(&mut spec.task).force_update += 1,
+        |spec, _| drop(spec.labels.insert(OnNodeLoss::LABEL.into(), "start-empty".into())),
+        |spec, home| {
+            let constraint = format!("node.id=={home}").parse().unwrap();
+            Arc::make_mut(&mut spec.task).placement.get_or_insert_default().constraints.push(constraint);
+        },
+    ];
+    for remedy in remedies {
+        let (mut world, mut task, inputs) = (world(2), image("db"), AlertInputs::default());
+        let bind =
+            Mount { kind: MountKind::Bind, source: "/srv/db".into(), target: "/data".into(), ..Mount::default() };
+        task.container_mut().unwrap().mounts.push(bind);
+        let id = world.create_service("db", 1, task);
+        world.settle();
+        let home = world.running(&id)[0].node_id.clone().unwrap();
+        for availability in [Availability::Drain, Availability::Active] {
+            world.set_availability(&home, availability);
+            world.settle();
+        }
+        world.set_status(&world.running(&id)[0].id, TaskState::Failed);
+        world.settle();
+        let found = listed(&world, &inputs);
+        assert!(found.contains("data-left-behind: service db left its data behind in host path /srv/db on"), "{found}");
+        assert!(found.contains(&format!("--constraint-add node.id=={home} db`")), "{found}");
+        update(&mut world, &id, |spec| remedy(spec, &home));
+        world.settle();
+        // A return leaves behind what the task has written in the meantime.
+        let (found, has_returned) = (listed(&world, &inputs), world.running(&id)[0].node_id == Some(home));
+        assert_eq!(found.contains("data-left-behind"), has_returned, "{found}");
+        assert!(!found.contains("--constraint-add"), "{found}");
+    }
+}
+
 // Promise: alert-coverage
 #[test]
 fn failed_job_fires_once_until_a_run_succeeds() {
@@ -405,6 +442,13 @@ fn failing_webhook_is_listed_but_not_sent() {
     set(&mut world, "secret", "missing");
     assert_eq!(problems(&world.snapshot(), &AlertInputs::default(), SECOND, world.now)[0].key.kind, "webhook-failing");
     assert_eq!(messages(&mut world, 120), NO_MESSAGES);
+}
+
+#[test]
+fn muting_data_that_was_left_behind_needs_format_6() {
+    let labels = [("swarmlite.alert.mute".to_owned(), "job-failed, data-left-behind:db".to_owned())].into();
+    let found = store::newer_alert_setting(&ClusterSpec { labels, ..ClusterSpec::default() });
+    assert_eq!(found, Some(("mute data-left-behind".to_owned(), Feature::DataAlerts)));
 }
 
 #[test]

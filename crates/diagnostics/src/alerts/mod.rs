@@ -9,6 +9,7 @@ mod cluster;
 mod condition;
 mod dns;
 pub(crate) mod jobs;
+mod left_data;
 mod problems;
 pub(crate) mod routes;
 mod rules;

@@ -55,13 +55,13 @@ pub fn problems(snapshot: &Snapshot, inputs: &AlertInputs, delay: Duration, now:
 /// Returns true if the subject is a stopped service, or a service or host of a stack copy, where things may break.
 fn is_exempt(snapshot: &Snapshot, key: &AlertKey) -> bool {
     use AlertKind::{
-        AutoscaleAtMax, CanaryWaiting, CertificateFailing, JobFailed, JobStuck, RouteFailing, ServiceDegraded,
-        UpdateFailed, UpdateStuck,
+        AutoscaleAtMax, CanaryWaiting, CertificateFailing, DataLeftBehind, JobFailed, JobStuck, RouteFailing,
+        ServiceDegraded, UpdateFailed, UpdateStuck,
     };
     let Some(cluster) = snapshot.cluster() else { return false };
     match AlertKind::parse(&key.kind) {
         Some(UpdateFailed | UpdateStuck | CanaryWaiting | ServiceDegraded | JobFailed | JobStuck)
-        | Some(AutoscaleAtMax | RouteFailing) => {
+        | Some(AutoscaleAtMax | RouteFailing | DataLeftBehind) => {
             let service = key.subject.parse().ok().and_then(|name| snapshot.service_named(&name));
             service.is_some_and(|service| service.is_stopped() || cluster.stack_copy_of(&service.spec).is_some())
         }

@@ -167,6 +167,11 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
         Some(Kind::RotationStuck) => "Find the missing nodes with `swarmlite node ls`.".to_owned(),
         Some(Kind::CapacityMissing) => "Add a node, or lower the reservations of services.".to_owned(),
         Some(Kind::VolumeStuck) => format!("See `swarmlite volume inspect {subject}`."),
+        Some(Kind::DataLeftBehind) => format!(
+            "See `swarmlite service why {subject}`. If the service never needs this data, run `swarmlite service \
+             update --label-add {}=start-empty {subject}`, which also applies to its named volumes.",
+            model::OnNodeLoss::LABEL
+        ),
         Some(Kind::BackupFailing) if subject.is_empty() => {
             "Fix the cause, and run `swarmlite backup upload`.".to_owned()
         }
