@@ -1,7 +1,7 @@
 //! Counts how often the control loops take each action, such as a rollback, during a simulation. A count of zero shows
 //! that the simulation did not test that action (see M3 in `docs/internals/specification.md`).
 
-use model::{Service, Task, TaskCause, TaskState, UpdateState};
+use model::{DataSource, Service, Task, TaskCause, TaskState, UpdateState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Commit, Delta, Object, Snapshot};
@@ -11,7 +11,7 @@ use store::{Commit, Delta, Object, Snapshot};
 pub struct Coverage(BTreeMap<&'static str, u64>);
 
 /// All actions that are counted.
-const ACTIONS: [&str; 29] = [
+const ACTIONS: [&str; 34] = [
     "update begins",
     "update completed",
     "update paused",
@@ -31,6 +31,11 @@ const ACTIONS: [&str; 29] = [
     "task finds no node",
     "task waits for a volume",
     "volume gets another copy",
+    "task leaves a volume",
+    "task leaves a bind mount",
+    "task leaves an anonymous volume",
+    "task inherits an anonymous volume",
+    "task gets a kept volume",
     "task orphaned",
     "rebalance asked for",
     "rebalance by a join",
@@ -163,6 +168,17 @@ fn observe_task(before: Option<&Task>, after: &Task, hit: &mut impl FnMut(&'stat
     hit("task finds no address", got(&[TaskCause::NoAddress]));
     hit("task waits for a volume", waits_for_volume(after) && !before.is_some_and(waits_for_volume));
     hit("task orphaned", reached(TaskState::Orphaned));
+    if after.node_id.is_some() && before.is_none_or(|b| b.node_id.is_none()) {
+        hit("task inherits an anonymous volume", !after.inherited_volumes.is_empty());
+        hit("task gets a kept volume", !after.data().kept_volumes.is_empty());
+        for left in &after.data().left_behind {
+            match left.source {
+                DataSource::Volume(_) => hit("task leaves a volume", true),
+                DataSource::Bind(_) => hit("task leaves a bind mount", true),
+                DataSource::Anonymous(_) => hit("task leaves an anonymous volume", true),
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //! `layer3` simulations both use them. IDs such as S1 name invariants in `docs/internals/specification.md`.
 
 use invariants::{
-    AddressReuseChecker, HistoryChecker, StateHash, Violation, VolumeChecker, check_commit, check_state, state_hash,
+    AddressReuseChecker, HistoryChecker, LocalDataChecker, StateHash, Violation, VolumeChecker, check_commit,
+    check_state, state_hash,
 };
 use raft::{RaftView, Role};
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ pub struct CommitOracle {
     witness: HistoryChecker,
     turns: AddressReuseChecker,
     volumes: VolumeChecker,
+    local_data: LocalDataChecker,
     /// The first state hash seen at each compared log index. All managers must have the same hash there (S4).
     hashes: BTreeMap<u64, StateHash>,
 }
@@ -68,6 +70,7 @@ impl CommitOracle {
         violations.extend(check_commit(&before, commit, &after));
         violations.extend(self.turns.observe(commit, &after));
         violations.extend(self.volumes.observe(&before, commit, &after));
+        violations.extend(self.local_data.observe(&before, commit, &after));
         violations.extend(check_state(&after));
         (true, violations)
     }
@@ -78,6 +81,7 @@ impl CommitOracle {
             self.state.restore(&Store::encode(snapshot)).expect("an encoded snapshot can be restored");
             self.turns = AddressReuseChecker::default();
             self.volumes = VolumeChecker::default();
+            self.local_data = LocalDataChecker::default();
         }
     }
 
@@ -139,8 +143,10 @@ pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) ->
             let now = (task.status.state, task.desired);
             let node_name = task.node_id.as_ref().map(&name).unwrap_or_else(|| "nowhere".into());
             let err = if task.status.err.is_empty() { String::new() } else { format!(" ({})", task.status.err) };
+            let left = task.data().left_behind.iter().map(|l| format!(", left {} on {}", l.source, name(&l.node)));
+            let left = left.collect::<Vec<_>>().concat();
             (old != Some(now))
-                .then(|| format!("task {} on {node_name}: {}, desired {}{err}", task.name(), now.0, now.1))
+                .then(|| format!("task {} on {node_name}: {}, desired {}{err}{left}", task.name(), now.0, now.1))
         }
         (Some(Object::Task(task)), None) => Some(format!("task {} is gone", task.name())),
         (before, Some(Object::Node(node))) => {
@@ -153,11 +159,13 @@ pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) ->
                 .then(|| format!("node {} is {:?} ({:?}) {}", name(&node.id), now.0, now.1, node.status.message))
         }
         (_, Some(Object::Service(service))) => Some(format!(
-            "service {} has {} replicas of {}, write ID {}",
+            "service {} has {} replicas of {}, write ID {}{}{}",
             service.spec.name,
             service.spec.replicas().map_or(service.spec.mode.as_str().to_owned(), |n| n.to_string()),
             service.spec.task.image_reference(),
-            service.spec.labels.get("mark").map_or("", String::as_str)
+            service.spec.labels.get("mark").map_or("", String::as_str),
+            if service.progress.data.is_compose { ", Compose" } else { "" },
+            service.spec.labels.get(model::OnNodeLoss::LABEL).map(|value| format!(", {value}")).unwrap_or_default()
         )),
         // Keys and tokens must not appear in the trace, so print only IDs and counts.
         (_, Some(Object::Cluster(cluster))) => Some(format!(

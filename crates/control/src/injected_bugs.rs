@@ -15,6 +15,8 @@ pub struct InjectedBugs {
     pub reuse_addresses: BugSwitch,
     /// The scheduler ignores which node holds the volume of a task.
     pub abandon_volumes: BugSwitch,
+    /// A task that is assigned away from its slot's data gets no record of that.
+    pub leave_data_silently: BugSwitch,
     /// A volume move commits without the final copy pass.
     pub skip_final_pass: BugSwitch,
     /// The autoscaler increments the spec version when it scales a service, as if the service had been updated.

@@ -140,7 +140,7 @@ fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>
             [] if slot.run.is_some_and(|run| service.progress.job.is_some_and(|j| run < j.iteration)) => {}
             // A job's task may have completed although it was told to stop.
             [] if slot.run.is_some() && tasks.iter().any(|t| t.status.state == TaskState::Complete) => {}
-            [] if may_end(tasks) || !is_fillable(snapshot, service, slot) => {}
+            [] if may_end(service, tasks) || !is_fillable(snapshot, service, slot) => {}
             [] => report("the slot has no task that should run".into(), false),
             [task] if slot.run.is_some() => {
                 if task.status.state != TaskState::Complete {
@@ -257,13 +257,14 @@ fn runs_somewhere(snapshot: &Snapshot, task: &Task) -> bool {
 }
 
 /// Returns true if at least one of the slot's tasks has a restart policy that may leave the slot without a new task.
-fn may_end(tasks: &[&Arc<Task>]) -> bool {
+fn may_end(service: &Service, tasks: &[&Arc<Task>]) -> bool {
     tasks.iter().any(|t| {
         let policy = t.spec.restart_policy();
         let done = t.status.state == TaskState::Complete;
         match policy.condition() {
             RestartCondition::None => true,
             RestartCondition::OnFailure => done || policy.max_attempts.unwrap_or(0) > 0,
+            RestartCondition::Any if service.progress.data.is_compose && service.spec.task.restart.is_none() => done,
             RestartCondition::Any => policy.max_attempts.unwrap_or(0) > 0,
         }
     })
@@ -310,6 +311,8 @@ fn history_bound(snapshot: &Snapshot, service: &Service, tasks: &[&Arc<Task>], l
     // The last tasks that have a slot's anonymous volumes are kept in addition.
     let has_volumes = tasks.iter().any(|task| !task.anonymous_volumes().is_empty());
     let keep = keep.saturating_add(if has_volumes { 3 } else { 0 });
+    // So is the last one that ran with a bind mount.
+    let keep = keep.saturating_add(u64::from(tasks.iter().any(|task| task.spec.data_binds().next().is_some())));
     // A slot's canaries and its stable tasks have separate histories.
     service.progress.canary.as_ref().map_or(keep, |canary| {
         let attempts = canary.stable.task.restart_policy().max_attempts.unwrap_or(0);

@@ -74,7 +74,7 @@ fn could_stay(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
     [before, after].iter().all(|state| state.service(&task.service_id).is_some_and(|service| is_plain(service)))
         && before.supports(Feature::KeptTasks)
         && task.job_iteration.is_none()
-        && !task.spec.has_local_volumes()
+        && !task.has_local_volumes()
         && task.spec.placement.as_ref().is_none_or(|placement| placement.max_replicas == 0)
         && task.attachments.iter().all(|attachment| before.network(&attachment.network).is_some())
         && node_of(before, task).is_some_and(suits)

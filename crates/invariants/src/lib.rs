@@ -1,7 +1,7 @@
 //! The system's invariants, as pure checks on snapshots and commits.
 //!
 //! **Owns** the invariants that are visible in the replicated state. Each has an ID, which the documentation also uses.
-//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39 and S45–S50. The liveness invariants are
+//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39 and S45–S52. The liveness invariants are
 //! L4, L5 and L9 ([`check_converged`]), and L12 ([`check_network_view`]). The simulation runs the checks at every step.
 //! The chaos tests run them at the end of a test.
 //!
@@ -17,6 +17,7 @@ mod convergence;
 mod failover;
 mod history;
 mod identity;
+mod local_data;
 mod network_view;
 mod placement;
 mod secrets;
@@ -31,6 +32,7 @@ pub use addresses::AddressReuseChecker;
 pub use convergence::{Divergence, check_converged, check_history};
 pub use history::{HistoryChecker, check_acknowledged, check_cas};
 pub use identity::{AccessClass, ObservedCall, check_call, check_claims};
+pub use local_data::LocalDataChecker;
 pub use network_view::{NetworkView, check_network_view, is_on_every_node};
 pub use placement::{check_drained, check_node_suitability};
 pub use secrets::check_pruned;

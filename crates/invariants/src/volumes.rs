@@ -1,15 +1,16 @@
 //! Checks invariant S37: a task stays on the node that holds its local volume. If that node is lost, the task waits,
 //! unless its service has the `start-empty` policy. A move or a restore transfers the volume to another node. The copy
-//! on the old node is then stale and must not be used.
+//! on the old node is then stale and must not be used. A task that starts empty has a record of the volume (S51).
 //!
 //! The checker derives each volume's location from where tasks ran, not from the swarm's volume records. It therefore
 //! also detects a misplacement caused by a missing or wrong record.
 
 use crate::Violation;
+use crate::local_data::{is_recorded, left_silently};
 use crate::volume_operations::succeeded;
 use model::{
-    Feature, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, Timestamp, VolumeName,
-    VolumeOperation,
+    DataSource, Feature, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, Timestamp,
+    VolumeName, VolumeOperation,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
@@ -42,7 +43,7 @@ impl VolumeChecker {
     /// where its service last used the volume, even if the service has since been removed and created again. Another
     /// node is allowed only with the `start-empty` policy, and only if the original node is lost. A service that mounts
     /// an existing volume for the first time is placed on a node that already has it.
-    // Promise: S37
+    // Promise: S37, S51
     pub fn observe(&mut self, before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut violations = Vec::new();
         commit.deltas.iter().filter_map(succeeded).for_each(|operation| self.on_succeeded(after, operation));
@@ -50,7 +51,7 @@ impl VolumeChecker {
             let old = if let Some(Object::Task(old)) = &delta.before { Some(old) } else { None };
             match &delta.after {
                 Some(Object::Service(service)) => self.forget_shared(service),
-                Some(Object::Task(task)) if task.spec.has_local_volumes() => {
+                Some(Object::Task(task)) if task.has_local_volumes() => {
                     if old.is_none_or(|old| old.node_id.is_none()) {
                         violations.extend(self.on_placed(before, task));
                     }
@@ -104,6 +105,7 @@ impl VolumeChecker {
         // start without the data of at least one volume. A `start-empty` task is therefore checked only if it has a
         // single volume.
         let has_one_volume = task.local_mounts().count() == 1;
+        let needs_record = matches!(service.spec.mode, Mode::Replicated { .. }) && before.supports(Feature::DataAlerts);
         let mut violations = Vec::new();
         for mount in task.local_mounts() {
             let history = self.volumes.entry(mount.name.clone()).or_default();
@@ -123,6 +125,12 @@ impl VolumeChecker {
             let location = history.locations.get(&task.service_name).or_else(shared);
             let location =
                 location.filter(|location| location.node != *node && !location.has_rejoined_as(before, node));
+            if let Some(location) = location.filter(|_| needs_record && !waits) {
+                let source = DataSource::Volume(mount.name.clone());
+                if !is_recorded(task, &location.node, &source) {
+                    violations.push(left_silently(task, &location.node, &source));
+                }
+            }
             if let Some(location) =
                 location.filter(|location| waits || has_one_volume && !location.is_lost_to(before, task))
             {

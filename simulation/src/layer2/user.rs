@@ -13,9 +13,9 @@ use control::change::service::{self, ServiceUpdate};
 use control::change::{Rejection, network, stop};
 use model::{
     Availability, Concurrency, ContainerSpec, CronSpec, DependencyCondition, EndpointSpec, FailureAction, Mode, Mount,
-    Network, NetworkId, NetworkRequest, NetworkSpec, NetworkTarget, Node, OnNodeLoss, Placement, Preference,
-    ResourceRequirements, Resources, RestartPolicy, Service, ServiceName, ServiceSpec, StartOrder, SubnetSpec,
-    TaskSpec, Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, testing,
+    MountKind, Network, NetworkId, NetworkRequest, NetworkSpec, NetworkTarget, Node, OnNodeLoss, Placement, Preference,
+    ResourceRequirements, Resources, RestartPolicy, STACK_LABEL, Service, ServiceName, ServiceSpec, StartOrder,
+    SubnetSpec, TaskSpec, Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, testing,
 };
 use seams::RandExt as _;
 use std::collections::BTreeMap;
@@ -49,6 +49,10 @@ const DEPENDENCIES: [(&str, &str, DependencyCondition); 4] = [
 const PORTS: [u16; 3] = [0, 8080, 8081];
 /// The sets of local volumes that a service may mount. Different services may mount the same volume.
 const VOLUMES: [&[&str]; 5] = [&["data"], &["data"], &["logs"], &["data", "logs"], &["data-{{.Task.Slot}}"]];
+/// The host directories that services write to, and may share.
+const DIRECTORIES: [&str; 2] = ["/srv/files", "/srv/uploads"];
+/// The stack of the services that have Compose's behavior.
+const COMPOSE_STACK: &str = "shop";
 
 /// A simulated user.
 pub(super) struct User {
@@ -150,14 +154,22 @@ impl User {
 
     async fn create(&self, world: &Arc<World>, name: &'static str) {
         let (write_id, called) = (world.next_write_id(), world.elapsed());
-        let (mut spec, connectivity) = (self.spec(name, write_id), self.connectivity());
+        let (mut spec, connectivity) = (self.spec(name, write_id, world.scenario.is_upgraded), self.connectivity());
+        let is_compose = world.scenario.is_upgraded && self.rand.chance(500);
+        spec.labels.extend(is_compose.then(|| (STACK_LABEL.to_owned(), COMPOSE_STACK.to_owned())));
         let id: model::ServiceId = self.rand.id25().parse().expect("id25 returns a valid ID");
         let created = self
             .on_random_manager(world, |process| async move {
                 let state = process.client.current().await.ok()?;
                 connectivity.apply_to(&state, &mut spec);
                 match service::create(&state, id, spec, process.wall()) {
-                    Ok(tx) => proposal_outcome(process.client.propose(tx).await),
+                    Ok(mut tx) => {
+                        for change in &mut tx.changes {
+                            let Change::Put(Object::Service(service)) = change else { continue };
+                            Arc::make_mut(service).progress.data.is_compose = is_compose;
+                        }
+                        proposal_outcome(process.client.propose(tx).await)
+                    }
                     Err(rejection) => rejection_outcome(&rejection),
                 }
             })
@@ -361,10 +373,15 @@ impl User {
         }
     }
 
-    fn mounts(&self) -> Vec<Mount> {
+    /// Picks random mounts. Only upgraded workers can pass anonymous volumes on.
+    fn mounts(&self, is_upgraded: bool) -> Vec<Mount> {
         let names = self.rand.pick(&VOLUMES).filter(|_| self.rand.chance(700)).copied().unwrap_or_default();
         let mount = |name: &&str| Mount { source: (*name).into(), target: format!("/{name}"), ..Mount::default() };
-        names.iter().map(mount).collect()
+        let directory = self.rand.pick(&DIRECTORIES).filter(|_| self.rand.chance(400));
+        let bind = directory.map(|path| Mount { kind: MountKind::Bind, target: "/files".into(), ..mount(path) });
+        let anonymous =
+            (is_upgraded && self.rand.chance(400)).then(|| Mount { target: "/index".into(), ..Mount::default() });
+        names.iter().map(mount).chain(bind).chain(anonymous).collect()
     }
 
     fn placement(&self) -> Option<Placement> {
@@ -380,7 +397,8 @@ impl User {
         (placement != Placement::default()).then_some(placement)
     }
 
-    fn spec(&self, name: &str, write_id: WriteId) -> ServiceSpec {
+    fn spec(&self, name: &str, write_id: WriteId, is_upgraded: bool) -> ServiceSpec {
+        let mounts = self.mounts(is_upgraded);
         let restart = RestartPolicy {
             delay: Some(self.rand.millis(0, 1500)),
             max_attempts: self.rand.chance(200).then(|| self.rand.between(1, 3)),
@@ -400,7 +418,7 @@ impl User {
         };
         let reserved = Resources { nano_cpus: 500_000_000, memory_bytes: 64 << 20 };
         let task = TaskSpec {
-            runtime: ContainerSpec { image: "app:0".into(), mounts: self.mounts(), ..ContainerSpec::default() }.into(),
+            runtime: ContainerSpec { image: "app:0".into(), mounts, ..ContainerSpec::default() }.into(),
             resources: self.rand.chance(300).then_some(ResourceRequirements {
                 limits: None,
                 reservations: Some(reserved),
@@ -497,6 +515,8 @@ fn proposal_outcome(response: Result<u64, ProposeError>) -> Option<Outcome> {
         Ok(_) => Some(Outcome::Done),
         // One of the service's networks was removed concurrently.
         Err(ProposeError::Conflict(Conflict::Missing(ObjectId::Network(_)))) => None,
+        // A service of a stack also depends on the cluster object, which lists the stack copies.
+        Err(ProposeError::Conflict(Conflict::Changed { id: ObjectId::Cluster(_), .. })) => None,
         Err(ProposeError::Conflict(Conflict::Missing(_))) => Some(Outcome::Absent),
         Err(ProposeError::Conflict(_)) => Some(Outcome::Refused),
         Err(

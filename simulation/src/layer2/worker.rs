@@ -9,7 +9,7 @@ use super::world::World;
 use crate::layer3::Bug;
 use crate::rng::SeededRand;
 use agent::Position;
-use model::{NodeId, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp};
+use model::{ContainerStatus, NodeId, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -231,6 +231,15 @@ impl Worker {
     }
 }
 
+/// Returns the status of the task's container, if it has an anonymous volume. The volume is inherited or new.
+fn container_status(task: &Task, rand: &SeededRand) -> Option<ContainerStatus> {
+    let path = &task.spec.container()?.mounts.iter().find(|mount| mount.source.is_empty())?.target;
+    let new = || format!("{:064x}", rand.between(0, 1 << 60)).parse().expect("valid volume name");
+    let name = task.inherited_volumes.get(path).cloned().unwrap_or_else(new);
+    let (anonymous_volumes, anonymous_names) = (vec![path.clone()], [(path.clone(), name)].into());
+    Some(ContainerStatus { anonymous_volumes, anonymous_names, ..ContainerStatus::default() })
+}
+
 // === impl LocalTask ===
 
 impl LocalTask {
@@ -285,6 +294,9 @@ impl LocalTask {
         assert!(next > Assigned);
         self.status.state = next;
         self.status.at = at;
+        if next == Starting {
+            self.status.container = container_status(task, rand);
+        }
         if next == Running {
             self.status.running_at = Some(at);
         }

@@ -9,6 +9,12 @@ use store::{Commit, Object, Snapshot};
 pub(super) fn events(commit: &Commit, state: &Snapshot) -> Vec<WorkloadEvent> {
     let mut events = Vec::new();
     for delta in &commit.deltas {
+        if let Some(Object::Task(task)) = &delta.after
+            && !task.data().left_behind.is_empty()
+        {
+            let was_assigned = matches!(&delta.before, Some(Object::Task(old)) if old.node_id.is_some());
+            events.extend((!was_assigned).then_some(WorkloadEvent::DataLeftBehind));
+        }
         match (&delta.before, &delta.after) {
             (Some(Object::Service(before)), Some(Object::Service(after))) => {
                 events.extend(service_events(before, after));

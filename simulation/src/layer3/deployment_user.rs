@@ -25,7 +25,13 @@ use tokio::time::{sleep, timeout};
 
 pub(super) const STACK: &str = "store";
 /// The services and the config of every release.
-pub(super) const OBJECTS: [&str; 5] = ["store_web", "store_worker", "store_db", "store_migrate", "store_settings"];
+pub(super) const OBJECTS: [&str; 6] = ["store_web", "store_worker", DATABASE, FILES, "store_migrate", "store_settings"];
+/// The service that mounts [`VOLUME`].
+pub(super) const DATABASE: &str = "store_db";
+pub(super) const VOLUME: &str = "store_data";
+/// The service that has an anonymous volume at [`ANONYMOUS_PATH`].
+pub(super) const FILES: &str = "store_files";
+pub(super) const ANONYMOUS_PATH: &str = "/index";
 /// Precedes the number of the release, in each service's environment and in the config.
 pub(super) const RELEASE_PREFIX: &str = "RELEASE=";
 pub(super) const CRASHING_IMAGE: &str = "exit:1";
@@ -218,7 +224,11 @@ services:
   db:
     image: db:{db_tag}
     environment: [{RELEASE_PREFIX}{number}]
-    volumes: ['data:/data']
+    volumes: ['data:/data', '/srv/exports:/exports']
+  files:
+    image: files:1
+    environment: [{RELEASE_PREFIX}{number}]
+    volumes: ['{ANONYMOUS_PATH}', '/srv/exports:/exports']
   migrate:
     image: exit:0
     environment: [{RELEASE_PREFIX}{number}]

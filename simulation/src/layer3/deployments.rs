@@ -7,6 +7,7 @@ use super::deployment_user::{DeploymentUser, SharedState};
 use super::faults::{FaultInjector, FaultKind};
 use super::host::SimHost;
 use super::run::{Failure, Summary, begin_simulation, count_step};
+use super::stack_data::StackDataChecker;
 use super::user::{Phase, bootstrap};
 use super::workload_coverage::WorkloadEvent;
 use crate::rng::SeededRand;
@@ -22,6 +23,7 @@ use turmoil::Sim;
 const MANAGERS: usize = 3;
 const USERS: usize = 2;
 const TICK: Duration = Duration::from_millis(5);
+const DATA_CHECK_INTERVAL_MS: u128 = 250;
 const FAULT_DURATION: Duration = Duration::from_secs(120);
 /// Runs with an odd seed also have these faults on any node, for [`RANDOM_FAULT_DURATION`].
 const RANDOM_FAULTS: [FaultKind; 5] =
@@ -36,6 +38,7 @@ struct DeploymentRun {
     shared: Arc<Mutex<SharedState>>,
     injector: FaultInjector,
     checker: Checker,
+    data: StackDataChecker,
     has_random_faults: bool,
     /// The number of commit requests and the state of the deployment in the previous step.
     progress: (u64, Option<RolloutState>),
@@ -92,6 +95,7 @@ impl DeploymentRun {
             rand: SeededRand::new(seed, "leader kills"),
             shared,
             injector: FaultInjector::new(seed, hosts.clone(), MANAGERS, &RANDOM_FAULTS),
+            data: StackDataChecker::new(hosts.clone(), seed as usize % MANAGERS),
             checker: Checker::new(hosts),
             has_random_faults: !seed.is_multiple_of(2),
             progress: (0, None),
@@ -167,7 +171,10 @@ impl DeploymentRun {
         count_step();
         let users_are_done = sim.step().map_err(|error| Failure::Simulator(error.to_string()))?;
         let faults = ActiveFaults { down: self.injector.down(), big_cut: None, reach: self.injector.reach(), now };
-        let violations = self.checker.check_step(&faults);
+        let mut violations = self.checker.check_step(&faults);
+        if now.as_millis().is_multiple_of(DATA_CHECK_INTERVAL_MS) {
+            violations.extend(self.data.step(&mut self.shared.lock().coverage));
+        }
         if violations.is_empty() { Ok(users_are_done) } else { Err(Failure::Safety { violations, at: now }) }
     }
 }

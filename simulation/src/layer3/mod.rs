@@ -3,6 +3,7 @@
 //! container engines and users are simulated. Each run needs its own process.
 
 mod agent_state;
+mod bugs;
 mod checker;
 mod clock;
 mod commit_events;
@@ -17,6 +18,7 @@ mod encryption;
 mod expiry;
 mod fault_reach;
 mod faults;
+mod foreign_volume;
 mod host;
 mod host_network;
 mod http;
@@ -31,11 +33,13 @@ mod release_user;
 mod run;
 mod secret_user;
 mod stack_copies;
+mod stack_data;
 mod user;
 mod volume_checker;
 mod volume_user;
 mod workload_coverage;
 
+pub use bugs::Bug;
 pub use clock::{EPOCH, SimClock, set_elapsed};
 pub use deployments::run_deployment_scenario;
 pub use disk::{CrashOutcome, SimDisk, SimLog};
@@ -44,5 +48,5 @@ pub use expiry::run_expiry_scenario;
 pub use faults::{FAULT_KINDS, FaultInjector, FaultKind};
 pub use host::{API_PORT, DaemonSignal, SimHost};
 pub use net::{SimNet, UdpFaults, Uplink};
-pub use run::{Bug, Failure, RunOptions, Summary, run, steps};
+pub use run::{Failure, RunOptions, Summary, run, steps};
 pub use workload_coverage::{WorkloadCoverage, WorkloadEvent};

@@ -175,6 +175,13 @@ impl User {
         known.into_iter().filter(|_| self.rand.chance(400)).map(|name| json!({ "Target": name })).collect()
     }
 
+    /// Picks a host directory of the service's own, an anonymous volume, both or neither.
+    fn mounts(&self, name: &str) -> Value {
+        let bind = json!({ "Type": "bind", "Source": format!("/srv/{name}"), "Target": "/files" });
+        let anonymous = json!({ "Type": "volume", "Target": "/index" });
+        [bind, anonymous].into_iter().filter(|_| self.rand.chance(300)).collect()
+    }
+
     /// Picks a random endpoint spec for a service.
     fn ports(&self) -> Value {
         let published = self.rand.pick(&PORTS).filter(|_| self.rand.chance(400));
@@ -186,12 +193,12 @@ impl User {
     async fn create(&self, name: &str) {
         let write_id = self.next_write_id();
         let image = self.image(name);
-        let mode = self.mode(name);
+        let (mode, mounts) = (self.mode(name), self.mounts(name));
         let mut spec = json!({
             "Name": name,
             "Labels": { "mark": write_id.to_string() },
             "TaskTemplate": {
-                "ContainerSpec": { "Image": image, "StopGracePeriod": 2_000_000_000_u64 },
+                "ContainerSpec": { "Image": image, "StopGracePeriod": 2_000_000_000_u64, "Mounts": mounts },
                 "RestartPolicy": { "Condition": "any", "Delay": 500_000_000_u64 },
             },
             "Mode": mode,

@@ -5,6 +5,7 @@
 //! The checker derives the expected data only from what users can see: these writes and the outcomes of volume
 //! operations. It does not consult the swarm's own record of where each volume is stored.
 
+use super::foreign_volume::{FOREIGN_WRITE, ForeignVolume};
 use super::host::SimHost;
 use super::volume_user::{REPOSITORY, SERVICES, VOLUMES};
 use super::workload_coverage::{WorkloadCoverage, WorkloadEvent};
@@ -20,10 +21,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
-const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
+pub(super) const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// The number of steps between comparisons of the data. The data is also compared whenever an operation has changed.
 const COMPARE_INTERVAL: u64 = 10;
+/// In one of every `FOREIGN_SEEDS` runs, the database takes over a foreign volume. In another, a foreign volume with
+/// the same name appears on another host once the database runs.
+const FOREIGN_SEEDS: u64 = 6;
 
 /// The expected state of the database's volumes.
 #[derive(Default)]
@@ -37,6 +41,9 @@ pub(super) struct VolumeChecker {
     /// The writes that each volume's current copy must have.
     acknowledged: BTreeMap<String, Vec<String>>,
     stale: Vec<StaleCopy>,
+    foreign: Option<ForeignVolume>,
+    /// Whether a foreign volume has yet to appear beside the database's own.
+    awaits_foreign: bool,
     /// The node of every task that has mounted a volume, by task ID.
     tasks: BTreeMap<String, NodeId>,
     /// The tasks that were left on a lost node when their volume was restored on another node. The restore did not wait
@@ -64,8 +71,16 @@ struct StaleCopy {
 // === impl VolumeChecker ===
 
 impl VolumeChecker {
-    pub(super) fn new(hosts: Vec<Arc<SimHost>>, backups: BackupStorage) -> VolumeChecker {
-        VolumeChecker { hosts, backups, ..VolumeChecker::default() }
+    pub(super) fn new(seed: u64, hosts: Vec<Arc<SimHost>>, backups: BackupStorage) -> VolumeChecker {
+        let awaits_foreign = seed % FOREIGN_SEEDS == 5;
+        let mut checker = VolumeChecker { hosts, backups, awaits_foreign, ..VolumeChecker::default() };
+        if seed % FOREIGN_SEEDS == 4 {
+            let host = (seed / FOREIGN_SEEDS) as usize % checker.hosts.len();
+            checker.foreign = Some(ForeignVolume::create(&checker.hosts[host], VOLUMES[0]));
+            checker.current = Some(host);
+            checker.acknowledged.insert(VOLUMES[0].to_owned(), vec![FOREIGN_WRITE.to_owned()]);
+        }
+        checker
     }
 
     pub(super) fn coverage(&self) -> &WorkloadCoverage {
@@ -97,8 +112,16 @@ impl VolumeChecker {
         if has_changed || self.steps.is_multiple_of(COMPARE_INTERVAL) {
             self.check_current_copies(state, &mut found);
             self.check_stale_copies(&mut found);
+            found.extend(self.foreign.as_ref().and_then(ForeignVolume::check));
         }
         self.write(&mut found);
+        if let Some(current) = self.current
+            && std::mem::take(&mut self.awaits_foreign)
+        {
+            // A forced return uses the first other host.
+            let host = (0..self.hosts.len()).rfind(|host| *host != current);
+            self.foreign = host.map(|host| ForeignVolume::create(&self.hosts[host], VOLUMES[0]));
+        }
         found
     }
 
@@ -124,6 +147,12 @@ impl VolumeChecker {
             return false;
         }
         self.trace(operation);
+        let has_foreign = |node: &NodeId| {
+            self.foreign.as_ref().is_some_and(|volume| volume.host.name == self.hosts[self.host_of[node]].name)
+        };
+        let [from, to] = [&operation.source, &operation.target].map(|node| node.as_ref().is_some_and(has_foreign));
+        self.coverage.count(WorkloadEvent::MoveFromForeignVolume, before.is_none() && is_move && from);
+        self.coverage.count(WorkloadEvent::MoveToForeignVolume, before.is_none() && is_move && to);
         if let (None, OperationKind::Remove { copies, .. }) = (&before, &operation.kind) {
             for (node, name) in copies {
                 self.stale.retain(|copy| copy.host != self.host_of[node] || copy.name != name.as_str());

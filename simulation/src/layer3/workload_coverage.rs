@@ -32,6 +32,14 @@ pub enum WorkloadEvent {
     WriteOnLostNode,
     /// Stale copies were deleted.
     Removal,
+    /// A move began from the node that has a foreign volume.
+    MoveFromForeignVolume,
+    /// A move began to the node that has a foreign volume of the same name.
+    MoveToForeignVolume,
+    /// A task was assigned away from its slot's data.
+    DataLeftBehind,
+    /// A container of a Compose service found its predecessor's data in an anonymous volume.
+    AnonymousVolumeKept,
     /// An image push was acknowledged, and the managers' disks were checked for copies of the image.
     ImagePush,
     /// The autoscaler added tasks.
@@ -108,6 +116,9 @@ const REQUIRED: &[(WorkloadEvent, u64)] = &[
     (WorkloadEvent::RestoreInPlace, 50),
     (WorkloadEvent::RestoreElsewhere, 50),
     (WorkloadEvent::Removal, 50),
+    (WorkloadEvent::MoveFromForeignVolume, 50),
+    (WorkloadEvent::MoveToForeignVolume, 100),
+    (WorkloadEvent::DataLeftBehind, 50),
     (WorkloadEvent::Return, RETURN_SEEDS),
     (WorkloadEvent::UnforcedReturn, 200),
     (WorkloadEvent::WriteOnLostNode, 200),
@@ -133,6 +144,7 @@ const REQUIRED_OF_DEPLOYMENTS: &[(WorkloadEvent, u64)] = &[
     (WorkloadEvent::DeploymentSucceeded, 4),
     (WorkloadEvent::DeploymentRolledBack, 4),
     (WorkloadEvent::DeploymentSuperseded, 4),
+    (WorkloadEvent::AnonymousVolumeKept, 4),
     (WorkloadEvent::KeptByRollback, 12),
     (WorkloadEvent::RequestedStackRollback, 12),
     (WorkloadEvent::OutdatedCommit, 4),

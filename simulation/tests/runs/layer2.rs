@@ -33,6 +33,12 @@ fn drop_checks_bug_is_caught() {
 }
 
 #[test]
+fn leave_data_silently_bug_is_caught() {
+    let options = RunOptions { print: false, bug: Some(Bug::LeaveDataSilently) };
+    assert!((0..50).any(|seed| run(seed, options).is_err_and(|f| f.to_string().contains("S51"))));
+}
+
+#[test]
 fn plans_travel_bug_is_caught() {
     let caught = |seed| {
         run(seed, RunOptions { print: false, bug: Some(Bug::PlansTravel) })

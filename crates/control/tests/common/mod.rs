@@ -21,6 +21,7 @@ pub struct World {
     witness: invariants::HistoryChecker,
     turns: invariants::AddressReuseChecker,
     volumes: invariants::VolumeChecker,
+    local_data: invariants::LocalDataChecker,
     /// The nodes whose host is off or partitioned. Their agents do nothing, even if the store lists the node as ready.
     pub offline: BTreeSet<NodeId>,
     /// The keys that the control loops have not processed yet.
@@ -52,6 +53,7 @@ impl World {
             witness: invariants::HistoryChecker::new(),
             turns: invariants::AddressReuseChecker::default(),
             volumes: invariants::VolumeChecker::default(),
+            local_data: invariants::LocalDataChecker::default(),
             offline: BTreeSet::new(),
             touched: BTreeSet::new(),
             timers: BTreeMap::new(),
@@ -93,6 +95,7 @@ impl World {
             violations.extend(invariants::check_commit(&before, &commit, &after));
             violations.extend(self.turns.observe(&commit, &after));
             violations.extend(self.volumes.observe(&before, &commit, &after));
+            violations.extend(self.local_data.observe(&before, &commit, &after));
             self.touched.extend(commit.deltas.iter().flat_map(affected));
         }
         violations.extend(invariants::check_state(&after));
