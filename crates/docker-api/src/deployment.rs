@@ -19,6 +19,10 @@ bodies! {
         "Client" client: AccessGrant;
         /// Whether the stack is a copy.
         "IsCopy" is_copy: bool;
+        /// Whether all nodes can deliver a project's files into volumes.
+        "DeliversFiles" delivers_files: bool;
+        /// Whether a node's engine is too old to mount a part of a volume.
+        "LacksSubpaths" lacks_subpaths: bool;
         /// The stack's services.
         "Services" services: Vec<Service>;
         /// All swarm networks that the client sees.
@@ -55,6 +59,22 @@ bodies! {
         "Timeout" timeout: GoDuration;
         /// All services of the version, by name.
         "Services" services: BTreeMap<String, ExplicitOptions>;
+        /// The rules for starting the services that have any, by name. They need the safe defaults.
+        "StartRules" start_rules: BTreeMap<String, StartRules>, "omit";
+        /// For each volume that stands for a relative mount, the directories in which a node may have its data.
+        "Directories" directories: BTreeMap<String, Vec<String>>, "omit";
+    }
+
+    /// The rules of a Compose file for starting a service that its spec cannot express.
+    pub struct StartRules {
+        /// The dependencies with the condition `service_started`.
+        "Started" started: Vec<String>, "omit";
+        /// The dependencies with `required: false`.
+        "Optional" optional: Vec<String>, "omit";
+        /// The dependencies with `restart: true`.
+        "RestartsWith" restarts_with: Vec<String>, "omit";
+        /// Whether the service is a job only because another one waits for its completion.
+        "ImpliedJob" is_implied_job: bool, "omit";
     }
 
     /// The update options that a service's Compose file sets, and that no default may override.

@@ -78,7 +78,7 @@ pub use container::{
 };
 pub use deployment::{
     CommitResponse, DeploymentFailure, DeploymentProgress, DeploymentRequest, ExplicitOptions, KeptObject,
-    ServiceRolloutProgress, StackState,
+    ServiceRolloutProgress, StackState, StartRules,
 };
 pub use doctor::{DoctorFinding, DoctorHost, DoctorReport, FirewallChange, FirewallRule};
 pub use drill::{DrillSummary, PassedDrill};
@@ -92,7 +92,7 @@ pub use extensions::{
 pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};
 pub use host_ip::{HOST_IP_LABEL, InvalidHostIp, host_prefix, parse_host_ip};
-pub use host_paths::{HostPaths, HostPathsRequest};
+pub use host_paths::{HostPath, HostPaths, HostPathsRequest, ProjectContainer};
 pub use image::is_reference;
 pub use image_lookup::{ImageLookup, ImageLookupRequest, ResolvedImage, is_earlier_build, is_registry_denial};
 pub use import::{ImportRequest, ImportedService, ImportedTask};
@@ -106,7 +106,8 @@ pub use network::{
     SubnetStatus, SwarmIpamConfig, SwarmNetwork, SwarmNetworkSpec,
 };
 pub use node::{
-    EngineDescription, ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, Platform, PluginDescription,
+    EngineDescription, ManagerStatus, Node, NodeDescription, NodeRemoval, NodeSpec, NodeStatus, Platform,
+    PluginDescription,
 };
 pub use pushed_image::{DigestList, ImageCommitRequest, PushedImage};
 pub use route::{
@@ -145,9 +146,9 @@ pub use unsupported::{
 };
 pub use validation::{StackChanges, ValidateResponse, ValidationError};
 pub use volume::{
-    BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, StackVolume, StackVolumeList, SwarmVolume,
-    UnsearchedNode, VolumeBackup, VolumeCopy, VolumeMovePlan, VolumeMoveRequest, VolumeNode, VolumeOperation,
-    VolumeRestoreRequest, VolumeRevertRequest,
+    AnonymousMount, BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, StackVolume, StackVolumeList,
+    SwarmVolume, UnsearchedNode, VolumeBackup, VolumeCopy, VolumeMovePlan, VolumeMoveRequest, VolumeNode,
+    VolumeOperation, VolumeRestoreRequest, VolumeRevertRequest,
 };
 pub use watch::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 pub use wire::{ObjectVersion, TlsInfo};

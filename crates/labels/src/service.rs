@@ -132,6 +132,13 @@ declare! {
             description: "the behavior when the [node of a volume is lost](volumes.md#node-loss)",
             default: "The swarm's [`volume-on-node-loss` policy](#policy)",
         }
+        VOLUME_SHARED = "swarmlite.volume.shared" {
+            objects: &[Service], value: Choice(&["true", "false"]), flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Shown,
+            description: "whether [containers outside the swarm](volumes.md#existing-data) may write to the service's \
+                          data while it runs",
+            default: "`false`",
+        }
         VOLUME_RESTORE_AFTER = "swarmlite.volume.restore-after" {
             objects: &[Service], value: Duration, flag: Flag::None,
             set_by: Writer, in_copy: RemovedWithBackups, in_bundle: Shown,

@@ -101,6 +101,11 @@ features! {
     ServiceStops: 5, Managers, "stopping services";
     StackVolumes: 5, TaskNode, "finding the volumes of a stack by their label";
     // Release 0.5.0.
+    DataSearch: 6, ManagersAndTaskNode, "searching for existing data";
+    ForeignUse: 6, Managers, "tracking Compose projects and their ports";
+    KeptVolumes: 6, ManagersAndTaskNode, "keeping anonymous volumes like named ones";
+    DataAlerts: 6, Managers, "alerts about data that a task left behind";
+    ProjectFiles: 6, Nodes, "delivering a project's files into volumes";
     Rollouts: 6, Managers, "judging deployments";
     StateChecks: 6, Managers, "alerts about restored, cloned and damaged disks";
 }

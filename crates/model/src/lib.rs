@@ -29,6 +29,7 @@ mod cluster;
 mod constraint;
 mod container;
 mod cron;
+mod data_search;
 mod depends_on;
 mod disk;
 mod disk_history;
@@ -38,6 +39,7 @@ mod drill;
 mod encryption;
 mod expand;
 mod feature;
+mod foreign_use;
 mod generic;
 mod host;
 mod host_facts;
@@ -60,6 +62,7 @@ mod policy;
 mod port_check;
 mod ports;
 mod probe;
+mod project_files;
 mod proxy_probe;
 mod raft_settings;
 mod reference;
@@ -106,7 +109,8 @@ pub use container::{
     RegistryAuth, SeLinux, Seccomp, Ulimit,
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
-pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision};
+pub use data_search::{ComposeMember, DataFindings, DataQuery, ForeignContainer, ForeignMount, FoundData};
+pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision, StartRules};
 pub use disk::{DiskPolicy, ImageCleanup};
 pub use disk_history::{DiskIncident, IdentityClaim, NewerState, TaskSummary};
 pub use dns::{NameKind, NameScope, NameTable, Resolution, resolve_name};
@@ -115,6 +119,7 @@ pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDril
 pub use encryption::{EncryptionStage, is_internet_address, is_private_address};
 pub use expand::ExpandError;
 pub use feature::{Feature, FeatureScope, UpgradeRequired};
+pub use foreign_use::{ForeignPort, ForeignUse};
 pub use generic::InvalidGenericResource;
 pub use host::{Host, HostError};
 pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};
@@ -126,7 +131,9 @@ pub use image::{
 };
 pub use image_lookup::{ImageAccess, ImageQuery, RegistryAnswer};
 pub use listeners::{Listeners, most_common_route_port};
-pub use local_data::{AnonymousVolumes, Parked};
+pub use local_data::{
+    AnonymousMount, AnonymousVolumes, CopyOrigin, DataSource, LeftData, Parked, PathLocation, ServiceData, TaskData,
+};
 pub use logs::{LastLines, SavedLog, SavedLogsQuery};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};
@@ -149,6 +156,7 @@ pub use policy::{
 };
 pub use port_check::{PortCheck, PortFault};
 pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest};
+pub use project_files::{FileVersions, PROJECT_FILES_NAME};
 pub use proxy_probe::{AddressHistory, FaultEffect, ProxyFault, ProxyProbe, ProxyProbeReport};
 pub use raft_settings::{InvalidRaftSettings, RaftSettings, RaftTicks};
 pub use reference::{

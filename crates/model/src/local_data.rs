@@ -1,8 +1,9 @@
 //! The data that a task keeps on its node outside named volumes: in anonymous volumes and in bind mounts.
 
-use crate::{Mount, MountKind, Task, TaskSpec, VolumeName};
+use crate::{Mount, MountKind, NodeId, Service, ServiceName, Task, TaskSpec, VolumeName};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::path::Path;
 
 /// Host paths that hold the system's own files, not the data of a service.
@@ -28,6 +29,125 @@ pub enum Parked {
     Asleep,
 }
 
+/// The facts about a service's data that neither its spec nor the records of volumes have.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceData {
+    /// Whether `swarmlite deploy` has deployed the service. It then has Compose's behavior until it is removed,
+    /// whichever client updates it.
+    pub is_compose: bool,
+    /// The anonymous volumes that are recorded, pinned, moved and backed up like named ones.
+    pub kept_volumes: AnonymousVolumes,
+    /// The sources of the bind mounts for which the nodes were searched, and the volumes that a user has prepared on
+    /// only some nodes.
+    pub paths: BTreeMap<String, PathLocation>,
+    /// The node on which Docker Compose ran the project.
+    pub project_node: Option<NodeId>,
+    /// Whether no foreign container wrote to the data when the service first used it.
+    pub is_exclusive: bool,
+}
+
+/// The nodes that had the source of a bind mount when they were searched.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PathLocation {
+    /// The nodes that had files there, unless the service only reads them and no node lacked the path. For a single
+    /// replica of a Compose service that writes there, the node on which it last started.
+    pub with_data: BTreeSet<NodeId>,
+    /// The nodes that lacked the path, if others had it.
+    pub lacking: BTreeSet<NodeId>,
+    /// Whether the nodes that had the path all saw the same files.
+    pub is_shared: bool,
+}
+
+/// The facts about a task's data that its spec does not have.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskData {
+    /// [`ServiceData::is_compose`] at the time of the assignment.
+    pub is_compose: bool,
+    /// Whether the node creates the sources of bind mounts that it lacks. They were never known to have data there.
+    pub creates_paths: bool,
+    /// Whether the task waits while a container of Docker Compose writes to its data.
+    pub is_exclusive: bool,
+    /// The task's part of [`ServiceData::kept_volumes`]. The node never deletes these with a container.
+    pub kept_volumes: AnonymousVolumes,
+    /// The named volumes whose data is in a directory of the task's node ([`CopyOrigin::Directory`]).
+    pub directories: BTreeMap<VolumeName, String>,
+    /// The slot's data on other nodes, without which the task starts.
+    pub left_behind: Vec<LeftData>,
+}
+
+/// A place in which a task keeps data.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DataSource {
+    /// A volume with a name or a record.
+    Volume(VolumeName),
+    /// The anonymous volume at this path in the container.
+    Anonymous(String),
+    /// The source of a bind mount.
+    Bind(String),
+}
+
+/// Data that stayed on one node when its slot continued on another.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LeftData {
+    /// The node that has the data, which may have been removed since.
+    pub node: NodeId,
+    /// The node's host name, kept for messages.
+    pub hostname: String,
+    /// The data.
+    pub source: DataSource,
+}
+
+/// The creator of the data in a copy of a volume. The swarm never replaces or deletes foreign data on its own.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum CopyOrigin {
+    /// The swarm.
+    #[default]
+    Swarm,
+    /// The engine had the volume before a service used it.
+    Volume,
+    /// The node had this directory, such as `./data` of a Compose project. The engine's volume binds it.
+    Directory(String),
+}
+
+/// The mount for which an engine created an anonymous volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnonymousMount {
+    /// The service, which may have been removed.
+    pub service: ServiceName,
+    /// The service's stack, or empty. The volume itself has no label that names it.
+    pub stack: String,
+    /// The path in the container.
+    pub path: String,
+}
+
+impl fmt::Display for DataSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DataSource::Volume(name) => write!(f, "volume {name}"),
+            DataSource::Anonymous(path) => write!(f, "the anonymous volume at {path}"),
+            DataSource::Bind(path) => write!(f, "host path {path}"),
+        }
+    }
+}
+
+// === impl Service ===
+
+impl Service {
+    /// Returns the kept anonymous volumes that a new task of the only replica would mount, each with its path.
+    pub fn kept_volumes(&self) -> impl Iterator<Item = (&String, &VolumeName)> {
+        let all = self.progress.data.kept_volumes.iter();
+        all.filter(|(path, _)| self.spec.mode.has_single_slot() && self.spec.task.allows_anonymous_volume(path))
+    }
+
+    /// Returns true if the service's label allows foreign containers to write to its data.
+    pub fn shares_data(&self) -> bool {
+        self.spec.labels.get(labels::VOLUME_SHARED).is_some_and(|value| value.trim() == "true")
+    }
+}
+
 // === impl VolumeName ===
 
 impl VolumeName {
@@ -51,10 +171,31 @@ impl TaskSpec {
         })
     }
 
+    /// Returns the container's mounts.
+    pub fn mounts(&self) -> &[Mount] {
+        self.container().map_or(&[], |container| &container.mounts)
+    }
+
+    /// Returns the sources of the bind mounts that are the same for all tasks, except the Docker socket.
+    pub fn bind_sources(&self) -> impl Iterator<Item = &str> {
+        let binds = self.mounts().iter().filter(|m| m.kind == MountKind::Bind && !m.is_docker_socket());
+        binds.map(|mount| mount.source.as_str()).filter(|source| !source.contains("{{"))
+    }
+
+    /// Returns the volumes and host paths to which a task can write data. An anonymous volume has an empty name.
+    pub fn written_sources(&self) -> impl Iterator<Item = &str> {
+        let volumes = self.mounts().iter().filter(|m| m.kind == MountKind::Volume && !m.read_only);
+        volumes.map(|mount| mount.source.as_str()).chain(self.data_binds())
+    }
+
     /// Returns true if the spec has a writable volume or a bind mount with data.
     pub fn writes_data(&self) -> bool {
-        let mut mounts = self.container().into_iter().flat_map(|c| &c.mounts);
-        mounts.any(|m| m.kind == MountKind::Volume && !m.read_only) || self.data_binds().next().is_some()
+        self.written_sources().next().is_some()
+    }
+
+    /// Returns true unless the spec mounts something else than an anonymous volume at this path in the container.
+    pub fn allows_anonymous_volume(&self, path: &str) -> bool {
+        self.mount_at(path).is_none_or(|mount| mount.kind == MountKind::Volume && mount.source.is_empty())
     }
 
     /// Returns the mount at this path in the container.

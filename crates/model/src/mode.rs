@@ -91,6 +91,12 @@ pub struct ServiceProgress {
     /// Whether a rollback has restored the job's spec without running it. The job then counts as complete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_run_skipped: bool,
+    /// The rules of the last deployment, if `swarmlite deploy` made it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_rules: Option<Box<crate::StartRules>>,
+    /// The facts about the service's data.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub data: crate::ServiceData,
 }
 
 /// A run of a job. Every update of the service starts another.

@@ -129,6 +129,9 @@ pub struct RestorePoint {
     pub services: BTreeMap<ServiceName, Option<ServiceSpec>>,
     /// The good data of each changed secret and config, with the data version that replaced it.
     pub data: Vec<(PayloadId, u64)>,
+    /// The facts about the data of each pruned service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pruned: BTreeMap<ServiceName, crate::ServiceData>,
 }
 
 /// The settings of a service while the leader judges it. They are not in its spec, so they never outlast a deployment.

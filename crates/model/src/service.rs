@@ -448,6 +448,13 @@ impl RestartPolicy {
 
 // === impl UpdateConfig ===
 
+impl UpdateConfig {
+    /// Returns how long a new task is monitored. As in Docker, zero stands for the default.
+    pub fn monitor_period(&self) -> Duration {
+        self.monitor.filter(|period| !period.is_zero()).unwrap_or(crate::limits::UPDATE_MONITOR_DEFAULT)
+    }
+}
+
 impl Default for UpdateConfig {
     fn default() -> Self {
         UpdateConfig {

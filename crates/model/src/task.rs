@@ -58,6 +58,9 @@ pub struct Task {
     /// The anonymous volumes that the task takes over from its predecessor. Set together with the node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited_volumes: crate::AnonymousVolumes,
+    /// Further facts about the task's data. Most tasks have none; see [`Task::data`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Arc<crate::TaskData>>,
     /// Why the task is kept although its slot was removed. Set together with the desired state `Remove`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parked: Option<crate::Parked>,
@@ -360,6 +363,17 @@ impl Task {
             Some(node) => format!("{}.{node}.{}", self.service_name, self.id),
             None => format!("{}.{}.{}", self.service_name, self.slot, self.id),
         }
+    }
+
+    /// Returns the facts about the task's data.
+    pub fn data(&self) -> &crate::TaskData {
+        static NONE: std::sync::LazyLock<crate::TaskData> = std::sync::LazyLock::new(crate::TaskData::default);
+        self.data.as_deref().unwrap_or(&NONE)
+    }
+
+    /// Replaces the facts about the task's data.
+    pub fn set_data(&mut self, data: crate::TaskData) {
+        self.data = (!crate::meta::is_default(&data)).then(|| Arc::new(data));
     }
 
     /// Returns the slot that the task fills.

@@ -134,6 +134,7 @@ pub fn task() -> Task {
         desired: TaskState::Running,
         required_volumes: Vec::new(),
         inherited_volumes: crate::AnonymousVolumes::new(),
+        data: None,
         parked: None,
         failover: crate::Failover::default(),
         run_after: None,

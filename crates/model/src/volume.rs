@@ -47,6 +47,12 @@ pub struct Volume {
     /// The progress and the results of the volume's restore drills.
     #[serde(default, skip_serializing_if = "DrillStatus::is_empty")]
     pub drill: DrillStatus,
+    /// Present if this is a kept anonymous volume ([`crate::ServiceData::kept_volumes`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anonymous: Option<crate::AnonymousMount>,
+    /// The node whose foreign copy the services used until an operation took them elsewhere. A user may move them back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted_on: Option<NodeId>,
 }
 
 /// The data that a volume held on a node before a move or a restore replaced it. The node keeps this data under another
@@ -61,6 +67,9 @@ pub struct ReplacedCopy {
     pub name: VolumeName,
     /// The time at which the data was replaced.
     pub replaced_at: Timestamp,
+    /// The creator of the data. A directory stays where it is, and the engine then has no volume `name`.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub origin: crate::CopyOrigin,
 }
 
 /// The data of a volume on one node.
@@ -77,6 +86,9 @@ pub struct VolumeCopy {
     /// The services whose current data is in this copy, including services that have been removed. Empty if the copy is
     /// stale after a failover, move or restore.
     pub services: BTreeSet<ServiceName>,
+    /// The creator of the data.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub origin: crate::CopyOrigin,
 }
 
 /// A mount of a named volume that keeps its data on the node's disk.
@@ -141,6 +153,8 @@ impl Volume {
             forgotten: Vec::new(),
             backup: BackupStatus::default(),
             drill: DrillStatus::default(),
+            anonymous: None,
+            adopted_on: None,
         }
     }
 
@@ -149,15 +163,43 @@ impl Volume {
         self.copies.is_empty() && self.replaced.is_empty() && !self.forgotten.is_empty()
     }
 
+    /// Returns true if the record lists data that the swarm did not create.
+    pub fn has_foreign_data(&self) -> bool {
+        self.copies.iter().chain(&self.forgotten).any(VolumeCopy::is_foreign)
+            || self.replaced.iter().any(ReplacedCopy::is_foreign)
+    }
+
+    /// The copy that the node has under the volume's name.
+    pub fn copy_on(&self, node: &NodeId) -> Option<&VolumeCopy> {
+        self.copies.iter().find(|copy| copy.node == *node)
+    }
+
     /// The copy that has the service's current data.
     pub fn copy_of(&self, service: &ServiceName) -> Option<&VolumeCopy> {
         self.copies.iter().find(|copy| copy.services.contains(service))
     }
 }
 
+// === impl ReplacedCopy ===
+
+impl ReplacedCopy {
+    /// Returns true if the swarm did not create the data.
+    pub fn is_foreign(&self) -> bool {
+        self.origin != crate::CopyOrigin::Swarm
+    }
+}
+
 // === impl VolumeCopy ===
 
 impl VolumeCopy {
+    /// Returns true for an *original*: foreign data that no service uses. It is never called stale.
+    pub fn is_original(&self) -> bool {
+        self.is_foreign() && self.services.is_empty()
+    }
+    /// Returns true if the swarm did not create the data.
+    pub fn is_foreign(&self) -> bool {
+        self.origin != crate::CopyOrigin::Swarm
+    }
     /// Returns true if the node's host name and engine ID equal those recorded in this copy.
     pub fn matches_host(&self, node: &Node) -> bool {
         node.description.as_ref().is_some_and(|d| d.hostname == self.hostname && d.engine.id == self.engine_id)
@@ -167,6 +209,9 @@ impl VolumeCopy {
 // === impl LocalMount ===
 
 impl LocalMount {
+    fn kept(name: &VolumeName) -> LocalMount {
+        LocalMount { name: name.clone(), per_slot: false, read_only: false }
+    }
     /// Returns true if the volume belongs to a single slot (replica) of a service with this `mode`. The slot is then
     /// pinned: its tasks must run on the node that holds the volume.
     pub fn is_pinned_in(&self, mode: &Mode) -> bool {
@@ -263,7 +308,13 @@ impl Task {
         let (service_id, service_name) = (&self.service_id, &self.service_name);
         let non_local = self.status.container.as_ref().map_or(&[][..], |c| &c.non_local_volumes);
         let mounts = self.spec.local_mounts(NameContext { service_id, service_name, labels, slot: self.slot });
-        mounts.filter(move |mount| !non_local.iter().any(|name| name == mount.name.as_str()))
+        let named = mounts.filter(move |mount| !non_local.iter().any(|name| name == mount.name.as_str()));
+        named.chain(self.data().kept_volumes.values().map(LocalMount::kept))
+    }
+
+    /// Returns true if the task mounts a named local volume or a kept anonymous one.
+    pub fn has_local_volumes(&self) -> bool {
+        self.spec.has_local_volumes() || !self.data().kept_volumes.is_empty()
     }
 
     /// Returns true if the node reported that the container was started, so it may have written to its volumes.
@@ -276,10 +327,16 @@ impl Task {
 }
 
 impl Service {
-    /// The named local volumes that a new task in the slot would mount.
+    /// Returns true if the service mounts a named local volume or a kept anonymous one.
+    pub fn has_local_volumes(&self) -> bool {
+        self.spec.task.has_local_volumes() || self.kept_volumes().next().is_some()
+    }
+
+    /// The named local volumes and the kept anonymous ones that a new task in the slot would mount.
     pub fn local_mounts(&self, slot: u64) -> impl Iterator<Item = LocalMount> {
         let (service_id, service_name) = (&self.id, &self.spec.name);
-        self.spec.task.local_mounts(NameContext { service_id, service_name, labels: Some(&self.spec.labels), slot })
+        let context = NameContext { service_id, service_name, labels: Some(&self.spec.labels), slot };
+        self.spec.task.local_mounts(context).chain(self.kept_volumes().map(|(_, name)| LocalMount::kept(name)))
     }
 }
 

@@ -57,6 +57,13 @@ pub enum VolumeRequest {
         /// Absolute paths on the engine's host.
         paths: Vec<String>,
     },
+    /// Returns [`VolumeResponse::Data`], without changing anything. Needs [`crate::Feature::DataSearch`].
+    FindData(crate::DataQuery),
+    /// Returns [`VolumeResponse::Files`], without changing anything. Needs [`crate::Feature::ProjectFiles`].
+    HashFiles {
+        /// Absolute paths on the engine's host.
+        paths: Vec<String>,
+    },
     /// Returns the [`VolumeResponse::Progress`] of the request that the node is running for an operation.
     Progress {
         /// The operation.
@@ -117,6 +124,14 @@ pub enum VolumeRequest {
         /// [`StagingVolume::directory_id`]. `None` if the manager never stored the ID, in which case no activation has
         /// happened.
         directory_id: Option<String>,
+    },
+    /// Makes a volume bind the directory of a [`crate::CopyOrigin::Directory`], unless it does. Fails if the volume has
+    /// other data. Returns [`VolumeResponse::Done`]. Needs [`crate::Feature::DataSearch`].
+    Bind {
+        /// The volume, which need not exist.
+        volume: VolumeName,
+        /// An absolute path on the engine's host.
+        directory: String,
     },
     /// Removes a volume that no running container mounts. Succeeds if it does not exist. Returns
     /// [`VolumeResponse::Done`].
@@ -266,6 +281,10 @@ pub enum VolumeResponse {
     Obstacles(Vec<String>),
     /// The requested paths that exist.
     Paths(Vec<String>),
+    /// The result of [`VolumeRequest::FindData`].
+    Data(crate::DataFindings),
+    /// The files of each requested path that is readable, and no larger than a config.
+    Files(BTreeMap<String, crate::FileVersions>),
     /// The staging volume.
     Staged(StagingVolume),
     /// A pass or a restore has completed.

@@ -18,6 +18,11 @@ pub(crate) fn objects() -> Vec<Object> {
         project_node: Some(id('n')),
         is_exclusive: true,
     };
+    let names = || ["db".parse().expect("a name")].into();
+    let rules = StartRules { started: names(), optional: names(), restarts_with: names(), is_implied_job: true };
+    service.progress.start_rules = Some(rules.into());
+    service.progress.rollout = Some(ServiceRollout { was_server: true, ..ServiceRollout::default() }.into());
+    task.status.cause = Some(TaskCause::Interrupted);
     let sources =
         [DataSource::Volume(adopted.id.clone()), DataSource::Anonymous("/a".into()), DataSource::Bind("/b".into())];
     task.set_data(TaskData {

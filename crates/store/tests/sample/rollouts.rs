@@ -39,6 +39,7 @@ fn record() -> Config {
             index: 3,
             services: [(name, Some(service.spec))].into(),
             data: vec![(data, 2)],
+            ..RestorePoint::default()
         }),
     };
     (record.id, record.spec.name) = (super::id('r'), "swarmlite.stack.shop".parse().expect("a name"));

@@ -1,0 +1,108 @@
+//! The search for the data that a node has before a service first uses it. These types are never stored.
+//!
+//! A container or data is *foreign* if the swarm did not create it.
+
+use crate::{MountKind, VolumeName};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The data to look for on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataQuery {
+    /// Named volumes.
+    pub volumes: BTreeSet<VolumeName>,
+    /// Absolute paths on the engine's host.
+    pub paths: BTreeSet<String>,
+    /// The Compose project whose containers to list.
+    pub project: Option<String>,
+}
+
+/// A node's answer to a [`DataQuery`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataFindings {
+    /// The requested volumes that exist, and the anonymous volumes of `containers`.
+    pub volumes: BTreeMap<VolumeName, FoundData>,
+    /// The requested paths that exist.
+    pub paths: BTreeMap<String, FoundData>,
+    /// The project's containers, running or not, except those of `docker compose run`.
+    pub containers: Vec<ForeignContainer>,
+}
+
+/// A volume or path that exists on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FoundData {
+    /// Whether it is or contains a file. Also true if the node cannot tell.
+    pub has_data: bool,
+    /// Whether it is known not to be a directory.
+    pub is_file: bool,
+    /// Whether it is on a network file system, or is a volume whose data is not on the node's disk.
+    pub is_shared: bool,
+    /// Identifies the kernel and the inode. Nodes on one machine that report the same value see the same files.
+    pub identity: Option<String>,
+    /// The labels of a volume.
+    pub labels: BTreeMap<String, String>,
+    /// The running foreign containers that mount exactly this data for writing.
+    pub writers: Vec<ForeignContainer>,
+}
+
+/// A container that is neither a task nor a helper of the swarm.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ForeignContainer {
+    /// The container's name.
+    pub name: String,
+    /// Whether it runs, is paused or is restarting.
+    pub is_running: bool,
+    /// Present if Docker Compose created it.
+    pub compose: Option<ComposeMember>,
+    /// Its volumes and bind mounts.
+    pub mounts: Vec<ForeignMount>,
+}
+
+/// The place of a container in a Compose project, according to its labels.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ComposeMember {
+    /// The project's name.
+    pub project: String,
+    /// The service's key in the Compose file.
+    pub service: String,
+    /// The project's directory on the node, or empty if it is unknown.
+    pub directory: String,
+}
+
+/// A mount of a foreign container.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ForeignMount {
+    /// A bind mount or a volume.
+    pub kind: MountKind,
+    /// The host path, or the name of the volume, even an anonymous one.
+    pub source: String,
+    /// The path in the container.
+    pub target: String,
+    /// Whether the mount is read-only.
+    pub read_only: bool,
+}
+
+impl ComposeMember {
+    /// The label with the project's name, on its containers and volumes.
+    pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+    /// The label with the number of a replica. Unlike the project's name, no image has it.
+    pub const NUMBER_LABEL: &str = "com.docker.compose.container-number";
+    /// The label with the ports that a task's container would expose under Compose.
+    pub const EXPOSE_LABEL: &str = labels::CONTAINER_EXPOSE;
+}
+
+impl ForeignContainer {
+    /// Returns the command that stops the container on its node, together with its Compose project.
+    pub fn stop_command(&self) -> String {
+        match &self.compose {
+            Some(member) => format!("docker compose -p {} stop", ::text::shell_word(&member.project)),
+            None => format!("docker stop {}", ::text::shell_word(&self.name)),
+        }
+    }
+}
