@@ -281,5 +281,5 @@ impl Driver {
 
 /// Returns false for the most frequent change: the progress of a task without volumes.
 fn can_matter(delta: &Delta) -> bool {
-    !matches!(&delta.after, Some(Object::Task(task)) if !task.spec.has_local_volumes())
+    !matches!(&delta.after, Some(Object::Task(task)) if !task.has_local_volumes())
 }

@@ -112,7 +112,7 @@ impl Driver {
                 Event::Commit(commit) => {
                     for delta in &commit.deltas {
                         match delta.after.as_ref().or(delta.before.as_ref()) {
-                            Some(Object::Task(task)) => progress |= task.spec.has_local_volumes(),
+                            Some(Object::Task(task)) => progress |= task.has_local_volumes(),
                             Some(Object::Node(_) | Object::VolumeOperation(_)) => (objects, progress) = (true, true),
                             _ => objects = true,
                         }

@@ -291,14 +291,26 @@ impl Database {
                 let writes = state.data[&(new.node_id.clone().unwrap(), name("rows"))];
                 writes == state.writes[&name("rows")] && is_moved(self.swarm.volume("rows"))
             }
+            _ if !new.data().kept_volumes.is_empty() => {
+                let volume = &new.data().kept_volumes[PATH];
+                let record = self.swarm.volume(volume.as_str());
+                old.anonymous_volumes() == new.anonymous_volumes()
+                    && record.copy_of(&new.service_name).map(|copy| &copy.node) == new.node_id.as_ref()
+                    && new.data().left_behind.is_empty()
+            }
             _ => new.node_id == old.node_id && new.anonymous_volumes() == old.anonymous_volumes(),
         }
     }
 }
 
-async fn outcome(action: Action, place: Place) -> Outcome {
+async fn outcome(action: Action, place: Place, is_compose: bool) -> Outcome {
     let has_rows = matches!(action, Action::Backup | Action::Restore | Action::Move | Action::DrainWithNamedVolume);
     let mut database = Database::start(place, has_rows, PATH).await;
+    if is_compose {
+        let mut service = database.swarm.service("db");
+        service.progress.data.is_compose = true;
+        database.apply(service).await;
+    }
     if action == Action::ScaleDown {
         database.scale(3).await;
     }
@@ -331,7 +343,7 @@ async fn no_action_loses_data_without_a_warning() {
     let mut wrong = Vec::new();
     for (action, expected) in TABLE {
         for (place, expected) in PLACES.into_iter().zip(expected) {
-            let found = outcome(action, place).await;
+            let found = outcome(action, place, false).await;
             wrong.extend((found != expected).then(|| format!("{action:?}, {place:?}: {found:?}, not {expected:?}")));
         }
     }
@@ -573,4 +585,48 @@ async fn task_gets_its_anonymous_volume_back_after_a_failed_move() {
     sleep(2 * MINUTE).await;
     let last = database.running().remove(0);
     assert_eq!((&last.inherited_volumes, last.failures), (original.anonymous_volumes(), 0));
+}
+
+// Promise: data-safety
+#[tokio::test(start_paused = true)]
+async fn anonymous_volume_of_a_compose_service_behaves_like_a_named_one() {
+    for (action, [as_named, ..]) in TABLE {
+        for place in [Place::ImageVolume, Place::MountWithoutSource] {
+            assert_eq!(outcome(action, place, true).await, as_named, "{action:?}, {place:?}");
+        }
+    }
+}
+
+// Promise: data-safety
+#[tokio::test(start_paused = true)]
+async fn compose_service_leaves_its_host_path_only_for_a_constraint() {
+    let table = [
+        (Action::Update, Kept),
+        (Action::ScaleToZero, Kept),
+        (Action::Drain, Waits),
+        (Action::DrainWithNamedVolume, Waits),
+        (Action::PauseAndCrash, Waits),
+        (Action::NodeLoss, Waits),
+        (Action::Constraint, Warned),
+    ];
+    for (action, expected) in table {
+        assert_eq!(outcome(action, Place::Bind, true).await, expected, "{action:?}");
+    }
+}
+
+// Promise: data-safety
+#[tokio::test(start_paused = true)]
+async fn compose_service_gets_its_volume_back_after_a_version_that_declared_another_path() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    let mut service = database.swarm.service("db");
+    service.spec.labels.insert(STACK_LABEL.into(), "shop".into());
+    service.progress.data.is_compose = true;
+    database.apply(service).await;
+    let original = database.running()[0].anonymous_volumes()[PATH].clone();
+    database.path = "/other";
+    database.perform(Action::Update).await;
+    assert!(!database.swarm.service("db").progress.data.kept_volumes.contains_key(PATH));
+    database.path = PATH;
+    database.perform(Action::Update).await;
+    assert_eq!(database.running()[0].anonymous_volumes()[PATH], original);
 }

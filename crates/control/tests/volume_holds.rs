@@ -59,7 +59,14 @@ pub(crate) fn release(world: &mut World, id: &VolumeOperationId, outcome: Operat
     if let Some(target) = operation.target.clone().filter(|_| outcome == OperationOutcome::Succeeded) {
         let services = std::mem::take(&mut volume.copies[0].services);
         let (hostname, engine_id) = Default::default();
-        volume.copies.push(VolumeCopy { node: target, hostname, engine_id, since: world.now, services });
+        volume.copies.push(VolumeCopy {
+            node: target,
+            hostname,
+            engine_id,
+            since: world.now,
+            services,
+            origin: model::CopyOrigin::Swarm,
+        });
     }
     (operation.phase, operation.outcome) = (OperationPhase::Finished, Some(outcome));
     world.commit(|transaction| _ = transaction.update(operation).update(volume));

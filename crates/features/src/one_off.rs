@@ -10,10 +10,10 @@ use control::autoscale::can_sleep;
 use control::change::{Rejection, service};
 use control::inactivity::Inactivity;
 use control::orchestrator::one_off::LEASE;
-use control::volume_location::{Evidence, observe};
+use control::planning::ties::first_replica_node;
 use model::{
     ContainerSpec, Feature, Healthcheck, LogDriver, Mode, Mount, MountKind, NodeId, OneOffJob, OneOffTask,
-    RestartCondition, RestartPolicy, STACK_LABEL, Service, ServiceId, ServiceName, ServiceSpec, Task, TaskSpec,
+    RestartCondition, RestartPolicy, STACK_LABEL, Service, ServiceId, ServiceName, ServiceSpec, TaskSpec,
     TemplateValue, Timestamp, limits,
 };
 use std::collections::BTreeMap;
@@ -177,19 +177,8 @@ fn omit_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<Str
 
 /// Returns the node on which the service's first replica has the data that the task mounts.
 fn data_node(state: &Snapshot, source: &Service, task: &TaskSpec) -> Option<NodeId> {
-    let mounts = &task.container()?.mounts;
-    let mut volumes = source.local_mounts(1).filter(|own| mounts.iter().any(|mount| mount.source == own.name.as_str()));
-    let recorded = volumes.find_map(|mount| {
-        let volume = observe(state, &mount.name, Evidence::Assigned);
-        volume
-            .copy_of(&source.spec.name)
-            .filter(|_| mount.is_pinned_in(&source.spec.mode))
-            .map(|copy| copy.node.clone())
-    });
-    let is_local = task.has_local_volumes() || mounts.iter().any(|mount| mount.kind == MountKind::Bind);
-    let assigned = state.tasks_of_service(&source.id).filter(|task| is_local && task.node_id.is_some());
-    let rank = |task: &&Arc<Task>| (task.should_run(), std::cmp::Reverse(task.slot), task.meta.created_at);
-    recorded.or_else(|| assigned.max_by_key(rank)?.node_id.clone())
+    let is_local = task.has_local_volumes() || task.mounts().iter().any(|mount| mount.kind == MountKind::Bind);
+    is_local.then(|| first_replica_node(state, source)).flatten()
 }
 
 /// Returns a task that runs once, under none of the names through which the service receives connections.

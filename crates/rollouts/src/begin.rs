@@ -2,8 +2,9 @@
 
 use crate::assess::{Assessor, Phase};
 use crate::defaults::{UnsetOptions, mark};
+use crate::reruns::{Reruns, with_new_run};
 use compact::Collect;
-use control::change::service::{self, ServiceUpdate};
+use control::change::service;
 use control::change::stack_copy::is_in_stack;
 use control::change::stop::services_of;
 use control::stack_record;
@@ -15,7 +16,7 @@ use model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use store::{Change, Kind, Object, Snapshot, Transaction};
+use store::{Kind, Snapshot, Transaction};
 
 /// A request to judge a deployment.
 pub struct RolloutRequest<'a> {
@@ -40,7 +41,7 @@ pub struct RolloutRequest<'a> {
 }
 
 /// Returns the secrets and configs of a stack, except its record.
-pub(crate) fn data_of<'a>(snapshot: &'a Snapshot, stack: &'a str) -> impl Iterator<Item = Dependency> {
+fn data_of<'a>(snapshot: &'a Snapshot, stack: &'a str) -> impl Iterator<Item = Dependency> {
     let all = snapshot.objects_of(Kind::Secret).chain(snapshot.objects_of(Kind::Config)).filter_map(|o| o.dependency());
     all.filter(move |d| {
         is_in_stack(&d.spec.labels, stack) && !d.spec.name.as_str().starts_with(control::STACK_RECORD_PREFIX)
@@ -195,6 +196,7 @@ fn add_changes(before: &Snapshot, after: &Snapshot, stack: &str, rollout: &mut R
             is_changed = true;
             let running = old.map(|old| old.active_canary().map_or(old.effective_spec(), |canary| &canary.stable));
             restore.services.entry(name.clone()).or_insert_with(|| running.cloned());
+            restore.pruned.extend(old.filter(|_| new.is_none()).map(|old| (name.clone(), old.progress.data.clone())));
             rollout.services.entry(name.clone()).or_insert(if old.is_some() {
                 ServiceChange::Updated
             } else {
@@ -216,10 +218,15 @@ fn mark_services(
 ) -> BTreeMap<ServiceName, ServiceChange> {
     let (assessor, mut judged) = (Assessor::new(after, rollout, tx.at), BTreeMap::new());
     let dependencies = services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect_set();
+    let is_deploy = request.has_safe_defaults && request.restores.is_none();
+    let reruns = Reruns::new(before, after, request.stack);
     for stored in services_of(after, request.stack) {
         let (name, mut service) = (&stored.spec.name, stored.clone());
         service.progress.rollout = None;
         let unset = request.services.get(name).copied();
+        if is_deploy && unset.is_some() && reruns.is_due(&service) && (request.may_run)(&service.spec) {
+            service = with_new_run(after, &service, tx.at).unwrap_or(service);
+        }
         let phase = unset.map_or(Phase::Ready, |_| assessor.assess(&service).phase);
         let change =
             rollout.services.get(name).copied().or((phase != Phase::Ready).then_some(ServiceChange::Unchanged));
@@ -227,11 +234,15 @@ fn mark_services(
             let is_job = request.has_safe_defaults && service.spec.mode.is_job();
             if is_job && skips_jobs {
                 service::skip_run(&mut service);
-            } else if is_job && matches!(phase, Phase::Failed(_)) && (request.may_run)(&service.spec) {
+            } else if (is_job || service.is_pre_start_step())
+                && matches!(phase, Phase::Failed(_))
+                && (request.may_run)(&service.spec)
+            {
+                // A failed migration would otherwise block its dependents until its spec changes.
                 service = with_new_run(after, &service, tx.at).unwrap_or(service);
             }
             let unset = request.has_safe_defaults.then(|| unset.unwrap_or_default());
-            mark(before, &mut service, unset, dependencies.contains(name));
+            mark(before, &mut service, unset, dependencies.contains(name), tx.at);
             judged.insert(name.clone(), change);
         }
         if service != *stored {
@@ -239,13 +250,4 @@ fn mark_services(
         }
     }
     judged
-}
-
-/// Returns a job with a new run. A failed migration would otherwise block its dependents until its spec changes.
-fn with_new_run(state: &Snapshot, job: &Service, now: Timestamp) -> Option<Service> {
-    let update = ServiceUpdate { version: job.meta.version, spec: job.spec.clone(), rollback: false };
-    service::update(state, job, update, now).ok()?.changes.into_iter().find_map(|change| match change {
-        Change::Put(Object::Service(job)) => Some(Arc::unwrap_or_clone(job)),
-        _ => None,
-    })
 }

@@ -12,6 +12,7 @@ mod assess;
 mod begin;
 mod cause;
 mod defaults;
+mod reruns;
 mod restore;
 mod step;
 mod verdict;

@@ -6,10 +6,10 @@ use control::change::secret::{self, SecretUpdate};
 use control::change::service;
 use control::change::stop::services_of;
 use control::data_versions::check_references;
-use control::traffic_ports::entrances;
+use control::setup_service::may_finish;
 use model::{
-    KeptReason, MountKind, PayloadId, RestartCondition, RestorePoint, Rollout, RolloutFailure, Service, ServiceChange,
-    ServiceId, ServiceName, ServiceSpec, Task, TaskCause, TaskSpec, TaskState, Timestamp,
+    KeptReason, PayloadId, RestorePoint, Rollout, RolloutFailure, Service, ServiceChange, ServiceId, ServiceName,
+    ServiceSpec, Task, TaskCause, TaskSpec, TaskState, Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Check, Draft, Snapshot, Transaction};
@@ -35,9 +35,7 @@ fn may_have_started(task: &Task) -> bool {
 
 /// Returns the named volumes and the host paths to which a task can write data.
 fn written_sources(spec: &TaskSpec) -> BTreeSet<&str> {
-    let mounts = spec.container().into_iter().flat_map(|container| &container.mounts);
-    let volumes = mounts.filter(|m| m.kind == MountKind::Volume && !m.read_only && !m.source.is_empty());
-    volumes.map(|mount| mount.source.as_str()).chain(spec.data_binds()).collect_set()
+    spec.written_sources().filter(|source| !source.is_empty()).collect_set()
 }
 
 /// Returns true if a pulled image other than that of `good` may have started on existing data after the index `since`.
@@ -56,7 +54,8 @@ fn may_have_converted(state: &Snapshot, service: &Service, good: &ServiceSpec, s
     let is_unknown = new().any(|task| task.failures > 0) && !new().any(|task| task.status.state > TaskState::Running);
     // New anonymous volumes have no data to convert. Only the rollback attaches the old ones again.
     let has_data = |task: &Task| {
-        !written_sources(&task.spec).is_empty() || task.failures == 0 && !task.inherited_volumes.is_empty()
+        !written_sources(&task.spec).is_empty()
+            || (task.failures == 0 || task.data().is_compose) && !task.inherited_volumes.is_empty()
     };
     new().any(|task| has_data(task) && (is_unknown || may_have_started(task)))
 }
@@ -88,15 +87,16 @@ fn reason_to_keep(state: &Snapshot, service: &Service, good: Option<&ServiceSpec
     let Some(good) = good else {
         let is_running_job =
             service.spec.mode.is_job() && tasks().any(|task| task.is_active() && may_have_started(task));
-        let has_volumes = tasks().any(|task| task.has_anonymous_volumes());
+        let has_volumes = service.kept_volumes().next().is_none() && tasks().any(|task| task.has_anonymous_volumes());
         return is_running_job
             .then_some(KeptReason::RunningJob)
             .or(has_volumes.then_some(KeptReason::AnonymousVolumes));
     };
-    let may_exit = good.task.restart_policy().condition() != RestartCondition::Any && entrances(good).is_empty();
-    let has_completed =
-        |task: &Task| task.status.state == TaskState::Complete && task.spec.matches_ignoring_data_versions(&good.task);
-    if may_exit && !good.mode.is_job() && tasks().any(|task| has_completed(task)) {
+    let of_good = tasks().filter(|task| task.spec.matches_ignoring_data_versions(&good.task));
+    let was_server = service.progress.rollout.as_ref().is_some_and(|rollout| rollout.was_server);
+    let is_complete = |task: &Task| task.status.state == TaskState::Complete;
+    let last = of_good.filter(|t| t.meta.version <= since || is_complete(t)).max_by_key(|task| task.meta.created_at);
+    if may_finish(service, good) && !was_server && last.is_some_and(|task| is_complete(task)) {
         return Some(KeptReason::RunsOnce);
     }
     may_have_converted(state, service, good, since).then_some(KeptReason::ConvertedData)
@@ -139,7 +139,7 @@ impl<'a> Restoration<'a> {
                     let failure = failures.iter().find(|failure| failure.service == *name);
                     own.restore_service(service, good, failure, dependencies.contains(name))
                 }
-                (None, Some(good)) => own.recreate_service(good, new_id()),
+                (None, Some(good)) => own.recreate_service(good, point, new_id()),
             };
             if own.apply(name.as_str(), step.map(|step| own.with_task_checks(name, step))) && good.is_some() {
                 own.restored.insert(name.clone(), ServiceChange::Updated);
@@ -207,11 +207,12 @@ impl<'a> Restoration<'a> {
     }
 
     /// Creates a pruned service again. No check has protected its secrets and configs from other users in the meantime.
-    fn recreate_service(&self, good: &ServiceSpec, id: ServiceId) -> Option<Transaction> {
+    fn recreate_service(&self, good: &ServiceSpec, point: &RestorePoint, id: ServiceId) -> Option<Transaction> {
         let state = self.draft.snapshot();
         let has_its_data = good.task.payloads().all(|id| is_current_data(&state, &id));
         let (mut step, mut new) = service::build(&state, id, good.clone(), self.now).ok().filter(|_| has_its_data)?;
         service::skip_run(&mut new);
+        new.progress.data = point.pruned.get(&good.name).cloned().unwrap_or_default();
         step.create(new);
         Some(step)
     }

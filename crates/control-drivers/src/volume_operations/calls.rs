@@ -15,7 +15,8 @@ use control::InjectedBugs;
 use control::backup_settings::{SwarmBackup, credentials, secret_version};
 use control::volume_location::node_name;
 use control::volume_moves::group::{Group, mount_labels, unfinished_tasks};
-use features::volume_operations::advance::{PhaseResult, staging_name};
+use features::volume_operations::advance::PhaseResult;
+use features::volume_operations::staging::staging_name;
 use features::volume_operations::{
     arriving_tasks, backup_name, choose_backups, damage, hidden_data, settings, state_key,
 };

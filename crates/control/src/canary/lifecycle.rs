@@ -34,6 +34,13 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
     if let Some(mount) = container.mounts.iter().find(|mount| mount.is_local_volume() && !mount.read_only) {
         return unsupported(format!("canaries and old tasks would both write to the local volume {}", mount.source));
     }
+    let mut kept = state.service_named(&spec.name).into_iter().flat_map(|service| service.kept_volumes());
+    if let Some((path, _)) = kept.find(|(path, _)| spec.task.allows_anonymous_volume(path)) {
+        return unsupported(format!(
+            "canaries and old tasks would both write to the anonymous volume at {path} (if it needs no data, mount a \
+         tmpfs there)"
+        ));
+    }
     let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     if let Some(port) = ports.find(|port| port.mode == PublishMode::Host && port.published_port != 0) {
         return unsupported(format!("canaries and old tasks would both need the host port {}", port.published_port));

@@ -75,7 +75,8 @@ pub fn create(
         let host = state.node(&node).and_then(|node| node.description.as_ref());
         let (hostname, engine_id) = host.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
         let services = compact::set([new.spec.name.clone()]);
-        let copies = vec![VolumeCopy { node, hostname, engine_id, since: now, services }];
+        let copies =
+            vec![VolumeCopy { node, hostname, engine_id, since: now, services, origin: model::CopyOrigin::Swarm }];
         tx.create(Volume { copies, ..Volume::new(name) });
     }
     tx.create(new);
@@ -105,6 +106,7 @@ fn task(state: &Snapshot, service: &Service, past: PastTask, now: Timestamp) -> 
         attachments: Vec::new(),
         required_volumes: Vec::new(),
         inherited_volumes: model::AnonymousVolumes::new(),
+        data: None,
         parked: None,
         failover: model::Failover::default(),
         desired: if is_done { TaskState::Complete } else { TaskState::Shutdown },

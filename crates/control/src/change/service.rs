@@ -447,6 +447,9 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
     if spec.task.dependency_files().any(|file| file.target.is_directory) {
         state.require(Feature::RelativeMounts).map_err(Rejection::UpgradeRequired)?;
     }
+    if spec.task.container().is_some_and(|c| c.dependency_files().any(|file| c.delivery_mount(&file).is_some())) {
+        state.require(Feature::ProjectFiles).map_err(Rejection::UpgradeRequired)?;
+    }
     secret_env::check_spec(state, spec)?;
     data_versions::check_references(tx, spec);
     if let Some(cluster) = check_host_access(state, spec)? {

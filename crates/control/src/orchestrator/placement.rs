@@ -3,7 +3,6 @@
 //! A slot is one replica of the service. It holds the replica's current task and its earlier tasks. The assignments
 //! become part of a plan: the changes that one reconcile pass commits in a single transaction.
 
-mod migration;
 mod start_first;
 mod waiting_update;
 
@@ -14,23 +13,24 @@ use crate::planning::kept_places;
 use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, SlotTask, Slots};
+use crate::planning::ties::Ties;
 use crate::scheduler::{
     ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements, UnplacedReason,
 };
-use crate::volumes::{Affinity, local_data, paused_node, previous_node, required_volumes};
+use crate::volume_location::pinned_volumes;
+use crate::volumes::{describe_data, local_data, ties_in_plan};
 use model::{Attachment, NodeId, Task, TaskCause, TaskState};
 use std::sync::Arc;
 use store::Snapshot;
 
 /// The rules of the features. Each step of [`place_tasks`] applies them in this order.
-const RULES: [&dyn PlacementRule; 7] = [
+const RULES: [&dyn PlacementRule; 6] = [
     &start_first::StopFirstFallback,
     &standby::Standbys,
     &failover::ReturnedNodes,
     &restart::Predecessors,
     &waiting_update::OldVersion,
     &local_data::LocalData,
-    &migration::Origin,
 ];
 
 /// Assigns unplaced tasks to nodes, and records the reason on those that cannot be placed.
@@ -50,7 +50,7 @@ pub(crate) fn place_tasks(
     }
     if let Some(reason) = context.blocked_reason.map(|reason| UnplacedReason::other(reason.to_owned())) {
         let unplaced = slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_unplaced());
-        unplaced.for_each(|item| assign(item, None, Some(&reason), context));
+        unplaced.for_each(|item| keep_pending(item, Some(&reason), context));
         return;
     }
     let mut spread = distribution(context, slots, others);
@@ -60,7 +60,7 @@ pub(crate) fn place_tasks(
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
     let reserved_by = |slot: &Slot| if is_limited { reserved_nodes(snapshot, slot) } else { Vec::new() };
     slots.values().flat_map(reserved_by).for_each(|node| spread.add(&node));
-    let mut fresh: Vec<&mut SlotTask> = Vec::new();
+    let mut fresh: Vec<(&mut SlotTask, Ties)> = Vec::new();
     for slot in slots.values_mut().filter(|slot| slot.present().any(SlotTask::is_unplaced)) {
         if !RULES.iter().any(|rule| rule.defers(context, slot)) {
             let reserved = reserved_by(slot);
@@ -102,31 +102,24 @@ fn place_slot<'s>(
     mut reserved: Vec<NodeId>,
     planner: &mut Planner<'_>,
     spread: &mut TaskDistribution,
-    fresh: &mut Vec<&'s mut SlotTask>,
+    fresh: &mut Vec<(&'s mut SlotTask, Ties)>,
 ) {
-    let view = planner.view();
-    // Only resources on schedulable nodes matter, because nothing is placed on the others. The exception is a task
-    // that has volumes or was suspended, which can restart on a drained or paused node.
-    let (previous, paused) = (previous_node(slot), paused_node(context, slot));
+    let unplaced = slot.present().filter(|i| i.is_unplaced());
+    let all: Vec<Ties> = unplaced.map(|item| ties_in_plan(context, planner, (slot, stable), &item.task)).collect();
+    let (view, mode) = (planner.view(), &context.service.spec.mode);
+    // Only resources on schedulable nodes matter, because nothing is placed on the others. The exception is a task that
+    // resumes on a drained or paused node.
     let mut old: Vec<HeldResources> = kept_places::reusable(view, slot);
-    old.retain(|held| {
-        view.takes_tasks(&held.node) || paused.is_some() || context.service.spec.task.has_local_volumes()
-    });
-    let homes = RULES.map(|rule| rule.home(context.service, slot, stable).filter(|home| view.takes_tasks(&home.node)));
-    let full_nodes = earlier_full_nodes(context.snapshot, slot);
-    for item in slot.present_mut().filter(|i| i.is_unplaced()) {
-        let affinity = match &paused {
-            Some(node) => Affinity::Inactive(node.clone()),
-            None => Affinity::of(context, planner, &item.task, previous.as_ref()),
-        };
-        let affinity = homes.iter().flatten().fold(affinity, |affinity, home| affinity.or_home(home, &item.task.spec));
-        if old.is_empty() && full_nodes.is_empty() && item.task.for_node.is_none() && matches!(affinity, Affinity::None)
-        {
-            fresh.push(item);
+    old.retain(|held| view.takes_tasks(&held.node) || all.iter().any(Ties::resumes));
+    for (item, ties) in slot.present_mut().filter(|i| i.is_unplaced()).zip(all) {
+        // Overlapping runs of a job share their volumes, so the next run must see this one's placement.
+        let is_followed = mode.is_job() && pinned_volumes(&item.task, mode).next().is_some();
+        if old.is_empty() && !is_followed && ties.allows_any_node(planner.view()) {
+            fresh.push((item, ties));
             continue;
         }
         reserved.iter().for_each(|node| spread.subtract(node));
-        place_one(item, context, planner, |view, task| affinity.place(view, task, spread, &old, &full_nodes));
+        place_one(item, &ties, context, planner, |view, task| ties.place(view, task, spread, &old));
         if let Some(taken) = reserved.iter().position(|node| item.task.node_id.as_ref() == Some(node)) {
             reserved.swap_remove(taken);
         }
@@ -137,18 +130,18 @@ fn place_slot<'s>(
 /// Places tasks that may run on any node. Tasks with equal requirements share one call of the scheduler.
 fn place_in_batches(
     context: &ServiceContext<'_>,
-    mut fresh: Vec<&mut SlotTask>,
+    mut fresh: Vec<(&mut SlotTask, Ties)>,
     planner: &mut Planner<'_>,
     spread: &mut TaskDistribution,
 ) {
     while !fresh.is_empty() {
-        let sample = fresh[0].task.clone();
-        let (equal, others) = fresh.into_iter().partition(|i| {
+        let sample = fresh[0].0.task.clone();
+        let (equal, others) = fresh.into_iter().partition(|(i, _)| {
             let same = Arc::ptr_eq(&i.task.spec, &sample.spec) || i.task.spec == sample.spec;
             same && i.task.host_ports == sample.host_ports
         });
         fresh = others;
-        let equal: Vec<&mut SlotTask> = equal;
+        let equal: Vec<(&mut SlotTask, Ties)> = equal;
         let request = TaskRequirements::new(&sample.spec, &sample.host_ports);
         // Allocate addresses first, because there is no point in selecting a node for a task that gets no address.
         let (mut addresses, mut address_error) = (Vec::new(), None);
@@ -163,8 +156,11 @@ fn place_in_batches(
         left.iter().for_each(|attachments| planner.allocations.release(attachments));
         let unplaced_reason = placed.unplaced_reason.or(address_error);
         let mut assignments = placed.assignments.into_iter().zip(addresses);
-        for item in equal {
-            assign(item, assignments.next(), unplaced_reason.as_ref(), context);
+        for (item, ties) in equal {
+            match assignments.next() {
+                Some((assignment, attachments)) => assign(item, assignment, attachments, &ties, context),
+                None => keep_pending(item, unplaced_reason.as_ref(), context),
+            }
             planner.volumes.record_placement(&item.task, &context.service.spec.mode);
         }
     }
@@ -174,12 +170,6 @@ fn place_in_batches(
 fn vacated_nodes<'a>(snapshot: &'a Snapshot, slot: &'a Slot) -> impl Iterator<Item = &'a NodeId> {
     let was_active = |i: &&SlotTask| snapshot.task(&i.task.id).is_some_and(|t| t.is_active());
     slot.items.iter().filter(|i| !i.task.should_run()).filter(was_active).filter_map(|i| i.task.node_id.as_ref())
-}
-
-/// Returns the nodes that had a task of this slot and now have a nearly full disk, most recently used node first.
-fn earlier_full_nodes(snapshot: &Snapshot, slot: &Slot) -> Vec<NodeId> {
-    let nodes = slot.items.iter().rev().filter_map(|i| i.task.node_id.as_ref());
-    nodes.filter(|id| snapshot.node(id).is_some_and(|node| node.is_disk_full())).cloned().collect()
 }
 
 fn address_reason(error: &AllocationError) -> UnplacedReason {
@@ -193,52 +183,56 @@ fn address_reason(error: &AllocationError) -> UnplacedReason {
 /// Allocates one task's addresses and assigns it to the node that `find` selects.
 fn place_one(
     item: &mut SlotTask,
+    ties: &Ties,
     context: &ServiceContext<'_>,
     planner: &mut Planner<'_>,
     find: impl FnOnce(&mut ClusterView, &Task) -> ScheduleResult,
 ) {
     let attachments = match planner.attach(context.service) {
         Ok(attachments) => attachments,
-        Err(address_error) => return assign(item, None, Some(&address_reason(&address_error)), context),
+        Err(address_error) => return keep_pending(item, Some(&address_reason(&address_error)), context),
     };
     let placed = find(planner.view(), &item.task);
     match placed.assignments.into_iter().next() {
         Some(assignment) => {
-            assign(item, Some((assignment, attachments)), None, context);
+            assign(item, assignment, attachments, ties, context);
             planner.volumes.record_placement(&item.task, &context.service.spec.mode);
         }
         None => {
             planner.allocations.release(&attachments);
-            assign(item, None, placed.unplaced_reason.as_ref(), context);
+            keep_pending(item, placed.unplaced_reason.as_ref(), context);
         }
     }
 }
 
-/// Assigns the task to a node with its addresses, or records why it cannot be placed.
+/// Assigns the task to a node with its addresses, and records the ties that this breaks.
 pub(crate) fn assign(
     item: &mut SlotTask,
-    assignment: Option<(NodeAssignment, Vec<Attachment>)>,
-    unplaced_reason: Option<&UnplacedReason>,
+    assignment: NodeAssignment,
+    attachments: Vec<Attachment>,
+    ties: &Ties,
     context: &ServiceContext<'_>,
 ) {
-    let now = context.now;
-    if let Some((assignment, attachments)) = assignment {
-        let task = item.edit();
-        task.required_volumes = required_volumes(context, task, &assignment.node);
-        task.node_id = Some(assignment.node);
-        task.generic = assignment.generic;
-        task.attachments = attachments;
-        task.status.state = TaskState::Assigned;
-        task.status.at = now;
-        task.status.message = match task.for_node {
-            Some(_) => "scheduler confirmed task can run on preassigned node".into(),
-            None => "scheduler assigned task to node".into(),
-        };
-        (task.status.cause, task.status.err) = (None, String::new());
-    } else if let Some(reason) = unplaced_reason.filter(|reason| item.task.status.err != reason.message) {
+    let task = item.edit();
+    describe_data(context, task, &assignment.node, ties);
+    task.node_id = Some(assignment.node);
+    task.generic = assignment.generic;
+    task.attachments = attachments;
+    task.status.state = TaskState::Assigned;
+    task.status.at = context.now;
+    task.status.message = match task.for_node {
+        Some(_) => "scheduler confirmed task can run on preassigned node".into(),
+        None => "scheduler assigned task to node".into(),
+    };
+    (task.status.cause, task.status.err) = (None, String::new());
+}
+
+/// Records why the task cannot be placed.
+fn keep_pending(item: &mut SlotTask, reason: Option<&UnplacedReason>, context: &ServiceContext<'_>) {
+    if let Some(reason) = reason.filter(|reason| item.task.status.err != reason.message) {
         let task = item.edit();
         task.status.state = TaskState::Pending;
-        task.status.at = now;
+        task.status.at = context.now;
         (task.status.cause, task.status.err) = (Some(reason.cause), reason.message.clone());
     }
 }

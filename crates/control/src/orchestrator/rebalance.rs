@@ -18,15 +18,17 @@
 //! This rule guarantees that rebalancing terminates. Each move evens out the deciding count: the sum of its squares
 //! over all branches or nodes falls. The counts that are compared before it do not become less even.
 //!
-//! A task is never moved if a volume or a writable bind mount ties it to its node.
+//! A task is never moved if data ties it to its node. One that belongs with other services moves only to their node. It
+//! does so without a request if its Compose project works only on one node.
 
 use crate::orchestrator::placement::assign;
-use crate::planning::context::ServiceContext;
+use crate::planning::context::{ServiceContext, is_exclusive};
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots};
+use crate::planning::slot_history::{is_disposable, unmanaged_data};
+use crate::planning::ties::Ties;
 use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
-use crate::volume_location::{operation_in_progress, pinned_volumes};
-use crate::volumes::local_data::ties_to_node;
+use crate::volume_location::{follows_project, is_tmpfs_volume, needs_neighbors, operation_in_progress};
 use compact::{Collect, Sort};
 use model::{
     Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, limits,
@@ -94,12 +96,29 @@ pub(crate) fn advance(
         progress.rebalance = Some(Rebalance { asked_at: context.now, because_of: Some(node), ..Rebalance::default() });
         progress.joins_considered = at;
     }
+    if progress.rebalance.is_none()
+        && follows_project(service)
+        && is_converged(context, slots)
+        && may_move_unasked(service, slots)
+        && planner.volumes.project(service).into_iter().any(needs_neighbors)
+        && best_move(context, slots, planner).is_some_and(|candidate| candidate.ties.home().is_some())
+    {
+        progress.rebalance = Some(Rebalance { asked_at: context.now, ..Rebalance::default() });
+    }
     if is_requested(&progress) && is_converged(context, slots) && !has_volume_operation(context, slots) {
         let moving =
             best_move(context, slots, planner).and_then(|candidate| start_move(context, slots, planner, candidate));
         progress.rebalance = progress.rebalance.filter(|_| moving.is_some()).map(|r| Rebalance { moving, ..r });
     }
     (progress != service.progress).then(|| Service { progress, ..service.clone() })
+}
+
+/// Returns true for a server or a proxy of which two tasks can run for a moment. A worker never runs twice.
+fn may_move_unasked(service: &Service, slots: &Slots) -> bool {
+    let listens = |task: &&Arc<Task>| task.status.listeners.as_ref().is_none_or(|open| !open.ports.is_empty());
+    let mut spec = model::TaskSpec::clone(&service.spec.task);
+    spec.container_mut().into_iter().for_each(|container| container.mounts.retain(|mount| !is_tmpfs_volume(mount)));
+    !is_exclusive(&spec) && (needs_neighbors(service) || active_tasks(slots).iter().all(listens))
 }
 
 /// Monitors the current move. Returns `None` while the replacement is starting or being monitored. Otherwise, records
@@ -162,15 +181,24 @@ fn has_volume_operation(context: &ServiceContext<'_>, slots: &Slots) -> bool {
 struct CandidateMove {
     slot: SlotKey,
     from: NodeId,
+    ties: Ties,
 }
 
 /// Returns the first move that improves the balance, trying the fullest nodes first.
 fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<CandidateMove> {
     let tasks = active_tasks(slots);
-    if tasks.iter().any(|task| pinned_volumes(task, &context.service.spec.mode).next().is_some()) {
-        return None;
+    let (service, mut all) = (context.service, BTreeMap::new());
+    for task in &tasks {
+        let ties = Ties::of(&mut planner.volumes, service, (slots.get(&task.slot_key())?, None), task);
+        // A node of release 0.2.0 reports anonymous volumes that no task can take over.
+        if ties.data_node().is_some() || !is_disposable(service) && !unmanaged_data(service, task).is_empty() {
+            return None;
+        }
+        all.insert(&task.id, ties);
     }
-    if tasks.iter().any(|task| ties_to_node(context.service, task)) {
+    if all.values().any(|ties| ties.home().is_some())
+        && tasks.iter().all(|task| all[&task.id].home() == task.node_id.as_ref())
+    {
         return None;
     }
     let view = planner.view_after_moves();
@@ -191,13 +219,15 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
         let Some(task) = tasks.iter().filter(|t| t.node_id.as_ref() == Some(from)).max_by_key(|t| t.slot_key()) else {
             continue;
         };
-        let mut trial = view.clone();
-        let Some(assignment) = best_node(context, slots, &mut trial, task) else { continue };
+        let (mut trial, ties) = (view.clone(), all.remove(&task.id)?);
+        let Some(assignment) = best_node(context, slots, &mut trial, task, &ties) else { continue };
         // Compare both nodes without the task that would move.
         let mut without = view.clone();
         without.discount_task(from);
-        if assignment.node != *from && counts.improves_balance(&without, from, &assignment.node) {
-            return Some(CandidateMove { slot: task.slot_key(), from: from.clone() });
+        if assignment.node != *from
+            && (ties.home().is_some() || counts.improves_balance(&without, from, &assignment.node))
+        {
+            return Some(CandidateMove { slot: task.slot_key(), from: from.clone(), ties });
         }
     }
     None
@@ -212,11 +242,14 @@ fn start_move(
 ) -> Option<TaskMove> {
     let attachments = planner.attach(context.service).ok()?;
     let old = slots.get(&candidate.slot).and_then(|s| s.newest()).map(|i| i.task.clone());
-    let assignment = old.and_then(|task| best_node(context, slots, planner.view_after_moves(), &task));
+    let assignment = old.and_then(|task| best_node(context, slots, planner.view_after_moves(), &task, &candidate.ties));
     let slot = slot::get_or_insert(slots, candidate.slot);
     slot.add(context, RestartState::default());
     let new = slot.items.last_mut().expect("a task was just added");
-    assign(new, assignment.map(|assignment| (assignment, attachments)), None, context);
+    if let Some(assignment) = assignment {
+        assign(new, assignment, attachments, &candidate.ties, context);
+        planner.volumes.record_placement(&new.task, &context.service.spec.mode);
+    }
     new.edit().desired = TaskState::Running;
     Some(TaskMove { task: new.task.id.clone(), from: candidate.from })
 }
@@ -227,6 +260,7 @@ fn best_node(
     slots: &Slots,
     view: &mut ClusterView,
     task: &Task,
+    ties: &Ties,
 ) -> Option<NodeAssignment> {
     task.node_id.iter().for_each(|from| view.discount_task(from));
     let others = slots.values().flat_map(Slot::present).map(|i| i.task.as_ref()).filter(|t| t.id != task.id);
@@ -237,7 +271,12 @@ fn best_node(
     let others = others.filter(|t| !(never_ran(t) && Some(t.status.at) <= asked_at));
     let mut spread = TaskDistribution::of(others, context.service.spec_version, context.now);
     let (spec, ports) = (&context.service.spec.task, context.service.host_ports());
-    view.place(&TaskRequirements::new(spec, &ports), &mut spread, 1).assignments.into_iter().next()
+    let request = TaskRequirements::new(spec, &ports);
+    let placed = view.without_nodes(&ties.avoided(), |view| match ties.home() {
+        Some(home) => view.place_on(home, &request, &mut spread, &[]),
+        None => view.place(&request, &mut spread, 1),
+    });
+    placed.assignments.into_iter().next()
 }
 
 fn active_tasks(slots: &Slots) -> Vec<&Arc<Task>> {

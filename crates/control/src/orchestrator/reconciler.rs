@@ -41,6 +41,7 @@ pub(crate) fn reconcile(planner: &mut Planner<'_>, id: &ServiceId) {
     }
     let more = match snapshot.service(id) {
         Some(service) if one_off::expire(planner, service) => false,
+        Some(service) if volumes::record_compose_data(planner, service, &mut slots) => true,
         Some(service) => reconcile_present(planner, service, &mut slots),
         None => {
             slots.values_mut().flat_map(|s| &mut s.items).for_each(|i| i.stop(StopMode::Remove));

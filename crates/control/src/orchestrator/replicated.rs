@@ -52,7 +52,11 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
 fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
     let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
     let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();
-    let is_home = |slot: &Slot| home.is_some() && slot.present().any(|i| i.is_wanted() && i.task.node_id == home);
+    let has_volumes =
+        |task: &model::Task| context.service.kept_volumes().next().is_none() || !task.data().kept_volumes.is_empty();
+    let is_home = |slot: &Slot| {
+        home.is_some() && slot.present().any(|i| i.is_wanted() && i.task.node_id == home && has_volumes(&i.task))
+    };
     let step = context.service.progress.scaling.last().filter(|step| context.now.since(step.at) < MEASUREMENT_LIFETIME);
     let busyness = |key: &SlotKey| match &key.slot {
         SlotId::Number(number) => step.and_then(|step| step.busy_slots.get(number)).copied().unwrap_or(0),

@@ -11,8 +11,8 @@ use crate::planning::context::ServiceContext;
 use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Handover, Slot, SlotTask, Slots, StopMode};
+use crate::planning::ties::Ties;
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements, reserves};
-use crate::volume_location::PlacementTarget;
 use compact::Collect;
 use model::{
     Feature, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
@@ -122,11 +122,8 @@ fn resolve_deadlocks(
 /// Returns where the task may run: `Some(Some(node))` for one specific node, `Some(None)` for any node, and `None` for
 /// no node. A task is tied to a specific node by its volumes, or because its service is global.
 fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Option<Option<NodeId>> {
-    match planner.volumes.decide_task(service, task).target {
-        PlacementTarget::Blocked(_) => None,
-        PlacementTarget::Node(location) => Some(Some(location.copy.node)),
-        PlacementTarget::Any => Some(task.for_node.clone()),
-    }
+    let ties = Ties::of(&mut planner.volumes, service, (&Slot::of(planner.snapshot, task), None), task);
+    (!ties.is_blocked()).then(|| ties.required_node().cloned())
 }
 
 /// Returns the old tasks of other services whose updates are blocked. An update is blocked if its new task needs

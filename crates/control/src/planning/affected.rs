@@ -4,6 +4,7 @@ use crate::autoscale_settings::can_sleep;
 use crate::backup_settings::SwarmBackup;
 use crate::planning::kept_places::may_claim_resources;
 use crate::planning::preemption::services_of_copies;
+use crate::volume_location::{VolumeLocator, needs_neighbors};
 use model::{
     Availability, Cluster, Feature, Node, OnNodeLoss, RebalancePolicy, ServiceId, Task, TaskState, VirtualIp,
     VolumeName, VolumeOperation,
@@ -29,6 +30,8 @@ pub enum ReconcileKey {
     Dependency(ObjectId),
     /// The services that mount a local volume.
     Volume(VolumeName),
+    /// The single replicas in the Compose project of a service, if they work only on one node.
+    Project(model::ServiceId),
     /// All services. Used at startup and after missed changes.
     All,
 }
@@ -37,6 +40,10 @@ pub enum ReconcileKey {
 pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
     let mut keys = affected_by_kind(delta);
     keys.extend(affected_by_volumes(delta));
+    if let (Some(Object::Task(b)), Some(Object::Task(a))) = (&delta.before, &delta.after) {
+        let runs = |task: &Task| task.should_run() && task.status.state == TaskState::Running;
+        keys.extend((a.data().is_compose && runs(a) && !runs(b)).then(|| ReconcileKey::Project(a.service_id.clone())));
+    }
     keys
 }
 
@@ -49,10 +56,12 @@ fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
     let repository = |c: &Cluster| SwarmBackup::requested_location(&c.spec).map(str::to_owned);
     let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), repository(c));
     match (delta.before.as_ref()?, &delta.after) {
-        (Object::Task(b), Some(Object::Task(a))) => (!b.has_started() && a.has_started() && a.spec.has_local_volumes())
-            .then(|| ReconcileKey::Service(a.service_id.clone())),
+        (Object::Task(b), Some(Object::Task(a))) => {
+            (!b.has_started() && a.has_started() && (a.has_local_volumes() || a.data().is_compose))
+                .then(|| ReconcileKey::Service(a.service_id.clone()))
+        }
         (Object::Service(b), Some(Object::Service(a))) if b.spec_version == a.spec_version => None,
-        (Object::Service(b), _) => b.spec.task.has_local_volumes().then_some(ReconcileKey::Unplaced),
+        (Object::Service(b), _) => b.has_local_volumes().then_some(ReconcileKey::Unplaced),
         (Object::Cluster(b), Some(Object::Cluster(a))) => {
             (policy(b) != policy(a) || b.stack_copies != a.stack_copies).then_some(ReconcileKey::Unplaced)
         }
@@ -130,8 +139,15 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Reconc
         let waiting = snapshot.service(id).into_iter().flat_map(|s| snapshot.waiting_for(&s.spec.name));
         waiting.map(|s| s.id.clone()).chain([id.clone()]).collect::<Vec<_>>()
     };
+    let mut locator = VolumeLocator::new(snapshot);
     for key in keys {
         match key {
+            ReconcileKey::Project(id) => {
+                let members = snapshot.service(id).map(|service| locator.project(service)).unwrap_or_default();
+                if members.iter().any(|member| needs_neighbors(member)) {
+                    services.extend(members.iter().map(|member| member.id.clone()));
+                }
+            }
             ReconcileKey::Service(id) => services.extend(and_waiting(id)),
             ReconcileKey::Node(id) => services.extend(snapshot.tasks_on_node(id).map(|t| t.service_id.clone())),
             ReconcileKey::Unplaced => {
@@ -183,7 +199,9 @@ fn task_changed(before: &Task, after: &Task) -> BTreeSet<ReconcileKey> {
     // Intermediate states matter only to the agent. The exception is a standby (a replacement prepared in advance) that
     // becomes ready, because the old task can then be stopped.
     let is_prepared = a == TaskState::Ready && after.is_held_back();
-    let is_significant = a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
+    // A dependent may wait only for the start of the container.
+    let has_started = after.awaits_health_check() && !before.awaits_health_check();
+    let is_significant = has_started || a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
     let claim_ended = may_claim_resources(before) && !may_claim_resources(after);
     if is_significant || claim_ended || before.desired != after.desired || before.node_id != after.node_id {
         service_keys(&after.service_id, claim_ended || before.holds_resources() && !after.holds_resources())

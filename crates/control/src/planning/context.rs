@@ -66,7 +66,7 @@ pub(crate) fn replacement_order(service: &Service, old: &Task) -> UpdateOrder {
 }
 
 /// Returns true if two tasks could disturb each other through their data, a device or the host's network.
-fn is_exclusive(spec: &TaskSpec) -> bool {
+pub(crate) fn is_exclusive(spec: &TaskSpec) -> bool {
     let has_device = spec.container().is_none_or(|container| {
         let access = &container.host_access;
         let binds_device = container.mounts.iter().any(|mount| Path::new(&mount.source).starts_with("/dev"));

@@ -8,6 +8,7 @@
 
 use crate::autoscale_settings::can_sleep;
 use crate::planning::slot::Slot;
+use crate::planning::ties::Ties;
 use crate::scheduler::{ClusterView, HeldResources, reserves};
 use crate::volume_location::{VolumeLocator, pinned_volumes};
 use model::{NodeId, Service, StopReason, Task, Timestamp, VolumeName};
@@ -70,10 +71,8 @@ pub(crate) fn view_without_transfers(snapshot: &Snapshot) -> ClusterView {
         // A dependency may need the place first, for example a migration job.
         let Some(service) = keeper(snapshot, task).filter(|s| !awaits_dependencies(s, task)) else { continue };
         let earlier = snapshot.tasks_of_slot(task).filter(|t| t.node_id.is_some()).max_by_key(|t| t.meta.created_at);
-        // The volume's record knows the node even if the earlier task has been deleted, or the volume has moved.
-        let by_volume = pinned_volumes(task, &service.spec.mode)
-            .find_map(|name| Some(locator.volume(&name).copy_of(&service.spec.name)?.node.clone()));
-        let Some(node) = by_volume.or_else(|| earlier?.node_id.clone()) else { continue };
+        let ties = Ties::of(&mut locator, service, (&Slot::of(snapshot, task), None), task);
+        let Some(node) = ties.data_node().cloned().or_else(|| earlier?.node_id.clone()) else { continue };
         let held_at = earlier.map(|old| old.meta.updated_at).or_else(|| stopped_by_operation(snapshot, service, task));
         let is_changed =
             earlier.is_some_and(|old| old.spec.resources != task.spec.resources || old.host_ports != task.host_ports);

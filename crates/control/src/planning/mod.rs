@@ -11,6 +11,8 @@ pub(crate) mod placement_rule;
 pub(crate) mod plan;
 pub(crate) mod preemption;
 pub mod slot;
+pub(crate) mod slot_history;
 pub(crate) mod task_id;
+pub mod ties;
 
 pub use context::effective_config;

@@ -5,7 +5,7 @@ use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
 use crate::scheduler::TaskDistribution;
-use model::{NodeId, Service};
+use model::NodeId;
 use store::Snapshot;
 
 /// One feature's part in placing a service's tasks. The methods are in the order of the steps that call them.
@@ -23,12 +23,6 @@ pub(crate) trait PlacementRule {
         false
     }
 
-    /// Returns the node that the slot's unplaced tasks prefer, unless named volumes or an earlier rule decide. If
-    /// they are canaries, `stable` holds the slot's stable tasks.
-    fn home(&self, _service: &Service, _slot: &Slot, _stable: Option<&Slot>) -> Option<Home> {
-        None
-    }
-
     /// Edits the slots after the scheduler has tried to place their tasks.
     fn finish(
         &self,
@@ -38,12 +32,4 @@ pub(crate) trait PlacementRule {
         _spread: &mut TaskDistribution,
     ) {
     }
-}
-
-/// The node on which a slot has its data.
-pub(crate) struct Home {
-    pub(crate) node: NodeId,
-    /// Whether a task stays there even if it keeps failing. A bind mount may be shared storage that has failed on that
-    /// node, but an anonymous volume is certainly not available elsewhere.
-    pub(crate) despite_failures: bool,
 }

@@ -5,8 +5,9 @@
 
 use crate::planning::kept_places;
 use crate::planning::slot::{self, Slot, Slots, StopMode};
+use crate::planning::ties::Ties;
 use crate::scheduler::{ClusterView, HeldResources, TaskDistribution, TaskRequirements, reserves};
-use crate::volume_location::{PlacementTarget, VolumeLocator};
+use crate::volume_location::VolumeLocator;
 use model::{NodeId, Service, ServiceId, StopReason, Task, TaskCause, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -113,16 +114,17 @@ impl Search {
             if is_blocked || !reserves(task) || !self.view.kept_for(task).is_empty() {
                 continue;
             }
-            let only = match locator.decide_task(service, task).target {
-                PlacementTarget::Blocked(_) => continue,
-                PlacementTarget::Node(location) => Some(location.copy.node),
-                PlacementTarget::Any => task.for_node.clone(),
-            };
-            let old = kept_places::reusable(&self.view, slot);
+            let (ties, old) =
+                (Ties::of(&mut locator, service, (slot, None), task), kept_places::reusable(&self.view, slot));
+            let only = ties.required_node();
+            let home = ties.home().filter(|_| only.is_none());
+            if ties.is_blocked() || home.is_some() && self.place(task, &mut spread, home, &old) {
+                continue;
+            }
             if only.is_none() && old.is_empty() {
                 fresh.push(task);
             } else {
-                self.place(task, &mut spread, only.as_ref(), &old);
+                self.place(task, &mut spread, only, &old);
             }
         }
         // Equal tasks share one pass over the nodes. If one of them fits nowhere, neither do the rest.

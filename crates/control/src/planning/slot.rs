@@ -151,10 +151,11 @@ impl SlotTask {
         status.running_at.unwrap_or(status.at).max(meta.created_at).min(meta.updated_at)
     }
 
-    /// Returns true if the task ended without being told to stop.
+    /// Returns true if the task ended without being told to stop, and not with its node or engine.
     pub fn ended_on_its_own(&self) -> bool {
         matches!(self.task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
             && !self.was_suspended()
+            && self.task.status.cause != Some(TaskCause::Interrupted)
     }
 
     /// Returns true if the task was told to stop for a while: with its service, or for a move, backup or restore of its
@@ -172,6 +173,15 @@ impl SlotTask {
 // === impl Slot ===
 
 impl Slot {
+    /// Loads the slot of one task.
+    pub(crate) fn of(snapshot: &Snapshot, task: &Task) -> Slot {
+        let items =
+            snapshot.tasks_of_slot(task).map(|task| SlotTask { task: task.clone(), edit: Edit::None }).collect();
+        let mut slot = Slot { key: task.slot_key(), items };
+        slot.sort();
+        slot
+    }
+
     /// Sorts the tasks from oldest to newest. Timestamps are unreliable because clocks can jump, so a task that has not
     /// been told to stop always sorts last. Tasks that are being deleted, such as discarded replacements, sort first.
     pub(crate) fn sort(&mut self) {
@@ -234,7 +244,7 @@ impl Slot {
         if let Some(check) = inherit::port_check(context.snapshot, service, old.map(|item| &*item.task)) {
             Arc::make_mut(inherited.get_or_insert_default()).port_check = Some(check);
         }
-        let task = Task {
+        let mut task = Task {
             id,
             meta: Meta { created_at: context.now, updated_at: context.now, ..Meta::default() },
             service_id: service.id.clone(),
@@ -253,6 +263,7 @@ impl Slot {
             desired: TaskState::Ready,
             required_volumes: Vec::new(),
             inherited_volumes: model::AnonymousVolumes::new(),
+            data: None,
             parked: None,
             failover: model::Failover::default(),
             run_after: next.run_after,
@@ -263,6 +274,10 @@ impl Slot {
                 ..TaskStatus::default()
             },
         };
+        // A canary runs beside the task that has the volumes.
+        let kept = service.kept_volumes().filter(|_| service.progress.canary.is_none());
+        let kept_volumes = compact::Collect::collect_map(kept.map(|(path, name)| (path.clone(), name.clone())));
+        task.set_data(model::TaskData { kept_volumes, ..model::TaskData::default() });
         self.items.push(SlotTask { task: Arc::new(task), edit: Edit::Created });
     }
 

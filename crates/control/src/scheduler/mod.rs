@@ -129,6 +129,19 @@ impl ClusterView {
         placed
     }
 
+    /// Runs `place` as if these nodes accepted no tasks.
+    pub(crate) fn without_nodes(
+        &mut self,
+        nodes: &[&NodeId],
+        place: impl FnOnce(&mut ClusterView) -> ScheduleResult,
+    ) -> ScheduleResult {
+        let hidden: Vec<&NodeId> = nodes.iter().copied().filter(|node| self.takes_tasks(node)).collect();
+        hidden.iter().for_each(|node| self.set_available(node, false));
+        let placed = place(self);
+        hidden.iter().for_each(|node| self.set_available(node, true));
+        placed
+    }
+
     fn explain(&self, request: &TaskRequirements<'_>, spread: &TaskDistribution) -> UnplacedReason {
         explain((0..self.nodes().len()).filter_map(|i| self.first_obstacle(i, request, spread)))
     }

@@ -4,12 +4,16 @@
 //! node. If that node is lost, the service's volume policy applies: `wait` for the node, `restore` a backup on another
 //! node, or `start-empty` on another node.
 
+pub(super) mod groups;
+
 use super::hold::{describe_operation, hold_reason, operation_in_progress};
+use super::host_paths::BoundPath;
 use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::{is_same_stack, pinned_volumes};
 use crate::backup_settings::{ServiceBackup, SwarmBackup};
 use crate::eligibility::is_down;
 use compact::Sort;
+use groups::Groups;
 use model::{
     Availability, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
     VolumeCopy, VolumeName,
@@ -20,8 +24,9 @@ use store::Snapshot;
 
 /// Tracks which nodes have each volume. It starts from a snapshot, and is updated as the current plan places tasks.
 pub struct VolumeLocator<'a> {
-    snapshot: &'a Snapshot,
+    pub(crate) snapshot: &'a Snapshot,
     volumes: BTreeMap<VolumeName, Volume>,
+    groups: Groups<'a>,
 }
 
 /// The nodes that a task's volumes allow.
@@ -41,6 +46,8 @@ pub struct PlacementDecision {
     pub target: PlacementTarget,
     /// The volume copies that the task leaves behind on other nodes if it runs on `target`.
     pub(crate) abandoned: Vec<VolumeLocation>,
+    /// The host path that decides the node, because no volume does.
+    pub(crate) bound: Option<BoundPath>,
 }
 
 /// The copy of a volume that a service uses or would use.
@@ -68,7 +75,7 @@ enum Obstacle {
 impl<'a> VolumeLocator<'a> {
     /// Creates a locator that starts from this snapshot.
     pub fn new(snapshot: &'a Snapshot) -> Self {
-        VolumeLocator { snapshot, volumes: BTreeMap::new() }
+        VolumeLocator { snapshot, volumes: BTreeMap::new(), groups: Groups::default() }
     }
 
     pub(crate) fn volume(&mut self, name: &VolumeName) -> &mut Volume {
@@ -79,18 +86,23 @@ impl<'a> VolumeLocator<'a> {
     pub(crate) fn record_placement(&mut self, task: &Task, mode: &Mode) {
         let snapshot = self.snapshot;
         pinned_volumes(task, mode).for_each(|name| relocate(snapshot, self.volume(&name), task));
+        if let Some(node) = task.node_id.as_ref().filter(|_| mode.has_single_slot()) {
+            self.groups.placed.insert(task.service_id.clone(), node.clone());
+        }
     }
 
     /// Returns the node with the current data of the service's first slot, if it is known.
     pub(crate) fn home_node(&mut self, service: &Service) -> Option<NodeId> {
         let name = &service.spec.name;
-        service.local_mounts(1).find_map(|mount| Some(self.volume(&mount.name).copy_of(name)?.node.clone()))
+        let by_volume =
+            service.local_mounts(1).find_map(|mount| Some(self.volume(&mount.name).copy_of(name)?.node.clone()));
+        by_volume.or_else(|| BoundPath::all(self.snapshot, service, &service.spec.task).next().map(|bound| bound.node))
     }
 
     /// Decides where a task of the service may run.
     pub fn decide_task(&mut self, service: &Service, task: &Task) -> PlacementDecision {
         if let Some(reason) = hold_reason(self.snapshot, task) {
-            return PlacementDecision { target: PlacementTarget::Blocked(reason), abandoned: Vec::new() };
+            return PlacementDecision { target: PlacementTarget::Blocked(reason), abandoned: Vec::new(), bound: None };
         }
         self.decide(service, &task.spec, pinned_volumes(task, &service.spec.mode))
     }
@@ -115,7 +127,27 @@ impl<'a> VolumeLocator<'a> {
             PlacementTarget::Node(chosen) => locations.retain(|location| location.copy.node != chosen.copy.node),
             PlacementTarget::Blocked(_) => locations.clear(),
         }
-        PlacementDecision { target, abandoned: locations }
+        let bound = BoundPath::all(snapshot, service, spec).next();
+        // Only a restore, which a user has asked for, takes the service's own copy away from its host path.
+        if let (Some(bound), PlacementTarget::Node(new)) = (&bound, &target)
+            && new.copy.node != bound.node
+            && !new.copy.services.contains(name)
+        {
+            let remedy =
+                format!("run `swarmlite volume move {} {}`, or remove one of the mounts", new.volume, bound.hostname);
+            let target = PlacementTarget::Blocked(format!("{bound}, but {new}; {remedy}"));
+            return PlacementDecision { target, abandoned: Vec::new(), bound: None };
+        }
+        let bound = bound.filter(|_| target == PlacementTarget::Any);
+        let blocked = bound.as_ref().and_then(|bound| {
+            let obstacle = obstacle(snapshot, spec, &bound.node)?;
+            let remedy = match obstacle {
+                Obstacle::Removed => "constrain the service to that host once it has joined again".to_owned(),
+                _ => obstacle.remedy(&bound.hostname),
+            };
+            Some(PlacementTarget::Blocked(bound.explain(obstacle.state(), &remedy)))
+        });
+        PlacementDecision { target: blocked.unwrap_or(target), abandoned: locations, bound }
     }
 
     /// Returns the service's own copy of the volume. If the service has no copy, returns another service's copy,
@@ -142,7 +174,7 @@ impl<'a> VolumeLocator<'a> {
         locations: &[VolumeLocation],
     ) -> PlacementTarget {
         let snapshot = self.snapshot;
-        let obstacle_at = |location: &VolumeLocation| obstacle(snapshot, spec, &location.copy);
+        let obstacle_at = |location: &VolumeLocation| obstacle(snapshot, spec, &location.copy.node);
         // Services that share a copy of a volume stay together. If any of them waits for the copy's node to return, all
         // of them must wait.
         for location in locations {
@@ -189,7 +221,9 @@ fn waiting_target(
             start_empty_remedy(&waiting, "some of the data")
         ));
     }
-    let Some(obstacle) = obstacle(snapshot, spec, &first.copy) else { return PlacementTarget::Node(first.clone()) };
+    let Some(obstacle) = obstacle(snapshot, spec, &first.copy.node) else {
+        return PlacementTarget::Node(first.clone());
+    };
     let (volume, state) = (&first.volume, obstacle.state());
     let operation = operation_in_progress(snapshot, volume);
     if let Some(operation) = operation.filter(|o| matches!(o.kind, OperationKind::Move | OperationKind::Restore { .. }))
@@ -222,7 +256,8 @@ fn waiting_target(
     let stale = snapshot.volume(volume).and_then(|record| record.copies.iter().rfind(is_usable));
     if let Some(stale) = stale.filter(|_| matches!(obstacle, Obstacle::Down | Obstacle::Removed)) {
         data_remedy += &format!(
-            ", or continue from the stale copy with `swarmlite volume revert --node {} {volume}`",
+            ", or continue from the {} with `swarmlite volume revert --node {} {volume}`",
+            if stale.is_foreign() { "original data" } else { "stale copy" },
             host(stale)
         );
     }
@@ -309,11 +344,11 @@ fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &Volume
 /// by the spec's placement.
 fn reachable<'v>(snapshot: &Snapshot, spec: &TaskSpec, volume: &'v Volume) -> Option<&'v VolumeCopy> {
     let mut current = volume.copies.iter().filter(|copy| !copy.services.is_empty());
-    current.rfind(|copy| !obstacle(snapshot, spec, copy).is_some_and(Obstacle::allows_failover))
+    current.rfind(|copy| !obstacle(snapshot, spec, &copy.node).is_some_and(Obstacle::allows_failover))
 }
 
-fn obstacle(snapshot: &Snapshot, spec: &TaskSpec, copy: &VolumeCopy) -> Option<Obstacle> {
-    let Some(node) = snapshot.node(&copy.node) else { return Some(Obstacle::Removed) };
+fn obstacle(snapshot: &Snapshot, spec: &TaskSpec, id: &NodeId) -> Option<Obstacle> {
+    let Some(node) = snapshot.node(id) else { return Some(Obstacle::Removed) };
     if spec.placement.as_ref().is_some_and(|p| !p.is_met_by(node) || !p.allows_platform_of(node)) {
         return Some(Obstacle::Excluded);
     }
@@ -393,18 +428,21 @@ impl Obstacle {
         }
     }
 
+    fn remedy(self, host: &str) -> String {
+        match self {
+            Obstacle::Removed => "join that host to the swarm again".into(),
+            Obstacle::Excluded => "change the service's placement to allow that node".into(),
+            Obstacle::Drained | Obstacle::Paused => format!("run `swarmlite node update --availability active {host}`"),
+            Obstacle::Down => "bring the node back".into(),
+            Obstacle::NotReady => "the task starts when the node reconnects".into(),
+        }
+    }
+
     /// Returns the status message of a task that this obstacle blocks. `waiting` lists the services that must switch to
     /// the `start-empty` policy before the task can start on another node. `data_remedy` suggests a move or restore, if
     /// one is possible. It precedes the `start-empty` remedy, which abandons the data.
     fn explain(self, location: &VolumeLocation, data_remedy: &str, waiting: &[Option<ServiceName>]) -> String {
-        let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
-        let remedy = match self {
-            Obstacle::Removed => "join that host to the swarm again",
-            Obstacle::Excluded => "change the service's placement to allow that node",
-            Obstacle::Drained | Obstacle::Paused => activate.as_str(),
-            Obstacle::Down => "bring the node back",
-            Obstacle::NotReady => "the task starts when the node reconnects",
-        };
+        let remedy = self.remedy(host(&location.copy));
         let start_empty = if self.allows_failover() { start_empty_remedy(waiting, "the data") } else { String::new() };
         format!("{location}, which {}; {remedy}{data_remedy}{start_empty}", self.state())
     }

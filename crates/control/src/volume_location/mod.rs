@@ -4,14 +4,21 @@
 //! ([`model::LocalMount::is_pinned_in`]). `observe` derives the volume's location from its stored record and from the
 //! tasks that mount it. `locator` decides where the next task may run. `hold` finds the move, backup or restore that
 //! keeps a task from running.
+//!
+//! `host_paths` locates the data in bind mounts, and `locator::groups` finds the services that belong on one node.
 
 pub mod anonymous;
 mod hold;
+mod host_paths;
 mod locator;
 mod observe;
 
 pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
 pub(crate) use hold::{hold_reason, missing_data};
+pub use host_paths::bound_paths;
+pub(crate) use host_paths::{BoundPath, local_paths, only_node};
+pub use locator::groups::project_node;
+pub(crate) use locator::groups::{follows_project, is_tmpfs_volume, needs_neighbors};
 pub use locator::{
     PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle, unpinned_use,
 };

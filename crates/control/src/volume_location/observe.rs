@@ -117,6 +117,7 @@ fn failed_to_start(task: &Task) -> bool {
 /// Returns true if the copy was recorded for this task and no other service has used it.
 fn is_first_user(task: &Task, copy: &VolumeCopy) -> bool {
     task.node_id.as_ref() == Some(&copy.node)
+        && !copy.is_foreign()
         && copy.since == task.meta.created_at
         && copy.services.iter().eq([&task.service_name])
 }
@@ -124,6 +125,11 @@ fn is_first_user(task: &Task, copy: &VolumeCopy) -> bool {
 /// Records that the task's service now has its data on the task's node.
 pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
     let Some(node) = &task.node_id else { return };
+    if let Some((path, _)) = task.data().kept_volumes.iter().find(|(_, name)| **name == volume.id) {
+        let stack = snapshot.service(&task.service_id).and_then(|service| service.spec.labels.get(model::STACK_LABEL));
+        let (service, stack) = (task.service_name.clone(), stack.cloned().unwrap_or_default());
+        volume.anonymous.get_or_insert(model::AnonymousMount { service, stack, path: path.clone() });
+    }
     let mut moving = compact::set([task.service_name.clone()]);
     if let Some(old) = volume.copies.iter_mut().find(|copy| copy.services.contains(&task.service_name)) {
         if old.node == *node {
@@ -153,7 +159,14 @@ fn add_services(volume: &mut Volume, node: &NodeId, since: Timestamp, services: 
         Some(copy) => copy.services.extend(services),
         None => {
             let (hostname, engine_id) = Default::default();
-            volume.copies.push(VolumeCopy { node: node.clone(), hostname, engine_id, since, services });
+            volume.copies.push(VolumeCopy {
+                node: node.clone(),
+                hostname,
+                engine_id,
+                since,
+                services,
+                origin: model::CopyOrigin::Swarm,
+            });
         }
     }
 }

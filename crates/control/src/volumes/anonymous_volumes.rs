@@ -1,19 +1,20 @@
 //! Warnings about data in anonymous volumes and bind mounts that a change discards or leaves behind.
 
-use super::local_data::{is_disposable, is_same_container, shares_bind, ties_to_node, with_current_data};
 use super::report::{SLOTS_CHECKED_MAX, bounded};
 use crate::canary::CanaryPolicy;
 use crate::eligibility::is_down;
 use crate::planning::context::effective_config;
 use crate::planning::dirty::SpecMatchCache;
+use crate::planning::slot_history::{is_disposable, is_same_container, started, unmanaged_data};
+use crate::planning::ties::Ties;
 use crate::planning::{kept_places, slot};
-use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
+use crate::scheduler::{HeldResources, TaskDistribution};
 use crate::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
-use crate::volume_location::{PlacementTarget, VolumeLocator, node_name, on_node_loss, pinned_volumes};
+use crate::volume_location::{VolumeLocator, bound_paths, node_name, on_node_loss, pinned_volumes};
 use compact::Collect;
 use model::{
-    Availability, NodeId, OnNodeLoss, Parked, Service, ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateOrder,
-    VolumeOperation, limits,
+    Availability, DataSource, LeftData, NodeId, OnNodeLoss, Parked, Service, ServiceId, ServiceSpec, Task, TaskState,
+    UpdateOrder, VolumeOperation, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
@@ -41,10 +42,18 @@ fn list<'a>(paths: impl IntoIterator<Item = &'a str>) -> Option<String> {
     (!paths.is_empty()).then(|| paths.join(", "))
 }
 
-/// Describes where the tasks keep data outside named volumes, if they do.
-fn places<'a>(tasks: impl Iterator<Item = &'a Task> + Clone) -> Option<String> {
-    let volumes = list(tasks.clone().flat_map(anonymous_paths)).map(|paths| format!("anonymous volumes ({paths})"));
-    let binds = list(tasks.flat_map(|task| task.spec.data_binds())).map(|paths| format!("bind mounts ({paths})"));
+/// Describes the data outside named volumes, if there is any.
+fn places<'a>(sources: impl IntoIterator<Item = &'a DataSource>) -> Option<String> {
+    let (mut volumes, mut binds) = (Vec::new(), Vec::new());
+    for source in sources {
+        match source {
+            DataSource::Anonymous(path) => volumes.push(path.as_str()),
+            DataSource::Bind(path) => binds.push(path.as_str()),
+            DataSource::Volume(_) => {}
+        }
+    }
+    let volumes = list(volumes).map(|paths| format!("anonymous volumes ({paths})"));
+    let binds = list(binds).map(|paths| format!("bind mounts ({paths})"));
     [volumes, binds].into_iter().flatten().reduce(|first, second| format!("{first} and {second}"))
 }
 
@@ -61,7 +70,11 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
         let is_supported = *support.entry(task.node_id.clone()).or_insert_with(|| is_supported_on(snapshot, node));
         let is_supported = is_supported && !task.anonymous_volumes().is_empty();
         let may_stay = node.and_then(|id| snapshot.node(id)).is_some_and(|node| spec.task.is_allowed_on(node));
-        let is_inherited = || is_supported && may_stay && !overlaps && is_same_container(&task.spec, &spec.task);
+        let is_compose = service.progress.data.is_compose;
+        let is_kept = is_compose && spec.mode.has_single_slot() && service.active_canary().is_none();
+        let is_passed_on = || may_stay && !overlaps && (is_compose || is_same_container(&task.spec, &spec.task));
+        let has_places = || task.anonymous_volumes().keys().all(|path| spec.task.allows_anonymous_volume(path));
+        let is_inherited = || is_supported && (is_kept || is_passed_on()) && has_places();
         !cache.is_up_to_date(snapshot, service, task) && !is_inherited()
             || is_scaled_down && (!is_supported || is_disposable(service))
     };
@@ -89,15 +102,14 @@ fn displaced(base: &Snapshot, service: &Service) -> BTreeSet<String> {
     }
     let canaries = service.active_canary().and_then(|_| CanaryPolicy::of(spec)).map_or(0, |policy| policy.count);
     let (slots, cache, ports) = (slot::load(base, &service.id), SpecMatchCache::default(), service.host_ports());
-    let (mut view, request) = (kept_places::view(base), TaskRequirements::new(&spec.task, &ports));
+    let (mut view, mut locator) = (kept_places::view(base), VolumeLocator::new(base));
     let tasks = base.tasks_of_service(&service.id).map(AsRef::as_ref);
     let mut spread = TaskDistribution::of(tasks, service.spec_version, service.meta.updated_at);
     for (index, slot) in (0..SLOTS_CHECKED_MAX).zip(slots.values().filter(|slot| slot.is_occupied())) {
-        let Some(old) = with_current_data(service, slot).pop() else { continue };
-        let Some(node) = &old.node_id else { continue };
+        let Some(old) = started(slot).next() else { continue };
         let mut stopping: Vec<&Task> = slot.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref()).collect();
         let is_replaced = !stopping.is_empty() && stopping.iter().all(|task| !cache.is_up_to_date(base, service, task));
-        if !is_replaced || !shares_bind(&old.spec, &spec.task) || pinned_volumes(old, &spec.mode).next().is_some() {
+        if !is_replaced {
             continue;
         }
         let has_canary = index < canaries;
@@ -107,17 +119,16 @@ fn displaced(base: &Snapshot, service: &Service) -> BTreeSet<String> {
         let held = HeldResources::by(stopping.iter().copied());
         let vacated = || stopping.iter().filter_map(|task| task.node_id.as_ref());
         vacated().for_each(|id| spread.subtract(id));
-        let stays = view.would_fit(&request, &spread, Some(node), &held);
-        if !stays && view.would_fit(&request, &spread, None, &held) {
-            lines.extend(left_behind(base, old));
-        }
+        let next = Task { spec: spec.task.clone(), host_ports: ports.clone(), node_id: None, ..old.clone() };
+        let ties = Ties::of(&mut locator, service, (slot, None), &next);
         // All canaries run at the same time, so each one takes room from the next.
-        if !has_canary {
-            vacated().for_each(|id| spread.add(id));
-        } else if stays {
-            view.place_on(node, &request, &mut spread, &held);
-        } else {
-            view.place_successor(&request, &mut spread, &held);
+        let placed = match has_canary {
+            true => ties.place(&mut view, &next, &mut spread, &held),
+            false => ties.place(&mut view.clone(), &next, &mut spread.clone(), &held),
+        };
+        vacated().filter(|_| !has_canary).for_each(|id| spread.add(id));
+        for assignment in placed.assignments {
+            lines.extend(newly_left(&next, &ties.left_behind(base, &assignment.node), &old.data().left_behind));
         }
     }
     lines
@@ -132,20 +143,17 @@ pub fn relocation_warnings<'a>(
 ) -> Vec<String> {
     let mut lines = BTreeSet::new();
     for service in affected.filter_map(|id| end.service(id)) {
-        let wanted = end.tasks_of_service(&service.id).filter(|task| task.should_run() && !service.is_canary(task));
-        let nodes: BTreeMap<SlotKey, &NodeId> =
-            wanted.filter_map(|task| Some((task.slot_key(), task.node_id.as_ref()?))).collect_map();
         let slots = slot::load(base, &service.id);
         if service.active_canary().is_some() {
             lines.extend(displaced(base, service));
         }
         // Until the promotion, the stable task has the slot's data.
         let is_stable = |task: &&Task| base.service(&service.id).is_none_or(|before| !before.is_canary(task));
-        for task in slots.values().flat_map(|slot| with_current_data(service, slot)).filter(is_stable) {
-            if nodes.get(&task.slot_key()).is_some_and(|node| Some(*node) != task.node_id.as_ref()) {
-                let moves = task.spec.has_local_volumes().then(|| refusal(task)).flatten().unwrap_or_default();
-                lines.extend(left_behind(base, task).map(|line| line + &moves));
-            }
+        for task in end.tasks_of_service(&service.id).filter(|task| task.should_run() && !service.is_canary(task)) {
+            let old = slots.get(&task.slot_key()).and_then(|slot| started(slot).find(is_stable));
+            let known = old.map_or(&[][..], |old| &old.data().left_behind);
+            let moves = old.filter(|old| old.has_local_volumes()).and_then(refusal).unwrap_or_default();
+            lines.extend(newly_left(task, &task.data().left_behind, known).into_iter().map(|line| line + &moves));
         }
     }
     bounded(lines, "task would leave its data behind", "tasks would leave their data behind")
@@ -157,23 +165,23 @@ pub fn next_start_warnings(base: &Snapshot, end: &Snapshot) -> Vec<String> {
     let (mut lines, mut locator) = (BTreeSet::new(), VolumeLocator::new(end));
     for service in end.services().filter(|service| !service.spec.mode.is_global() && !service.spec.mode.is_job()) {
         let Some(before) = base.service(&service.id) else { continue };
-        let mut tasks: Vec<&Task> = end.tasks_of_service(&service.id).map(AsRef::as_ref).collect();
-        tasks.retain(|task| task.should_run() && task.node_id.is_some());
-        let placed: BTreeSet<SlotKey> = tasks.iter().map(|task| task.slot_key()).collect_set();
-        tasks.retain(|task| ties_to_node(service, task));
-        let slots = slot::load(base, &service.id);
-        for slot in slots.values().filter(|slot| !placed.contains(&slot.key)) {
-            tasks.extend(with_current_data(service, slot));
+        if !end.tasks_of_service(&service.id).any(|task| !unmanaged_data(service, task).is_empty()) {
+            continue;
         }
-        for task in tasks {
-            let Some(node) = &task.node_id else { continue };
+        for slot in slot::load(end, &service.id).values() {
+            let Some((task, node)) = started(slot).next().and_then(|task| Some((task, task.node_id.as_ref()?))) else {
+                continue;
+            };
             let known = obstacles(base, before, node);
             let obstacle = obstacles(end, service, node).into_iter().find(|obstacle| !known.contains(obstacle));
             let Some(obstacle) = obstacle else { continue };
-            if !waits_for(end, &mut locator, service, task, node) {
+            let spec = if task.should_run() { &task.spec } else { &service.spec.task };
+            let ties = Ties::of(&mut locator, service, (slot, None), &Task { spec: spec.clone(), ..task.clone() });
+            let places = places(ties.data().filter(|(on, _)| *on == node).map(|(_, source)| source));
+            if let Some(places) = places.filter(|_| !waits_for(end, service, &ties, node)) {
                 let is_moved = is_drained(end, node) && pinned_volumes(task, &service.spec.mode).next().is_some();
                 let moves = is_moved.then(|| refusal(task)).flatten().unwrap_or_default();
-                lines.extend(lost_at_next_start(base, task, obstacle).map(|line| line + &moves));
+                lines.insert(lost_at_next_start(task, &places, node_name(base, node), obstacle) + &moves);
             }
         }
     }
@@ -196,49 +204,46 @@ fn obstacles(snapshot: &Snapshot, service: &Service, id: &NodeId) -> Vec<&'stati
     all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
 }
 
-/// Returns true if a pinned volume makes the slot's next task wait for the node, and does not leave it on its own.
-fn waits_for(
-    snapshot: &Snapshot,
-    locator: &mut VolumeLocator<'_>,
-    service: &Service,
-    task: &Task,
-    node: &NodeId,
-) -> bool {
+/// Returns true if the slot's next task waits for the node, and its volumes do not leave that on their own.
+fn waits_for(snapshot: &Snapshot, service: &Service, ties: &Ties, node: &NodeId) -> bool {
     let is_restored = is_down(snapshot.node(node)) && on_node_loss(snapshot, service) == OnNodeLoss::Restore;
-    match locator.decide_task(service, task).target {
-        PlacementTarget::Any => false,
-        PlacementTarget::Node(location) => location.copy.node == *node,
-        PlacementTarget::Blocked(_) => !is_drained(snapshot, node) && !is_restored,
-    }
+    let is_moved = is_drained(snapshot, node) && bound_paths(snapshot, service).is_empty();
+    ties.required_node() == Some(node) || ties.is_blocked() && !is_moved && !is_restored
 }
 
-fn lost_at_next_start(snapshot: &Snapshot, task: &Task, obstacle: &str) -> Option<String> {
+fn lost_at_next_start(task: &Task, places: &str, node: &str, obstacle: &str) -> String {
     let starts = match task.parked {
         None => "restarts",
         Some(Parked::Asleep) => "wakes",
         Some(Parked::Stopped | Parked::Surplus) => "returns in a scale-up",
     };
-    let (places, node) = (places([task].into_iter())?, node_name(snapshot, task.node_id.as_ref()?));
-    Some(format!(
+    format!(
         "{}.{} loses the data in its {places} if it {starts} while node {node} {obstacle}: it would start on another \
          node, and the data stays on node {node}",
         task.service_name, task.slot
-    ))
+    )
 }
 
-fn left_behind(snapshot: &Snapshot, task: &Task) -> Option<String> {
-    Some(format!(
-        "{}.{} would start on another node without the data in its {}, which stays on node {}",
-        task.service_name,
-        task.slot,
-        places([task].into_iter())?,
-        node_name(snapshot, task.node_id.as_ref()?)
-    ))
+fn left_behind(task: &Task, places: &str, node: &str) -> String {
+    format!(
+        "{}.{} would start on another node without the data in its {places}, which stays on node {node}",
+        task.service_name, task.slot
+    )
+}
+
+/// Describes the data in a task's record that is not `known` from its predecessor, with one line for each node.
+fn newly_left(task: &Task, record: &[LeftData], known: &[LeftData]) -> Vec<String> {
+    let new = || record.iter().filter(|data| !known.contains(data));
+    let line = |node: &String| {
+        Some(left_behind(task, &places(new().filter(|d| d.hostname == *node).map(|d| &d.source))?, node))
+    };
+    new().map(|data| &data.hostname).collect_set().into_iter().filter_map(line).collect()
 }
 
 /// Returns the end of a warning about a task whose image declares volumes. Their files keep its named volumes from moving.
 fn refusal(task: &Task) -> Option<String> {
-    let paths = list(anonymous_paths(task).into_iter().filter(|path| task.spec.mount_at(path).is_none()))?;
+    let is_hidden = |path: &&str| task.spec.mount_at(path).is_none() && !task.data().kept_volumes.contains_key(*path);
+    let paths = list(anonymous_paths(task).into_iter().filter(is_hidden))?;
     Some(format!("; unless that node is down, files in {paths} prevent the move, and the task stays there"))
 }
 
@@ -248,17 +253,36 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
         return Vec::new();
     }
     let tasks = tasks_with_data(snapshot, operation).into_iter();
-    let lines = tasks.filter_map(|task| Some(left_behind(snapshot, task)? + &refusal(task).unwrap_or_default()));
+    let lines = tasks.filter_map(|task| {
+        let places = places(&unmanaged_data(snapshot.service(&task.service_id)?, task))?;
+        Some(
+            left_behind(task, &places, node_name(snapshot, task.node_id.as_ref()?))
+                + &refusal(task).unwrap_or_default(),
+        )
+    });
     bounded(lines.collect_set(), "task would leave its data behind", "tasks would leave their data behind")
 }
 
 /// Returns the lines of `service why` about the data outside named volumes.
 pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let all: Vec<&Task> = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref).collect();
-    let tasks = all.iter().copied().filter(|task| has_data(task) && ties_to_node(service, task));
-    let Some(places) = places(tasks.clone()) else { return Vec::new() };
-    let mut lines = Vec::new();
-    if !service.spec.mode.is_global() {
+    let tasks = all.iter().copied().filter(|task| has_data(task) && !is_disposable(service));
+    let records = all.iter().filter(|task| task.should_run()).flat_map(|task| {
+        let (name, slot) = (&task.service_name, task.slot);
+        task.data().left_behind.iter().map(move |data| {
+            format!("{name}.{slot} started without its data: {} is on node {}", data.source, data.hostname)
+        })
+    });
+    let mut lines = bounded(records.collect_set(), "task started without its data", "tasks started without their data");
+    let Some(places) = places(&tasks.clone().flat_map(|task| unmanaged_data(service, task)).collect_set()) else {
+        return lines;
+    };
+    if !bound_paths(snapshot, service).is_empty() {
+        lines.push(format!(
+            "the data in {places} is neither backed up nor moved, so the task waits if its node cannot run it; use \
+         named volumes or relative paths to prevent this"
+        ));
+    } else if !service.spec.mode.is_global() {
         lines.push(format!(
             "the data in {places} is neither backed up nor moved: tasks return to their node and are not rebalanced, \
              but start elsewhere without that data if the node cannot run them; use named volumes to prevent this"

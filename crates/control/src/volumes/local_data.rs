@@ -1,102 +1,26 @@
-//! Keeps a slot with the data in its anonymous volumes and bind mounts.
+//! Passes a slot's anonymous volumes on to its next task, and keeps the tasks that show where its data is.
 //!
-//! A slot's next task prefers the node of its predecessor, and inherits the anonymous volumes there unless a user has
-//! changed the container's spec. The task history is the only record of that data, so the reaper keeps the tasks that
-//! [`retained`] returns, even after a scale-down. An anonymous volume is deleted with the last task that has it.
+//! The next task inherits the volumes on the same node, unless a user has changed the spec of a container that does not
+//! follow Compose. The task history is the only record of that data, so the reaper keeps the tasks that [`retained`]
+//! returns, even after a scale-down. An anonymous volume is deleted with the last task that has it, unless it is kept.
 
 use crate::autoscale::can_sleep;
 use crate::planning::context::ServiceContext;
-use crate::planning::placement_rule::{Home, PlacementRule};
+use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
+use crate::planning::slot_history::{holders, is_disposable, is_same_container, started};
 use crate::scheduler::TaskDistribution;
-use crate::volume_location::anonymous::{anonymous_paths, is_supported_on};
+use crate::volume_location::anonymous::is_supported_on;
 use compact::Sort;
-use model::{
-    ContainerStatus, Mode, OnNodeLoss, Parked, Service, SlotKey, Task, TaskId, TaskSpec, TaskState, VolumeName,
-};
+use model::{Mode, Parked, Service, SlotKey, Task, TaskData, TaskId, TaskState, VolumeName};
 use std::cmp::Reverse;
 use store::Snapshot;
 
-/// Returns true if the service's label allows its tasks to leave their data behind.
-pub(crate) fn is_disposable(service: &Service) -> bool {
-    OnNodeLoss::from_labels(Some(&service.spec), None) == Some(OnNodeLoss::StartEmpty)
-}
-
-/// Returns true if the task would leave data behind on its node, other than in named volumes.
-pub(crate) fn ties_to_node(service: &Service, task: &Task) -> bool {
-    (task.spec.data_binds().next().is_some() || !anonymous_paths(task).is_empty()) && !is_disposable(service)
-}
-
-/// Returns true if the specs describe the same container. They may differ in what changes without a request for a new
-/// container: the versions of secrets and configs, the registry credentials and the placement rules.
-pub(crate) fn is_same_container(old: &TaskSpec, new: &TaskSpec) -> bool {
-    old == new || {
-        let mut adjusted = TaskSpec { placement: new.placement.clone(), ..old.clone() };
-        adjusted.set_registry_auth(new.registry_auth().cloned());
-        new.matches_ignoring_data_versions(&adjusted)
-    }
-}
-
-/// Returns the slot's tasks that have started, newest first.
-fn started(slot: &Slot) -> impl Iterator<Item = &Task> {
-    // A task that ends before it is healthy never reports `Running`, but its container has the data all the same.
-    let took_over = |task: &Task| {
-        let mounts_inherited =
-            |c: &ContainerStatus| !task.inherited_volumes.is_empty() && !c.anonymous_names.is_empty();
-        task.status.container.as_ref().is_some_and(|c| c.exit_code.is_some() || mounts_inherited(c))
-    };
-    let tasks = slot.present().rev().map(|item| item.task.as_ref());
-    tasks.filter(move |task| (task.has_started() || took_over(task)) && task.job_iteration.is_none())
-}
-
-/// Returns the tasks with anonymous volumes that belong to a container with this spec, newest first. The first one has
-/// the slot's current data.
-fn holders<'a>(slot: &'a Slot, spec: &'a TaskSpec) -> impl Iterator<Item = &'a Task> {
-    // A task that only inherits volumes does not count until its container is known to mount them. Until then, the
-    // container of its predecessor must stay, because removing that container would delete them.
-    let has_volumes = |task: &&Task| task.status.container.as_ref().is_some_and(|c| !c.anonymous_names.is_empty());
-    started(slot).filter(has_volumes).filter(move |task| is_kept(task) && is_same_container(&task.spec, spec))
-}
-
-fn is_kept(task: &Task) -> bool {
-    task.desired != TaskState::Remove || task.parked.is_some()
-}
-
-pub(super) fn shares_bind(old: &TaskSpec, new: &TaskSpec) -> bool {
-    old.data_binds().any(|path| new.data_binds().any(|other| other == path))
-}
-
-/// Returns the tasks that tie the slot's current data to a node: those that run, or else the last one that ran, if the
-/// next task would continue with its data. That task may have crashed, or be parked.
-pub(super) fn with_current_data<'a>(service: &Service, slot: &'a Slot) -> Vec<&'a Task> {
-    let mut tasks: Vec<&Task> = started(slot).filter(|task| task.should_run()).collect();
-    if tasks.is_empty() {
-        let next = &service.spec.task;
-        let last = started(slot).find(|task| is_kept(task));
-        tasks.extend(last.filter(|task| is_same_container(&task.spec, next) || shares_bind(&task.spec, next)));
-    }
-    tasks.retain(|task| ties_to_node(service, task));
-    tasks
-}
-
-/// The rule that places a task with its data, and passes anonymous volumes on to it.
+/// The rule that passes anonymous volumes on.
 pub(crate) struct LocalData;
 
 impl PlacementRule for LocalData {
-    fn home(&self, service: &Service, slot: &Slot, stable: Option<&Slot>) -> Option<Home> {
-        let spec = &slot.present().rfind(|item| item.is_unplaced())?.task.spec;
-        let by_volumes = holders(slot, spec).next();
-        // A canary takes over the slot at the promotion, so it follows the stable task, even one that has yet to start.
-        let followed = stable.and_then(|stable| {
-            let assigned = stable.present().rfind(|item| item.is_wanted() && item.task.node_id.is_some());
-            assigned.map(|item| item.task.as_ref()).or_else(|| started(stable).next())
-        });
-        let by_binds = || followed.into_iter().chain(started(slot).next()).find(|task| shares_bind(&task.spec, spec));
-        let task = by_volumes.or_else(by_binds).filter(|_| !is_disposable(service))?;
-        Some(Home { node: task.node_id.clone()?, despite_failures: by_volumes.is_some() })
-    }
-
     fn finish(
         &self,
         context: &mut ServiceContext<'_>,
@@ -121,14 +45,18 @@ fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
         // A start-first replacement runs alongside the old task, and the two must not write to the same files.
         let can_inherit = |old: &&Task| old.node_id == new.node_id && (!old.should_run() || new.is_held_back());
         let counts = |old: &&Task| old.node_id == new.node_id || !failed_to_arrive(context.snapshot, old);
-        let Some(old) = holders(slot, &new.spec).find(counts).filter(can_inherit) else { continue };
+        let Some(old) = holders(context.service, slot, &new.spec).find(counts).filter(can_inherit) else { continue };
         // Nothing protects the volumes of a version that an update has replaced, so a rollback cannot wait for them.
         let is_latest = started(slot).next().is_some_and(|last| is_same_container(&last.spec, &old.spec));
         let is_required = is_latest && is_protected(old) && !is_disposable(context.service);
-        let volumes = old.anonymous_volumes().clone();
+        let (mut volumes, mut kept_volumes) = (old.anonymous_volumes().clone(), old.data().kept_volumes.clone());
+        volumes.retain(|path, _| new.spec.allows_anonymous_volume(path) && !new.inherited_volumes.contains_key(path));
+        kept_volumes.retain(|path, _| volumes.contains_key(path));
         let new = slot.items[index].edit();
+        kept_volumes.extend(new.data().kept_volumes.clone());
+        new.set_data(TaskData { kept_volumes, ..new.data().clone() });
         new.required_volumes.extend(volumes.values().filter(|_| is_required).cloned());
-        new.inherited_volumes = volumes;
+        new.inherited_volumes.extend(volumes);
     }
 }
 
@@ -190,20 +118,20 @@ pub(crate) fn park(context: &ServiceContext<'_>, slot: &mut Slot) {
 /// - the one with the slot's current anonymous volumes;
 /// - the one with the anonymous volumes of an earlier spec, while the slot still runs that spec;
 /// - the first one whose anonymous volumes were left behind, so that a user can recover the original data;
-/// - the last one that ran, if it is parked and has bind mounts, or has named volumes to protect while it sleeps.
+/// - the last one that ran, if it has bind mounts, or has named volumes to protect while it sleeps.
 pub(crate) fn retained(context: &ServiceContext<'_>, slot: &Slot) -> Vec<TaskId> {
-    let all: Vec<&Task> = holders(slot, &context.service.spec.task).collect();
+    let all: Vec<&Task> = holders(context.service, slot, &context.service.spec.task).collect();
     let current = all.first().copied();
     let original =
         all.last().map(|task| task.anonymous_volumes()).filter(|v| Some(*v) != current.map(Task::anonymous_volumes));
     let left_behind = all.iter().copied().find(|task| Some(task.anonymous_volumes()) == original);
     let is_outdated = |task: &&Task| task.should_run() && !is_same_container(&task.spec, &context.service.spec.task);
     let outdated = slot.present().map(|item| item.task.as_ref()).rfind(is_outdated);
-    let not_updated = outdated.and_then(|task| holders(slot, &task.spec).next());
-    let last = started(slot).next().filter(|task| task.parked.is_some());
+    let not_updated = outdated.and_then(|task| holders(context.service, slot, &task.spec).next());
+    let last = started(slot).next().filter(|task| task.parked.is_some() || task.desired != TaskState::Remove);
     let with_binds = last.filter(|task| task.spec.data_binds().next().is_some());
     // Named volumes outlast their node, because its host can join again.
-    let asleep = last.filter(|task| task.parked == Some(Parked::Asleep) && task.spec.has_local_volumes());
+    let asleep = last.filter(|task| task.parked == Some(Parked::Asleep) && task.has_local_volumes());
     let has_node = |task: &&Task| task.node_id.as_ref().is_some_and(|id| context.snapshot.node(id).is_some());
     [current, not_updated, left_behind, with_binds]
         .into_iter()

@@ -1,12 +1,15 @@
 //! Keeps tasks on the node that holds their named local volumes.
 //!
 //! The `record` module stores a volume's location once a task has started there, so a task that never starts does not
-//! tie the volume to its node. `affinity` passes the location to the scheduler, and `report` explains it to users.
-//! `drain` keeps a task on a drained node until its volumes have moved. `local_data` keeps a task with its
-//! anonymous volumes and bind mounts, and `anonymous_volumes` warns when it cannot.
+//! tie the volume to its node. `affinity` applies a slot's ties in a plan, `assignment` completes the assigned
+//! task, and `report` explains the result. `drain` keeps a task on a drained node until its volumes have moved.
+//! `local_data` passes anonymous volumes on, `compose_data` turns them into recorded ones, and `anonymous_volumes` warns
+//! about data that is left behind.
 
 mod affinity;
 pub mod anonymous_volumes;
+mod assignment;
+mod compose_data;
 mod drain;
 pub(crate) mod local_data;
 mod record;
@@ -14,7 +17,10 @@ mod report;
 
 pub use report::{service_warnings, swarm_warnings};
 
-pub(crate) use affinity::{Affinity, paused_node, previous_node, release_waiting_tasks, required_volumes};
+pub(crate) use affinity::ties_in_plan;
+pub(crate) use assignment::{describe_data, release_waiting_tasks};
+pub use compose_data::mark_as_compose;
+pub(crate) use compose_data::record_compose_data;
 pub(crate) use drain::awaits_move;
 pub use drain::{current_on, stays_behind};
 pub use local_data::expects_data;

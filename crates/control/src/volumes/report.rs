@@ -8,7 +8,8 @@ use super::record::blocking_manager;
 use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup};
 use crate::eligibility::is_down;
 use crate::volume_location::{
-    PlacementTarget, VolumeLocator, host, is_same_stack, node_name, on_node_loss, pinned_volumes,
+    PlacementTarget, VolumeLocator, bound_paths, follows_project, host, is_same_stack, node_name, on_node_loss,
+    pinned_volumes,
 };
 use compact::Collect;
 use model::{
@@ -191,6 +192,14 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let unpinned = mounts.iter().filter(|mount| !mount.is_pinned_in(&spec.mode) && spec.replicas() != Some(0));
     warnings.extend(unpinned.take(LINES_MAX).filter_map(|mount| {
         let stale = snapshot.volume(&mount.name)?.copies.iter().rfind(|copy| copy.services.is_empty())?;
+        if stale.is_foreign() {
+            return Some(format!(
+                "a task of service {name} that runs on node {} uses the original data of volume {}, which the swarm \
+                 did not create, because the service is global or has several replicas; exclude that node",
+                host(stale),
+                mount.name
+            ));
+        }
         Some(format!(
             "a task of service {name} that runs on node {} starts with the old data in that node's stale copy of volume {}, \
              because the service is global or has several replicas; exclude that node, or delete the copy first",
@@ -199,7 +208,30 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         ))
     }));
     warnings.extend(backup_warnings(snapshot, service));
+    warnings.extend(socket_warning(snapshot, service));
     warnings
+}
+
+/// A warning if a service that newly mounts the Docker socket may not see all containers of its stack there.
+fn socket_warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
+    let has_socket = |spec: &ServiceSpec| spec.task.mounts().iter().any(model::Mount::is_docker_socket);
+    let (spec, name) = (&service.spec, &service.spec.name);
+    // A file with constraints was written for a swarm.
+    let is_placed = spec.mode.is_global() || spec.task.placement.as_ref().is_some_and(|p| !p.constraints.is_empty());
+    if !has_socket(spec)
+        || is_placed
+        || service.previous_spec.as_ref().is_some_and(has_socket)
+        || snapshot.nodes().len() < 2
+    {
+        return None;
+    }
+    spec.labels.get(model::STACK_LABEL)?;
+    let mut others = snapshot.services().filter(|other| other.id != service.id && is_same_stack(service, other));
+    let other = &others.find(|other| !follows_project(other) || !follows_project(service))?.spec.name;
+    Some(format!(
+        "the Docker socket of service {name} lists only the containers of its own node, and {other} may run on another; \
+         constrain both to one node, or run single replicas with `swarmlite deploy`, which keeps them together"
+    ))
 }
 
 /// A warning if other tasks write to a volume of the same name.
@@ -217,7 +249,11 @@ fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -
     let writes = |other: &Service| other.local_mounts(1).any(|m| m.name == *volume && !m.read_only);
     let id = ObjectId::from(volume);
     let mut others = snapshot.services_referencing(&id).filter(|other| other.id != service.id);
-    let other = others.find(|other| other.spec.replicas() != Some(0) && writes(other))?;
+    let is_intended = |other: &Service| {
+        let is_one_project = service.progress.data.is_compose && is_same_stack(service, other);
+        is_one_project || service.is_pre_start_step() || other.is_pre_start_step()
+    };
+    let other = others.find(|other| other.spec.replicas() != Some(0) && writes(other) && !is_intended(other))?;
     Some(format!(
         "services {name} and {} both mount volume {volume} read-write and can write to it concurrently; mount it read-only in one \
          of them unless the applications support this",
@@ -256,13 +292,20 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
         let id = ObjectId::from(mount.name);
         snapshot.services_referencing(&id).any(|other| has_schedule(&other.spec))
     };
+    // The volumes of an image are known only once a task has started.
+    let may_declare_volumes = || {
+        service.progress.data.is_compose
+            && spec.mode.has_single_slot()
+            && spec.task.data_binds().next().is_none()
+            && !snapshot.tasks_of_service(&service.id).any(|task| task.has_started())
+    };
     let was_scheduled = service.previous_spec.as_ref().is_some_and(has_schedule);
     if was_scheduled && is_pinned && !has_schedule(spec) && !service.local_mounts(1).all(is_scheduled) {
         Some(format!(
             "the volumes of service {name} are no longer backed up, because the service label {SCHEDULE_LABEL} was \
              removed; set it again to resume the backups"
         ))
-    } else if !ServiceBackup::is_requested(spec) && !restores {
+    } else if !ServiceBackup::is_requested(spec) && !restores || !is_pinned && may_declare_volumes() {
         None
     } else if !is_pinned {
         Some(format!(
@@ -290,7 +333,18 @@ pub fn drain_warnings(base: &Snapshot, end: &Snapshot, now: Timestamp) -> Vec<St
     let is_drained = |state: &Snapshot, id| state.node(id).is_some_and(|n| n.spec.availability == Availability::Drain);
     let drained = end.nodes().filter(|node| is_drained(end, &node.id) && !is_drained(base, &node.id));
     let lines = drained.flat_map(|node| {
-        current_on(end, &node.id).filter_map(move |volume| stays_behind(end, &node.id, &volume.id, now))
+        let services = base
+            .tasks_on_node(&node.id)
+            .filter(|task| task.is_active())
+            .filter_map(|task| end.service(&task.service_id));
+        let waiting = services.filter_map(move |service| {
+            let (name, path) = (&service.spec.name, bound_paths(end, service).pop()?);
+            Some(format!(
+                "service {name} stops and waits for the drained node {}, which has its data in {path}",
+                node_name(end, &node.id)
+            ))
+        });
+        current_on(end, &node.id).filter_map(move |volume| stays_behind(end, &node.id, &volume.id, now)).chain(waiting)
     });
     bounded(lines.collect_set(), "volume stays on a drained node", "volumes stay on a drained node")
 }

@@ -9,7 +9,7 @@ use control::eligibility::{Eligibility, eligibility, is_down};
 use control::orchestrator::restart::restart_delay;
 use control::planning::slot::{self, Slot};
 use control::volume_location::hold_on;
-use model::{OperationKind, Service, Task, TaskState, Timestamp, UpdateState, limits};
+use model::{OperationKind, Service, Task, TaskCause, TaskState, Timestamp, UpdateState, limits};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
@@ -91,6 +91,7 @@ pub(crate) fn slow_crash_loop(snapshot: &Snapshot, service: &Service, now: Times
     for task in snapshot.tasks_of_service(&service.id) {
         let status = &task.status;
         if status.state == TaskState::Failed
+            && status.cause != Some(TaskCause::Interrupted)
             && now.since(status.at) < SLOW_CRASH_WINDOW
             && status.running_at.is_some_and(|at| status.at.since(at) >= limits::RESTART_BACKOFF_RESET_AFTER)
             && task.spec.is_equivalent_ignoring_auth(&service.spec.task)

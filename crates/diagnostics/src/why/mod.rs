@@ -35,10 +35,11 @@ use control::orchestrator::rebalance;
 use control::planning::dirty::is_up_to_date;
 use control::planning::kept_places;
 use control::planning::slot::{self, Slot, Slots};
+use control::planning::ties::Ties;
 use control::plural::pluralize;
 use control::scheduler::{ClusterView, TaskDistribution};
 use control::unmet_dependency;
-use control::volume_location::{PlacementTarget, VolumeLocator};
+use control::volume_location::VolumeLocator;
 use format::DisplayNames;
 use model::{Mode, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use std::collections::BTreeSet;
@@ -218,9 +219,9 @@ impl<'a> Explainer<'a> {
 
     fn explain_one(&mut self, slot: &Slot, task: &Task) -> TaskExplanation {
         let needs_node = task.node_id.is_none() && task.should_run();
-        let target =
-            if needs_node { self.volumes.decide_task(self.service, task).target } else { PlacementTarget::Any };
-        let rejected = task::rejections(self, slot, task, &target);
+        let ties =
+            if needs_node { Ties::of(&mut self.volumes, self.service, (slot, None), task) } else { Ties::default() };
+        let rejected = task::rejections(self, slot, task, &ties);
         TaskExplanation {
             id: task.id.clone(),
             name: self.names.task(task),
@@ -228,8 +229,7 @@ impl<'a> Explainer<'a> {
             node: task.node_id.clone(),
             desired: task.desired,
             state: task.status.state,
-            line: task::volume_line(self, &target, &rejected)
-                .unwrap_or_else(|| task::line(self, slot, task, &rejected)),
+            line: task::volume_line(self, &ties, &rejected).unwrap_or_else(|| task::line(self, slot, task, &rejected)),
             rejected,
         }
     }

@@ -7,8 +7,8 @@ use control::eligibility::{Eligibility, down_since, eligibility, is_down};
 use control::orchestrator::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
 use control::planning::kept_places;
 use control::planning::slot::{Slot, SlotTask};
+use control::planning::ties::Ties;
 use control::scheduler::TaskRequirements;
-use control::volume_location::PlacementTarget;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskCause, TaskState, Timestamp, UpdateState,
     limits,
@@ -19,34 +19,20 @@ use std::sync::Arc;
 const NODES_NAMED_MAX: usize = 3;
 
 /// Returns the nodes that cannot take an unassigned task.
-pub(super) fn rejections(
-    explainer: &mut Explainer<'_>,
-    slot: &Slot,
-    task: &Task,
-    target: &PlacementTarget,
-) -> Vec<NodeRejection> {
-    if task.node_id.is_some() || !task.should_run() || matches!(target, PlacementTarget::Blocked(_)) {
+pub(super) fn rejections(explainer: &mut Explainer<'_>, slot: &Slot, task: &Task, ties: &Ties) -> Vec<NodeRejection> {
+    if task.node_id.is_some() || !task.should_run() || ties.is_blocked() {
         return Vec::new();
     }
     let old = kept_places::reusable(&explainer.view, slot);
     let request = TaskRequirements::new(&task.spec, &task.host_ports);
-    let only =
-        if let PlacementTarget::Node(location) = target { Some(&location.copy.node) } else { task.for_node.as_ref() };
-    explainer.view.rejections(&request, &explainer.spread, only, &old)
+    explainer.view.rejections(&request, &explainer.spread, ties.required_node(), &old)
 }
 
 /// Returns the explanation for a task that cannot be scheduled because of its volume.
-pub(super) fn volume_line(
-    explainer: &Explainer<'_>,
-    target: &PlacementTarget,
-    rejected: &[NodeRejection],
-) -> Option<String> {
-    match target {
-        _ if explainer.blocked_reason.is_some() && explainer.service.revision_before_pending_change().is_none() => None,
-        PlacementTarget::Any => None,
-        PlacementTarget::Node(location) => rejected.first().map(|rejection| location.rejected(&rejection.reason)),
-        PlacementTarget::Blocked(reason) => Some(reason.clone()),
-    }
+pub(super) fn volume_line(explainer: &Explainer<'_>, ties: &Ties, rejected: &[NodeRejection]) -> Option<String> {
+    let awaits_dependency =
+        explainer.blocked_reason.is_some() && explainer.service.revision_before_pending_change().is_none();
+    ties.explain(rejected.first().map(|rejection| rejection.reason.as_str())).filter(|_| !awaits_dependency)
 }
 
 /// Explains the task's state in one sentence.
@@ -195,8 +181,8 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     match task.status.state {
         TaskState::Assigned => format!("has been waiting for node {node} to accept it for {since}"),
         TaskState::Accepted => format!("was accepted by node {node} {since} ago and is not being prepared yet"),
-        TaskState::Preparing if !task.required_volumes.is_empty() && !task.status.err.is_empty() => {
-            format!("has been preparing on node {node} for {since}")
+        TaskState::Preparing | TaskState::Starting if task.status.cause == Some(TaskCause::WaitingForVolume) => {
+            format!("has been {} on node {node} for {since}", task.status.state)
         }
         TaskState::Preparing => {
             let activity = match &task.spec.runtime {
@@ -325,7 +311,7 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
     let newest = slot.newest().filter(|n| n.task.id == task.id);
     match (policy.condition(), newest) {
         _ if explainer.is_of_old_run(slot) => "the job run that it belongs to has finished".into(),
-        (_, Some(n)) if may_restart(slot, n) => {
+        (_, Some(n)) if may_restart(explainer.service, slot, n) => {
             let ineligible = slot.key.node().filter(|id| {
                 let status = eligibility(explainer.snapshot, id, &explainer.service.spec.task);
                 status != Eligibility::Eligible
@@ -340,6 +326,9 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
             "it will not restart (condition: on-failure)".into()
         }
         _ if task.status.state == TaskState::Complete && task.job_iteration.is_some() => "no restart is needed".into(),
+        (_, Some(_)) if control::setup_service::has_finished(explainer.service, task) => {
+            "it runs again when a deployment changes its stack; to keep it running, set `restart: always`".into()
+        }
         _ => match policy.max_attempts.filter(|n| *n > 0 && newest.is_some()) {
             Some(1) => "its only restart attempt is used up".into(),
             Some(attempts) => format!("its {attempts} restart attempts are used up"),

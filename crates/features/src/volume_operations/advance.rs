@@ -6,6 +6,7 @@
 //! real volume. While an operation *holds* its volumes, the tasks that use them may not run.
 
 use super::arrival::{self, Arrival};
+use super::staging::staging_name;
 use super::{damage, foreign, records, remove, repository_check};
 use compact::Collect;
 use control::eligibility::is_down;
@@ -19,7 +20,7 @@ use model::OperationPhase::{
 use model::{
     Availability, BackupInfo, BackupMethod, CopyOrigin, Feature, NodeId, NodeState, OperationKind, OperationOutcome,
     OperationPhase, OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName,
-    VolumeOperation, VolumeOperationId, limits,
+    VolumeOperation, VolumeOperationId,
 };
 use seams::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
@@ -602,25 +603,4 @@ fn enter(mut operation: VolumeOperation, phase: OperationPhase, now: Timestamp) 
         operation.released_at.get_or_insert(now);
     }
     operation
-}
-
-/// Returns the name of the operation's staging volume for a volume: `NAME.SUFFIX`, where the suffix contains the start
-/// of the operation's ID. A name that is too long is shortened, and the volume's position in the operation is added to
-/// keep the name unique. A restore from a stale copy uses that copy instead.
-pub fn staging_name(operation: &VolumeOperation, volume: &VolumeName) -> VolumeName {
-    if let RestoreFrom::StaleCopies(copies) = &operation.details.restore_from
-        && let Some(copy) = copies.get(volume)
-    {
-        return copy.clone();
-    }
-    let suffix: String = operation.id.as_str().chars().take(8).collect();
-    format!("{volume}.{suffix}").parse().unwrap_or_else(|_| {
-        let position = operation.volumes.keys().take_while(|name| *name != volume).count();
-        let suffix = format!("-{position}.{suffix}");
-        let mut name = volume.as_str().to_owned();
-        while name.len() + suffix.len() > limits::FILE_NAME_BYTES_MAX {
-            name.pop();
-        }
-        (name + &suffix).parse().expect("the name was shortened to fit")
-    })
 }

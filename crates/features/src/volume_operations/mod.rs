@@ -23,6 +23,7 @@ pub(crate) mod remove;
 pub mod repository_check;
 mod revert;
 pub mod settings;
+pub mod staging;
 mod start;
 
 pub use advance::cancel;

@@ -1,6 +1,6 @@
 //! Validates the request to continue from a stale copy, and creates its operation: a restore that transfers no data.
 
-use super::advance::staging_name;
+use super::staging::staging_name;
 use super::start::{Started, create, new_operation, only_copy, relevant_copies, require_idle};
 use control::volume_location::node_name;
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};

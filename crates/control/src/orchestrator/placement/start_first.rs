@@ -8,7 +8,7 @@ use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
-use crate::volumes::Affinity;
+use crate::volumes::ties_in_plan;
 use model::{TaskState, UpdateState, limits};
 use std::time::Duration;
 
@@ -83,8 +83,8 @@ fn fall_back_to_stop_first(
         };
         let held = HeldResources::by([old.as_ref()]);
         spread.subtract(&from);
-        let affinity = Affinity::of(context, planner, &new, Some(&from));
-        let placed = affinity.place(planner.view(), &new, spread, &held, std::slice::from_ref(&from));
+        let ties = ties_in_plan(context, planner, (slot, None), &new);
+        let placed = ties.place(planner.view(), &new, spread, &held);
         let Some(assignment) = placed.assignments.into_iter().next() else {
             planner.allocations.release(&attachments);
             spread.add(&from);
@@ -99,7 +99,7 @@ fn fall_back_to_stop_first(
         }
         slot.add(context, RestartState { failures: new.failures, ..RestartState::default() });
         if let Some(new) = slot.items.last_mut() {
-            assign(new, Some((assignment, attachments)), None, context);
+            assign(new, assignment, attachments, &ties, context);
             planner.volumes.record_placement(&new.task, &context.service.spec.mode);
         }
     }

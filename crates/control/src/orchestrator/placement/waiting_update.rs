@@ -67,7 +67,7 @@ fn task_to_restart(context: &mut ServiceContext<'_>, slot: &Slot) -> Option<(Arc
         && old.task.desired == TaskState::Shutdown
         && (old.ended_on_its_own() || was_evicted(context, &old.task))
         && slot.present().any(|item| has_started(item) && item.task.spec_version == old.task.spec_version)
-        && restart::may_restart(slot, old)
+        && restart::may_restart(context.service, slot, old)
         && paused_update::has_its_payloads(context, &old.task)
         && hold_on(context.snapshot, &old.task).is_none()
         && failover::returned_node(context.snapshot, slot).is_none()

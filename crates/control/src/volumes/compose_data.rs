@@ -1,0 +1,90 @@
+//! Records where the single replica of a Compose service has its anonymous volumes and host paths.
+//!
+//! Only the node knows the volumes that an image declares, so they become *kept volumes* when a task reports them.
+//! From then on they count among the service's local mounts, like named volumes.
+
+use crate::planning::plan::Planner;
+use crate::planning::slot::{Slot, Slots};
+use crate::planning::slot_history::is_same_container;
+use crate::volume_location::local_paths;
+use compact::Collect;
+use model::{AnonymousVolumes, Feature, NodeId, STACK_LABEL, Service, Task, TaskData, TaskState};
+use store::Snapshot;
+
+/// Gives a service Compose's behavior. A new one continues with the anonymous volumes of an earlier one of its name.
+pub fn mark_as_compose(snapshot: &Snapshot, service: &mut Service) {
+    let was_compose = std::mem::replace(&mut service.progress.data.is_compose, true);
+    if was_compose || service.spec.mode.is_job() || snapshot.tasks_of_service(&service.id).next().is_some() {
+        return;
+    }
+    let recorded = recorded_volumes(snapshot, service, None);
+    service.progress.data.kept_volumes = recorded;
+}
+
+/// Returns the newest kept volume that the service has ever had at each path, on `node` or else anywhere.
+fn recorded_volumes(snapshot: &Snapshot, service: &Service, node: Option<&NodeId>) -> AnonymousVolumes {
+    let (name, stack) = (&service.spec.name, service.spec.labels.get(STACK_LABEL));
+    let own = snapshot.volumes().filter_map(|volume| {
+        let mount = volume.anonymous.as_ref().filter(|mount| mount.service == *name && Some(&mount.stack) == stack)?;
+        volume.copy_of(name).filter(|copy| node.is_none_or(|node| *node == copy.node))?;
+        Some((volume.meta.created_at, mount.path.clone(), volume.id.clone()))
+    });
+    own.collect_set().into_iter().map(|(_, path, volume)| (path, volume)).collect_map()
+}
+
+/// Stores the data of the task that started last. Returns true if the service or a task changes. The control loops
+/// must then wait for the next pass, in which the snapshot has these changes.
+pub(crate) fn record_compose_data(planner: &mut Planner<'_>, service: &Service, slots: &mut Slots) -> bool {
+    let (snapshot, mode) = (planner.snapshot, &service.spec.mode);
+    if !service.progress.data.is_compose || !mode.has_single_slot() {
+        return false;
+    }
+    let occupied: Vec<&Slot> = slots.values().filter(|slot| slot.is_occupied()).collect();
+    let started = |slot: &&Slot| {
+        let is_current =
+            |task: &Task| task.has_started() && task.desired != TaskState::Remove && !service.is_canary(task);
+        slot.present().rfind(|item| is_current(&item.task)).map(|item| item.task.clone())
+    };
+    // During a scale-down, it is still open which replica stays.
+    let Some(last) = occupied.iter().rev().find_map(started).filter(|_| mode.is_job() || occupied.len() == 1) else {
+        return false;
+    };
+    let Some(node) = &last.node_id else { return false };
+    let mut data = service.progress.data.clone();
+    for path in local_paths(service, &last.spec) {
+        let location = data.paths.entry(path.to_owned()).or_default();
+        location.with_data = compact::set([node.clone()]);
+        location.lacking.remove(node);
+    }
+    let can_keep = |_: &_| !mode.is_job() && snapshot.require_on(Feature::KeptVolumes, [node]).is_ok();
+    let mut has_edits = false;
+    if let Some(reported) = last.status.container.as_ref().map(|container| &container.anonymous_names).filter(can_keep)
+    {
+        if !is_same_container(&last.spec, &service.spec.task) {
+            // The next version may declare a path that an earlier one had, for example in a rollback.
+            for (path, volume) in recorded_volumes(snapshot, service, Some(node)) {
+                data.kept_volumes.entry(path).or_insert(volume);
+            }
+        } else if last.status.state == TaskState::Running {
+            data.kept_volumes.clear();
+        }
+        data.kept_volumes.extend(reported.clone());
+        let items = slots.values_mut().flat_map(Slot::present_mut);
+        for item in items.filter(|i| i.task.id == last.id || i.is_unplaced() && !service.is_canary(&i.task)) {
+            let mut kept_volumes = data.kept_volumes.clone();
+            kept_volumes.retain(|path, _| item.task.spec.allows_anonymous_volume(path));
+            if kept_volumes != item.task.data().kept_volumes {
+                let changed = TaskData { kept_volumes, ..item.task.data().clone() };
+                item.edit().set_data(changed);
+                has_edits = true;
+            }
+        }
+    }
+    if data == service.progress.data {
+        return has_edits;
+    }
+    let mut service = service.clone();
+    service.progress.data = data;
+    planner.update(service);
+    true
+}

@@ -1,0 +1,105 @@
+//! Tests that single replicas stay with their host paths, with each other, and with their Compose project.
+
+use crate::common::*;
+use model::*;
+use std::collections::BTreeSet;
+
+fn binding(path: &str, read_only: bool) -> TaskSpec {
+    let mut spec = image("db");
+    let mount =
+        Mount { kind: MountKind::Bind, source: path.into(), target: path.into(), read_only, ..Mount::default() };
+    spec.container_mut().unwrap().mounts.push(mount);
+    spec
+}
+
+/// Creates a service of the Compose project `shop`.
+fn member(world: &mut World, name: &str, spec: TaskSpec) -> ServiceId {
+    let id = world.create_service(name, 1, spec);
+    world.edit_service(&id, |service| {
+        service.spec.labels.insert(STACK_LABEL.into(), "shop".into());
+        service.spec.labels.insert(OnNodeLoss::LABEL.into(), "wait".into());
+        service.progress.data.is_compose = true;
+    });
+    id
+}
+
+fn node_of(world: &World, id: &ServiceId) -> NodeId {
+    world.running(id)[0].node_id.clone().unwrap()
+}
+
+fn nodes_of(world: &World, ids: &[&ServiceId]) -> BTreeSet<NodeId> {
+    ids.iter().map(|id| node_of(world, id)).collect()
+}
+
+fn crash(world: &mut World, id: &ServiceId) {
+    world.set_status(&world.running(id)[0].id, TaskState::Failed);
+    world.run_for(std::time::Duration::from_secs(30));
+    if world.running(id).is_empty() {
+        world.settle();
+    }
+}
+
+// Promise: data-safety
+#[test]
+fn crashing_task_stays_with_its_directory_and_a_failover_is_recorded() {
+    let mut world = World::with_nodes(3);
+    world.set_history_limit(20);
+    let db = world.create_service("db", 1, binding("/srv/db", false));
+    world.settle();
+    let home = node_of(&world, &db);
+    for _ in 0..8 {
+        crash(&mut world, &db);
+        assert_eq!(node_of(&world, &db), home);
+    }
+    world.node_down(&home);
+    world.settle();
+    crash(&mut world, &db);
+    let left: Vec<_> =
+        world.running(&db)[0].data().left_behind.iter().map(|l| (l.node.clone(), l.source.clone())).collect();
+    assert_eq!(left, [(home, DataSource::Bind("/srv/db".into()))]);
+}
+
+#[test]
+fn only_a_written_directory_keeps_services_together() {
+    for (is_written, nodes) in [(true, 1), (false, 3)] {
+        let mut world = World::with_nodes(3);
+        let [a, b, c] = [("a", true), ("b", !is_written), ("c", true)]
+            .map(|(name, read_only)| world.create_service(name, 1, binding("/srv/assets", read_only)));
+        world.settle();
+        assert_eq!(nodes_of(&world, &[&a, &b, &c]).len(), nodes);
+    }
+}
+
+#[test]
+fn replicas_avoid_the_nodes_without_their_path() {
+    let mut world = World::with_nodes(3);
+    let (web, lacking) = (world.create_service("web", 4, binding("/srv/site", true)), world.node_ids().remove(0));
+    let location = PathLocation { lacking: [lacking.clone()].into(), ..PathLocation::default() };
+    world.edit_service(&web, |service| service.progress.data.paths = [("/srv/site".into(), location)].into());
+    world.settle();
+    let nodes: BTreeSet<_> = world.running(&web).iter().map(|task| task.node_id.clone().unwrap()).collect();
+    assert!(nodes.len() == 2 && !nodes.contains(&lacking));
+}
+
+// Promise: data-safety
+#[test]
+fn project_gathers_at_its_data_and_only_services_without_data_fail_over() {
+    let mut world = World::with_nodes(3);
+    let proxy = member(&mut world, "proxy", binding("/var/run/docker.sock", true));
+    let (web, db) = (member(&mut world, "web", image("web")), member(&mut world, "db", binding("/srv/db", false)));
+    let home = world.node_ids().remove(2);
+    let location = PathLocation { with_data: [home.clone()].into(), ..PathLocation::default() };
+    world.edit_service(&db, |service| service.progress.data.paths = [("/srv/db".into(), location)].into());
+    world.settle();
+    assert_eq!(nodes_of(&world, &[&proxy, &web, &db]), [home.clone()].into());
+
+    world.node_down(&home);
+    world.settle();
+    let elsewhere = nodes_of(&world, &[&proxy, &web]);
+    assert!(elsewhere.len() == 1 && !elsewhere.contains(&home));
+    assert!(world.active(&db)[0].status.err.starts_with("the data in /srv/db is on node"));
+
+    world.node_up(&home);
+    world.settle();
+    assert_eq!(nodes_of(&world, &[&proxy, &web, &db]), [home].into());
+}
