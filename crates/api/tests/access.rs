@@ -252,7 +252,14 @@ impl Team {
     /// Records that a service has written to a volume, as the leader would.
     async fn record_volume(&self, name: &str, service: &str) {
         let (hostname, services) = ("host1".to_owned(), [service.parse().unwrap()].into());
-        let copy = VolumeCopy { node: node_id(1), hostname, engine_id: String::new(), since: Timestamp(1), services };
+        let copy = VolumeCopy {
+            node: node_id(1),
+            hostname,
+            engine_id: String::new(),
+            since: Timestamp(1),
+            services,
+            origin: model::CopyOrigin::Swarm,
+        };
         self.world.put(Volume { copies: vec![copy], ..Volume::new(name.parse().unwrap()) }).await;
     }
 

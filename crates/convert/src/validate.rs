@@ -2,6 +2,7 @@
 //! errors, simulates the result, or commits it. [`offline`] runs the checks that need no swarm, for `stack config`.
 
 mod deployment;
+mod start_rules;
 
 use crate::body_size::check_body_size;
 use crate::rejection::{ChangeError, propose_failure};
@@ -56,7 +57,9 @@ pub struct AppliedChanges {
     pub version: Option<u64>,
     /// The warnings that the resulting state does not show.
     pub warnings: Vec<String>,
-    /// Notes about the objects that a rollback does not restore.
+    /// The warnings from the search for existing data, which the API adds. Plans show them too.
+    pub data_warnings: Vec<String>,
+    /// Notes about the objects that a rollback does not restore, and about adopted data.
     pub notes: Vec<String>,
 }
 
@@ -231,6 +234,8 @@ impl<'a> DryRun<'a> {
         }
         let recorded = deployment.as_ref().and_then(|deployment| Some((deployment, self.record(deployment)?)));
         let requested_steps = self.store.steps().len();
+        deployment.iter().for_each(|deployment| self.set_start_rules(deployment));
+        deployment.iter().for_each(|deployment| self.follow_compose(deployment));
         let version = recorded.and_then(|(deployment, version)| self.hand_over(deployment, version));
         if let Some(copy) = copy.filter(|_| self.errors.is_empty()) {
             self.check(ValidationError::STACK_COPY, copy_name.clone(), |run| run.start_copy(&copy_name, copy.fresh));
@@ -238,7 +243,14 @@ impl<'a> DryRun<'a> {
         if !self.errors.is_empty() {
             return Err(self.errors);
         }
-        Ok(AppliedChanges { draft: self.store, requested_steps, version, warnings: self.warnings, notes: self.notes })
+        Ok(AppliedChanges {
+            draft: self.store,
+            requested_steps,
+            version,
+            warnings: self.warnings,
+            data_warnings: Vec::new(),
+            notes: self.notes,
+        })
     }
 
     /// Checks the last step of a copy's deployment, which counts its volumes and chooses the ones to read.

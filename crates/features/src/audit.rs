@@ -359,7 +359,14 @@ mod tests {
         let (mut node, name) = (testing::node("h1"), "shop_data".parse::<VolumeName>().unwrap());
         node.description.as_mut().unwrap().reads_format = Feature::AccessControl.format();
         let (id, hostname, services) = (node.id.clone(), "h1".to_owned(), ["gone".parse().unwrap()].into());
-        let copy = VolumeCopy { node: id.clone(), hostname, engine_id: String::new(), since: Timestamp(1), services };
+        let copy = VolumeCopy {
+            node: id.clone(),
+            hostname,
+            engine_id: String::new(),
+            since: Timestamp(1),
+            services,
+            origin: model::CopyOrigin::Swarm,
+        };
         let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
         tx.create(testing::cluster()).create(node).create(Volume { copies: vec![copy], ..Volume::new(name.clone()) });
         store.apply(1, &tx).unwrap();

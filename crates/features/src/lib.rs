@@ -14,6 +14,7 @@ pub mod audit;
 pub mod backed_up_images;
 pub mod backup_health;
 pub mod drills;
+pub mod existing_data;
 pub mod image_access;
 pub mod one_off;
 pub mod route_dns;

@@ -10,9 +10,10 @@ use control::change::image;
 use control::change::stack_copy::is_in_stack;
 use convert::lookup;
 use convert::validate::{AppliedChanges, Author};
-use docker_api::{Failure, StackChanges, ValidateResponse, ValidationError};
+use docker_api::{DeploymentRequest, Failure, StackChanges, ValidateResponse, ValidationError};
 use features::access::{Denial, Purpose, Scope};
 use features::audit::Subject;
+use features::existing_data::{Deployment, Refusal};
 use model::{AccessRole, DependencyId, STACK_LABEL};
 use seams::RandExt as _;
 use std::cell::RefCell;
@@ -43,6 +44,7 @@ pub(super) async fn apply(
     let (now, ids, caller, is_limited) =
         (api.now(), new_ids(api, &changes), api.caller().clone(), api.grant().is_some());
     let stacks = stacks_by_object(&changes);
+    let deployment = changes.deployment.clone();
     let check = move || {
         let denials = RefCell::new(BTreeSet::new());
         let authorize = |state: &Snapshot, tx: &Transaction| {
@@ -78,7 +80,48 @@ pub(super) async fn apply(
         api.set_audit_subject(Subject { object: denied.name, stack, detail: String::new() });
         api.record_request(403, Some(&denied.message));
     }
-    Ok(result)
+    match result {
+        Ok(applied) => adopt_data(api, applied, deployment.as_ref()).await,
+        Err(errors) => Ok(Err(errors)),
+    }
+}
+
+/// Adds the step that records the data that the nodes already have for the changed services.
+async fn adopt_data(
+    api: &Api,
+    mut applied: AppliedChanges,
+    request: Option<&DeploymentRequest>,
+) -> Result<Result<AppliedChanges, Vec<ValidationError>>, Failure> {
+    let (before, after) = (applied.draft.base().clone(), applied.draft.snapshot());
+    let changed =
+        Vec::from_iter(after.services().filter(|service| service.meta.version > before.index()).map(AsRef::as_ref));
+    let deployment = request.map(|own| Deployment {
+        stack: &own.stack,
+        is_strict: own.has_safe_defaults,
+        directories: &own.directories,
+    });
+    let adoption = api.search_data(&before, changed, deployment).await;
+    let mut errors: Vec<ValidationError> = Vec::new();
+    for (service, refusal) in &adoption.refusals {
+        let message = api.refusal(refusal).message;
+        if errors.is_empty() && matches!(refusal, Refusal::Denied(_)) {
+            let stack = request.map(|own| own.stack.clone()).unwrap_or_default();
+            api.set_audit_subject(Subject { object: service.to_string(), stack, detail: String::new() });
+            api.record_request(403, Some(&message));
+        }
+        errors.push(ValidationError { kind: "service".to_owned(), name: service.to_string(), message });
+    }
+    if !errors.is_empty() {
+        return Ok(Err(errors));
+    }
+    let mut step = Transaction::new(api.now());
+    adoption.add_to(&after, &mut step);
+    if !step.is_empty() {
+        applied.draft.apply(step).map_err(|conflict| convert::rejection::propose_failure(conflict.into()))?;
+    }
+    applied.notes.extend(adoption.notes);
+    applied.data_warnings = adoption.warnings;
+    Ok(Ok(applied))
 }
 
 /// Fails if the client's grant excludes the stack.

@@ -130,10 +130,11 @@ async fn describe(api: &Api, applied: AppliedChanges, stack: Option<&str>) -> Re
     let stack = stack.map(str::to_owned);
     api.compute(move || {
         let changes = diagnostics::dry_run::describe_objects(&before, &after, &steps, |_| false);
-        let mut warnings = applied.warnings;
+        let mut warnings = [applied.warnings, applied.data_warnings].concat();
         warnings.extend(applied.notes.iter().map(|note| format!("Note: {note}")));
         let Some(stack) = stack else { return CommitResponse { changes, warnings, ..CommitResponse::default() } };
-        let pruned = services_of(&before, &stack).filter(|old| after.service(&old.id).is_none());
+        let pruned = services_of(&before, &stack)
+            .filter(|old| after.service(&old.id).is_none() && old.kept_volumes().next().is_none());
         warnings.extend(pruned.filter(|old| before.tasks_of_service(&old.id).any(|t| t.has_anonymous_volumes())).map(
             |old| {
                 format!("service {} is removed with its anonymous volumes, which no rollback restores", old.spec.name)

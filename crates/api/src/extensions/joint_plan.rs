@@ -33,7 +33,7 @@ pub(crate) async fn plan(api: &Api, mut request: Request) -> Result<Reply, Failu
     }
     let warning = backup_warning(&stopped, &view);
     let mut report = dry_run::predict(api, view, changes, DryRunOptions::default()).await?;
-    report.warnings.extend(warning);
+    report.warnings.extend(warning.into_iter().chain(applied.data_warnings));
     report.warnings.extend(removed.iter().map(|route| convert::rollout::removed_route_warning(route)));
     report.notes.extend(applied.notes);
     Ok(json(&report))

@@ -44,7 +44,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let mut autoscaling_warning = None;
     let before = api.store()?.local();
     let updated = api
-        .change_from(local_state_with(api, id)?, |state, now| {
+        .change_service(local_state_with(api, id)?, |state, now| {
             let service = lookup::service(state, id)?;
             let auth = match &sent_auth {
                 Some(auth) => Some(auth.clone()),
@@ -67,6 +67,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             Ok(build(state, service, update, now)?)
         })
         .await;
+    let updated = updated.map(|found| found.into_iter().for_each(|line| warnings.get_or_insert_default().push(line)));
     api.explain_local_network(&sent, updated).await?;
     if let Some(warning) = autoscaling_warning {
         warnings.get_or_insert_default().push(warning);

@@ -122,6 +122,8 @@ pub(crate) fn data_warnings(before: &Snapshot, after: &Snapshot, service: &Servi
 
 pub(crate) fn warnings_about(state: &Snapshot, id: &ServiceId) -> Vec<String> {
     let mut found = control::routing::warnings(state, id);
+    let foreign_ports = control::foreign_ports::ForeignPorts::new(state);
+    found.extend(state.service(id).into_iter().flat_map(|s| foreign_ports.warnings(s)));
     let stopped = state.service(id).filter(|service| service.is_stopped()).map(|service| &service.spec.name);
     found.extend(stopped.map(|name| {
         format!("service {name} is stopped, so this version runs only after `swarmlite stack start` or `service start`")
@@ -151,7 +153,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     }
     let id: ServiceId = rand.id25().parse().expect("id25 returns a valid ID");
     let created = api
-        .change_from(Some(local_state).filter(has_no_pushed_images), |state, now| {
+        .change_service(Some(local_state).filter(has_no_pushed_images), |state, now| {
             // Another request may have taken the generated name in the meantime.
             if unnamed && lookup::service_exact(state, &sent.name).is_some() {
                 sent.name = change::service::free_name(state, rand).to_string();
@@ -160,6 +162,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
             Ok(change::service::create(state, id.clone(), spec, now)?)
         })
         .await;
+    let created = created.map(|found| found.into_iter().for_each(|line| warnings.get_or_insert_default().push(line)));
     api.explain_local_network(&sent, created).await?;
     add_warnings(api, &id, &mut warnings).await?;
     Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))

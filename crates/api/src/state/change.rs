@@ -58,14 +58,35 @@ impl Api {
     /// Like [`Api::change_from`], but `build` is asynchronous, so it can perform I/O.
     pub(crate) async fn change_async(
         &self,
-        mut local_state: Option<Snapshot>,
+        local_state: Option<Snapshot>,
         build: &mut Build<'_, '_>,
     ) -> Result<(), Failure> {
+        self.change_loop(local_state, false, build).await.map(drop)
+    }
+
+    /// Like [`Api::change_from`], for a new spec of a service. Returns the warnings of the search for its data.
+    pub(crate) async fn change_service(
+        &self,
+        local_state: Option<Snapshot>,
+        mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
+    ) -> Result<Vec<String>, Failure> {
+        self.change_loop(local_state, true, &mut |state, now| Box::pin(ready(build(&state, now)))).await
+    }
+
+    async fn change_loop(
+        &self,
+        mut local_state: Option<Snapshot>,
+        searches: bool,
+        build: &mut Build<'_, '_>,
+    ) -> Result<Vec<String>, Failure> {
         if let Some(dry_run) = &self.0.dry_run {
             let (state, now) = (dry_run.state(), self.now());
             let built = build(state.clone(), now).await;
             return match self.authorize(built, &state, AccessRole::Plan) {
-                Ok(tx) => dry_run.record(tx),
+                Ok(mut tx) => {
+                    let warnings = if searches { self.adopt_data(&state, &mut tx).await? } else { Vec::new() };
+                    dry_run.record(tx).map(|()| warnings)
+                }
                 Err(error) => Err(self.explain(error, state, build).await),
             };
         }
@@ -77,7 +98,7 @@ impl Api {
                 None => self.read_for_write().await?,
             };
             let built = build(state.clone(), self.now()).await;
-            let tx = match self.authorize(built, &state, AccessRole::Deploy) {
+            let mut tx = match self.authorize(built, &state, AccessRole::Deploy) {
                 Ok(tx) => tx,
                 Err(Refusal::Invalid(ChangeError::State(_)) | Refusal::Denied(_)) if may_be_stale => continue,
                 Err(error) => return Err(self.explain(error, state, build).await),
@@ -86,9 +107,10 @@ impl Api {
                 return Err(Failure::new(503, control::outdated_state::MESSAGE));
             }
             let audit = self.audit_entries(&state, &tx);
+            let warnings = if searches { self.adopt_data(&state, &mut tx).await? } else { Vec::new() };
             drop(state);
             match self.propose(&*store, Transaction { audit, ..tx }).await {
-                Ok(()) => return Ok(()),
+                Ok(()) => return Ok(warnings),
                 Err(ProposeError::Conflict(Conflict::Changed { id, .. }))
                     if id.kind() == Kind::Cluster && cluster_retries < MAX_CLUSTER_RETRIES =>
                 {

@@ -4,6 +4,7 @@
 pub(crate) mod change;
 pub(crate) mod client;
 pub(crate) mod compute;
+mod data_search;
 pub(crate) mod json_cache;
 pub(crate) mod repository;
 pub(crate) mod store_access;

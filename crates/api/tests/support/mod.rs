@@ -238,6 +238,9 @@ impl Swarm for FakeSwarm {
         if matches!(request, VolumeRequest::CheckTasks { .. }) {
             return Ok(VolumeResponse::Obstacles(self.start_obstacles.lock().clone()));
         }
+        if matches!(request, VolumeRequest::FindData(_)) {
+            return Ok(VolumeResponse::Data(Default::default()));
+        }
         self.volume_requests.lock().push((node.clone(), request));
         let Some(result) = self.volume_results.lock().get(node).cloned() else { return std::future::pending().await };
         result

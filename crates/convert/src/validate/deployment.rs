@@ -1,13 +1,14 @@
 //! The steps that make a set of changes a version of a stack.
 
 use super::DryRun;
+use crate::rejection::propose_failure;
 use compact::Collect;
 use control::change::stop::services_of;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use docker_api::{Data, DeploymentRequest, Failure, SecretOrConfigSpec};
-use model::{DependencyKind, Service};
+use model::{DependencyKind, Feature, Service};
 use rollouts::{RolloutRequest, UnsetOptions};
-use store::{Change, Object, Snapshot};
+use store::{Change, Object, Snapshot, Transaction};
 
 impl DryRun<'_> {
     /// Gives the stack's configs the data that they had in the version that a rollback restores. A secret keeps its
@@ -58,6 +59,33 @@ impl DryRun<'_> {
         let record = SecretOrConfigSpec { name, ..request.record.clone()? };
         self.check("stack", request.stack.clone(), |run| run.put_dependency(DependencyKind::Config, record));
         request.versions.first().copied().filter(|_| self.errors.is_empty())
+    }
+
+    /// Gives the services of `swarmlite deploy` Compose's behavior. A rollback does so if the stack has it already.
+    pub(super) fn follow_compose(&mut self, request: &DeploymentRequest) {
+        let state = self.store.snapshot();
+        let applies = match request.restores {
+            Some(_) => services_of(self.store.base(), &request.stack).any(|service| service.progress.data.is_compose),
+            None => request.has_safe_defaults,
+        };
+        if !applies || !state.supports(Feature::KeptVolumes) {
+            return;
+        }
+        let mut step = Transaction::new(self.now);
+        for service in services_of(&state, &request.stack).filter(|service| !service.progress.data.is_compose) {
+            if request.services.contains_key(service.spec.name.as_str())
+                && self.authorize_spec(service.spec.clone()).is_ok()
+            {
+                let mut service = service.clone();
+                control::volumes::mark_as_compose(&state, &mut service);
+                step.update(service);
+            }
+        }
+        if !step.is_empty() {
+            self.check("stack", request.stack.clone(), |run| {
+                Ok(run.store.apply(step).map_err(|conflict| propose_failure(conflict.into()))?)
+            });
+        }
     }
 
     /// Asks the leader to judge `version`. Returns it, or `None` if the leader cannot.

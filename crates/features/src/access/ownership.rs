@@ -165,6 +165,9 @@ impl<'a> Scope<'a> {
     /// Returns true if services may mount the volume without `--volume`.
     fn owns_volume(&self, volume: &VolumeName) -> bool {
         let name = volume.as_str();
+        if let Some(mount) = self.state.volume(volume).and_then(|record| record.anonymous.as_ref()) {
+            return self.has_stack(&mount.stack);
+        }
         // The name of a copy has no underscore.
         let stack = name.split('_').next().unwrap_or_default();
         let copy = self.state.cluster().and_then(|cluster| cluster.stack_copies.get(stack));

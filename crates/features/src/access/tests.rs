@@ -180,7 +180,8 @@ fn mounting(name: &str, volumes: &[&str], labels: &[(&str, &str)]) -> Service {
 fn written(volume: &str, services: &[&str]) -> Object {
     let (hostname, engine_id, since) = Default::default();
     let services = services.iter().map(|name| name.parse().unwrap()).collect();
-    let copy = VolumeCopy { node: testing::id(1), hostname, engine_id, since, services };
+    let copy =
+        VolumeCopy { node: testing::id(1), hostname, engine_id, since, services, origin: model::CopyOrigin::Swarm };
     Volume { copies: vec![copy], ..Volume::new(volume.parse().unwrap()) }.into()
 }
 

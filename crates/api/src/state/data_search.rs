@@ -1,0 +1,65 @@
+//! Searches the nodes for the data of the services that a request changes. `features::existing_data` decides.
+
+use crate::Api;
+use compact::Collect;
+use docker_api::Failure;
+use features::existing_data::{Adoption, Deployment, Findings, Refusal, Search};
+use futures::{StreamExt as _, stream};
+use model::{Feature, NodeState, Service, VolumeRequest, VolumeResponse};
+use std::time::Duration;
+use store::{Change, Object, Snapshot, Transaction};
+
+/// The time that all nodes together have to answer.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The number of nodes that are asked concurrently.
+const CONCURRENT_NODES: usize = 128;
+
+impl Api {
+    /// Returns the result of the search for an authorized change that stores these services.
+    pub(crate) async fn search_data(
+        &self,
+        before: &Snapshot,
+        services: Vec<&Service>,
+        deployment: Option<Deployment<'_>>,
+    ) -> Adoption {
+        let Some(search) = Search::new(before, services, deployment, self.grant().map(AsRef::as_ref)) else {
+            return Adoption::default();
+        };
+        let (query, swarm) = (&search.query(), &self.deps().swarm);
+        let nodes =
+            before.nodes().filter(|node| node.status.state != NodeState::Down && node.supports(Feature::DataSearch));
+        let calls = Vec::from_iter(nodes.map(|node| node.id.clone()).map(|node| async move {
+            match swarm.call_volume(&node, VolumeRequest::FindData(query.clone())).await {
+                Ok(VolumeResponse::Data(found)) => Some((node, found)),
+                _ => None,
+            }
+        }));
+        let answers =
+            stream::iter(calls).buffer_unordered(CONCURRENT_NODES).take_until(tokio::time::sleep(SEARCH_TIMEOUT));
+        let findings: Findings = answers.collect::<Vec<_>>().await.into_iter().flatten().collect_map();
+        search.decide(&findings, self.now())
+    }
+
+    /// Adds the result of the search to the authorized transaction of one service, and returns the warnings.
+    pub(super) async fn adopt_data(&self, before: &Snapshot, tx: &mut Transaction) -> Result<Vec<String>, Failure> {
+        let services = Vec::from_iter(tx.changes.iter().filter_map(|change| match change {
+            Change::Put(Object::Service(service)) => Some(service.as_ref()),
+            _ => None,
+        }));
+        let adoption = self.search_data(before, services, None).await;
+        if let Some((_, refusal)) = adoption.refusals.first() {
+            return Err(self.refusal(refusal));
+        }
+        adoption.add_to(before, tx);
+        Ok(adoption.warnings)
+    }
+
+    /// Returns the error for the client.
+    pub(crate) fn refusal(&self, refusal: &Refusal) -> Failure {
+        match refusal {
+            Refusal::Unsafe(message) => Failure::new(409, message),
+            Refusal::Denied(denial) => self.denied(denial),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Looks before creating: decides what a change does about the data that the nodes already have.
+//!
+//! When a service first uses a volume or a host path, the API sends [`Search::query`] to all nodes, and commits the
+//! [`Adoption`] together with the change. The control loops then find the data through the records of volumes and
+//! [`model::ServiceData`]. Recorded locations and constraints take precedence over what the nodes report.
+
+mod decision;
+mod mounts;
+#[cfg(test)]
+mod tests;
+
+use crate::access::Denial;
+use model::{DataFindings, DataQuery, Feature, Grant, NodeId, Service, ServiceName, Volume};
+use mounts::ServiceMounts;
+use std::collections::BTreeMap;
+use store::{Change, Object, Snapshot, Transaction};
+
+/// The answers of the nodes. A node that did not answer is missing.
+pub type Findings = BTreeMap<NodeId, DataFindings>;
+
+/// The deployment that a change belongs to.
+#[derive(Clone, Copy)]
+pub struct Deployment<'a> {
+    /// The stack, and so the name of the Compose project that it may take over.
+    pub stack: &'a str,
+    /// Whether the command is `swarmlite deploy`, which stops where other clients get a warning.
+    pub is_strict: bool,
+    /// The directories in which a node may have the data of each volume.
+    pub directories: &'a BTreeMap<String, Vec<String>>,
+}
+
+/// The search for one change.
+pub struct Search<'a> {
+    /// The state before the change.
+    before: &'a Snapshot,
+    services: Vec<ServiceMounts<'a>>,
+    deployment: Option<Deployment<'a>>,
+    /// The grant of a limited user.
+    grant: Option<&'a Grant>,
+}
+
+/// The result of a search.
+#[derive(Debug, Default)]
+pub struct Adoption {
+    /// The services whose [`model::ServiceData`] changes.
+    pub services: Vec<Service>,
+    /// The new and changed records of volumes.
+    pub volumes: Vec<Volume>,
+    /// The warnings for the user.
+    pub warnings: Vec<String>,
+    /// The foreign data that services continue with.
+    pub notes: Vec<String>,
+    /// The reasons to reject the change.
+    pub refusals: Vec<(ServiceName, Refusal)>,
+}
+
+/// A reason to reject a change.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The change would endanger data, as the message explains.
+    Unsafe(String),
+    /// The user may not use the data.
+    Denied(Denial),
+}
+
+impl<'a> Search<'a> {
+    /// Prepares the search for a change that stores these services. Returns `None` if it needs none.
+    pub fn new(
+        before: &'a Snapshot,
+        services: impl IntoIterator<Item = &'a Service>,
+        deployment: Option<Deployment<'a>>,
+        grant: Option<&'a Grant>,
+    ) -> Option<Search<'a>> {
+        // A stack copy has its own check that no node has its volumes.
+        let services = services.into_iter().filter(|service| !before.is_of_stack_copy(service));
+        let directories = deployment.map(|deployment| deployment.directories);
+        let services = services.filter_map(|service| ServiceMounts::of(before, service, directories, grant.is_none()));
+        let search = Search { before, services: services.collect(), deployment, grant };
+        (!search.services.is_empty() && before.supports(Feature::DataSearch)).then_some(search)
+    }
+
+    /// Returns the question for the nodes.
+    pub fn query(&self) -> DataQuery {
+        let project = self.deployment.filter(|_| self.grant.is_none()).map(|deployment| deployment.stack.to_owned());
+        let mut query = DataQuery { project, ..DataQuery::default() };
+        for own in &self.services {
+            query.volumes.extend(own.volumes.iter().map(|volume| volume.name.clone()));
+            query.paths.extend(own.volumes.iter().flat_map(|volume| &volume.directories).cloned());
+            query.paths.extend(own.paths.iter().map(|mount| mount.path.to_owned()));
+        }
+        query
+    }
+}
+
+impl Adoption {
+    /// Adds the changes to a transaction, which may already store the services.
+    pub fn add_to(&self, before: &Snapshot, tx: &mut Transaction) {
+        for service in &self.services {
+            let is_same =
+                |change: &&mut Change| matches!(change, Change::Put(Object::Service(s)) if s.id == service.id);
+            match tx.changes.iter_mut().find(is_same) {
+                Some(change) => *change = Change::Put(service.clone().into()),
+                None => _ = tx.update(service.clone()),
+            }
+        }
+        for volume in &self.volumes {
+            match before.volume(&volume.id) {
+                Some(_) => tx.update(volume.clone()),
+                None => tx.create(volume.clone()),
+            };
+        }
+    }
+}

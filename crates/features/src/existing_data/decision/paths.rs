@@ -1,0 +1,98 @@
+//! Chooses the nodes for the source of a bind mount.
+
+use super::{CHOOSE_NODE, Candidate, Decision, is_shared};
+use crate::existing_data::mounts::PathMount;
+use compact::Collect;
+use model::{CopyOrigin, NodeId, PathLocation, Service};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+impl<'a> Decision<'a> {
+    /// Like [`Decision::decide_volume`], for the source of a bind mount.
+    pub(super) fn decide_path(
+        &mut self,
+        service: &mut Service,
+        &PathMount { path, is_written, is_new }: &PathMount<'_>,
+    ) -> bool {
+        let candidate = |(node, all): (&'a NodeId, &'a model::DataFindings)| {
+            Some(Candidate { node, found: all.paths.get(path)?, origin: CopyOrigin::Volume })
+        };
+        let mut all: Vec<Candidate<'a>> = self.findings.iter().filter_map(candidate).collect();
+        let (is_shared, home) = (is_shared(&all), self.pinned_node(service));
+        if is_written && is_new {
+            let reached = all.iter().filter(|one| is_shared || home.as_ref().is_none_or(|home| home == one.node));
+            self.check_writers(service, path, reached, is_shared);
+        }
+        let known = service.progress.data.paths.get(path).filter(|_| !is_new);
+        let is_silent = known.is_some_and(|known| known.with_data.iter().any(|node| !self.findings.contains_key(node)));
+        if service.spec.mode.is_global() || is_silent && is_written && !is_shared {
+            return true;
+        }
+        let everywhere = Vec::from_iter(all.iter().filter(|one| one.found.has_data).map(|one| one.node));
+        if is_new && is_written && !everywhere.iter().any(|node| self.is_allowed(service, node)) {
+            self.report_excluded(service, path, everywhere);
+        }
+        if is_new && !is_written && all.is_empty() && service.progress.data.is_compose {
+            let advice = "to send a file from this machine, write its path relative to the Compose file";
+            self.report(
+                service,
+                false,
+                format!("{path} was found on no node, so it becomes an empty directory; {advice}"),
+            );
+        }
+        all.retain(|one| self.is_allowed(service, one.node));
+        let mut with_data: BTreeSet<NodeId> =
+            all.iter().filter(|one| one.found.has_data).map(|one| one.node.clone()).collect_set();
+        // An empty directory is no substitute for files that the service only reads, or for shared storage.
+        let has_path: BTreeSet<&NodeId> = match !with_data.is_empty() && (is_shared || !is_written) {
+            true => with_data.iter().collect_set(),
+            false => all.iter().map(|one| one.node).collect_set(),
+        };
+        let is_created = service.progress.data.is_compose && with_data.is_empty() && !is_shared;
+        let lacks = |node: &&NodeId| {
+            !has_path.is_empty() && !is_created && !has_path.contains(node) && self.is_allowed(service, node)
+        };
+        let lacking: BTreeSet<NodeId> = self.findings.keys().filter(lacks).cloned().collect_set();
+        // A network file system that only one node mounts is that node's.
+        let is_shared = is_shared && (has_path.len() > 1 || lacking.is_empty());
+        let chooses = is_written && !is_shared && service.spec.mode.has_single_slot();
+        if chooses && !is_new {
+            with_data = service.progress.data.paths.get(path).map(|known| known.with_data.clone()).unwrap_or_default();
+        } else if chooses
+            && let Some(node) = self.node_of_writers(service, path).or(home.filter(|home| with_data.contains(home)))
+        {
+            with_data = compact::set([node]);
+        } else if chooses && with_data.len() > 1 && !all.iter().all(|one| one.found.is_file) {
+            self.report(
+                service,
+                self.is_strict(),
+                format!("{path} has data on {}: {CHOOSE_NODE}", self.names(&with_data)),
+            );
+        } else if !chooses && !is_shared && lacking.is_empty() {
+            with_data.clear();
+        }
+        let has_data = !(chooses && is_new && with_data.is_empty());
+        service.progress.data.paths.insert(path.to_owned(), PathLocation { with_data, lacking, is_shared });
+        has_data
+    }
+
+    /// Returns the only suitable node on which other single replicas write to the path.
+    fn node_of_writers(&self, service: &Service, path: &str) -> Option<NodeId> {
+        let (before, is_same) = (self.search.before, |other: &str| Path::new(other) == Path::new(path));
+        let writes = |other: &&Service| {
+            other.id != service.id && other.spec.mode.has_single_slot() && other.spec.task.data_binds().any(is_same)
+        };
+        let node_of = |other: &Service| {
+            let started = before.tasks_of_service(&other.id).filter(|task| task.has_started());
+            let found =
+                other.progress.data.paths.get(path).map(|known| &known.with_data).filter(|nodes| nodes.len() == 1);
+            started
+                .max_by_key(|task| task.meta.created_at)
+                .and_then(|task| task.node_id.clone())
+                .or_else(|| found?.first().cloned())
+        };
+        let writers = before.services().map(AsRef::as_ref).chain(&self.result.services).filter(writes);
+        let mut nodes = writers.filter_map(node_of).filter(|node| self.is_allowed(service, node)).collect_set();
+        nodes.pop_first().filter(|_| nodes.is_empty())
+    }
+}

@@ -1,0 +1,169 @@
+//! Takes over a Compose project, and reports the signs of one whose data was not found.
+
+use super::{CHOOSE_NODE, Decision, NAMES_MAX};
+use crate::existing_data::mounts::VolumeMount;
+use control::change::stop::services_of;
+use model::{ComposeMember, Feature, FoundData, Mount, Node, Service, VolumeName};
+use std::collections::BTreeSet;
+
+impl<'a> Decision<'a> {
+    /// Gives a single replica the anonymous volumes of its container under Docker Compose, and returns them.
+    pub(super) fn adopt_anonymous_volumes(&mut self, service: &mut Service) -> Vec<VolumeMount> {
+        let is_own =
+            |member: &ComposeMember| service.spec.name.as_str() == format!("{}_{}", member.project, member.service);
+        let (mut nodes, mut excluded, mut found) = (BTreeSet::new(), Vec::new(), model::AnonymousVolumes::new());
+        for (node, container) in
+            self.containers().filter(|(_, container)| container.compose.as_ref().is_some_and(is_own))
+        {
+            for mount in
+                container.mounts.iter().filter(|mount| service.spec.task.allows_anonymous_volume(&mount.target))
+            {
+                let Some(name) = mount.source.parse::<VolumeName>().ok().filter(VolumeName::is_anonymous) else {
+                    continue;
+                };
+                match service.progress.data.kept_volumes.get(&mount.target) {
+                    Some(kept) if *kept == name => {}
+                    Some(kept) => {
+                        let message = format!(
+                            "it uses its earlier volume at {}, and not that of container {}; to use that, remove the \
+                     service, run `swarmlite volume rm {kept}`, and deploy again",
+                            mount.target, container.name
+                        );
+                        self.report(service, false, message);
+                    }
+                    None if !self.is_allowed(service, node) => excluded.push(node),
+                    None => {
+                        nodes.insert(node);
+                        found.entry(mount.target.clone()).or_insert(name);
+                    }
+                }
+            }
+        }
+        if found.is_empty() {
+            self.report_excluded(service, "its anonymous volumes", excluded);
+        }
+        let subject = format!("Docker Compose has anonymous volumes for it on {}", self.names(nodes.iter().copied()));
+        if found.is_empty() || service.spec.mode.is_job() {
+            return Vec::new();
+        } else if !service.spec.mode.has_single_slot() {
+            self.report(service, false, format!("{subject}, which only a single replica takes over"));
+            return Vec::new();
+        } else if nodes.len() > 1 {
+            self.report(service, true, format!("{subject}: {CHOOSE_NODE}"));
+            return Vec::new();
+        }
+        service.progress.data.kept_volumes.extend(found.clone());
+        found.into_values().map(|name| VolumeMount::plain(name, true, true)).collect()
+    }
+
+    /// Returns true if the change deploys a stack that has no services.
+    pub(super) fn is_first_deployment(&self) -> bool {
+        self.search
+            .deployment
+            .is_some_and(|deployment| services_of(self.search.before, deployment.stack).next().is_none())
+    }
+
+    /// Returns the name of the stack if the swarm has neither its services nor its volumes.
+    fn new_stack(&self) -> Option<&'a str> {
+        let mut volumes = self.search.services.iter().flat_map(|own| &own.volumes);
+        let is_new =
+            self.is_first_deployment() && volumes.all(|mount| self.search.before.volume(&mount.name).is_none());
+        is_new.then_some(self.search.deployment?.stack)
+    }
+
+    /// Reports a relative mount whose directory on the server is unknown. `stack deploy` does not look for it, and after
+    /// `docker compose down` no label names it.
+    pub(super) fn check_unknown_directory(&mut self, service: &Service, mount: &VolumeMount) {
+        let (Some(path), Some(stack)) = (&mount.relative_path, self.new_stack()) else { return };
+        if let Some((node, _)) = self.containers().next().filter(|_| !self.is_strict()) {
+            let message = format!(
+                "`{path}` starts empty, although {} has Compose project {stack}; to use its directory, run `swarmlite stack \
+         rm --volumes {stack}` and `swarmlite deploy`",
+                self.names([node])
+            );
+            return self.report(service, false, message);
+        }
+        let is_own =
+            |found: &FoundData| found.labels.get(ComposeMember::PROJECT_LABEL).is_some_and(|project| project == stack);
+        let is_unknown = |all: &model::DataFindings| {
+            all.containers.is_empty()
+                && all.volumes.values().any(is_own)
+                && !mount.directories.iter().any(|own| all.paths.contains_key(own))
+        };
+        if let Some((node, _)) = self.findings.iter().find(|(_, all)| is_unknown(all)) {
+            let message = format!(
+                "`{path}` would start empty: {} has volumes of Compose project {stack}, but no container that names \
+                 its directory; run `docker compose create` in that directory, or mount a named volume instead",
+                self.names([node])
+            );
+            self.report(service, self.is_strict(), message);
+        }
+    }
+
+    /// A node that did not answer stops a deployment only if it is known to have the Compose project.
+    pub(super) fn check_silent_nodes(&mut self) {
+        let nodes = self.search.before.nodes().map(AsRef::as_ref);
+        let silent: Vec<&Node> =
+            nodes.filter(|node| node.description.is_some() && !self.findings.contains_key(&node.id)).collect();
+        let stack = self.new_stack();
+        let has_project = |node: &&&Node| {
+            node.description.iter().flat_map(|own| &own.compose_projects).any(|name| Some(name.as_str()) == stack)
+        };
+        if let (Some(node), Some(stack), Some(own)) =
+            (silent.iter().find(has_project), stack, self.search.services.first())
+        {
+            let message = format!(
+                "{} has Compose project {stack}, but does not answer the search for its data: bring the node back, or \
+                 remove it to start without that data",
+                self.names([&node.id])
+            );
+            self.report(own.service, self.is_strict() || self.search.grant.is_some(), message);
+        } else if let Some(service) = self.starts_empty {
+            let silent: Vec<&Node> = silent.into_iter().filter(|node| self.is_allowed(service, &node.id)).collect();
+            let Some(first) = silent.first() else { return };
+            let reason = if first.supports(Feature::DataSearch) { "no answer" } else { "earlier release" };
+            let names = self.names(silent.iter().map(|node| &node.id));
+            self.report(service, false, format!("{names} could not be searched for existing data ({reason})"));
+        }
+    }
+
+    /// The search of a limited user finds only the named volumes of a Compose project.
+    pub(super) fn check_limited_user(&mut self) {
+        let Some(stack) = self.new_stack().filter(|_| self.is_strict() && self.search.grant.is_some()) else { return };
+        let mut hosts = self.search.before.nodes().flat_map(|node| &node.description);
+        let is_relative = |mount: &Mount| mount.volume_labels.contains_key(labels::RELATIVE_MOUNT);
+        let services = self
+            .search
+            .services
+            .iter()
+            .map(|own| (own.service.spec.task.mounts().iter().any(is_relative), own.service));
+        if let Some((has_directory, service)) = services.max_by_key(|(has_directory, _)| *has_directory)
+            && hosts.any(|host| host.compose_projects.iter().any(|name| name == stack))
+        {
+            let message = format!(
+                "a node has Compose project {stack}, whose directories and anonymous volumes only an administrator \
+             takes over: ask one to make the first deployment"
+            );
+            self.report(service, has_directory, message);
+        }
+    }
+
+    /// A clone's directory, and so its stack, may have another name than the project on the server.
+    pub(super) fn note_other_projects(&mut self) {
+        let has_adopted = self.containers().next().is_some() || !self.volumes.is_empty();
+        let applies = self.is_strict() && self.search.grant.is_none() && self.starts_empty.is_some() && !has_adopted;
+        let Some(stack) = self.new_stack().filter(|_| applies) else { return };
+        let before = self.search.before;
+        let projects = before.nodes().flat_map(|node| &node.description).flat_map(|own| &own.compose_projects);
+        let projects: BTreeSet<&str> = projects.map(String::as_str).collect();
+        let others = projects.into_iter().filter(|name| *name != stack && services_of(before, name).next().is_none());
+        let others: Vec<&str> = others.take(NAMES_MAX).collect();
+        if !others.is_empty() {
+            self.result.notes.push(format!(
+                "stack {stack} starts without data; to take over a Compose project of the nodes instead ({}), run \
+                 `swarmlite deploy PROJECT`",
+                others.join(", ")
+            ));
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Tests the decisions about the data that the nodes `a`, `b` and `c` report.
+
+use super::{Adoption, Deployment, Findings, Refusal, Search};
+use model::*;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::{Store, Transaction};
+
+/// The first deployment of stack `shop` with the service `db`. Node `a` is known to have the Compose project.
+struct Case {
+    service: Service,
+    findings: Findings,
+    directories: BTreeMap<String, Vec<String>>,
+    records: Vec<Volume>,
+    is_strict: bool,
+    grant: Option<Grant>,
+}
+
+fn id(hostname: &str) -> NodeId {
+    testing::node(hostname).id
+}
+
+fn container(compose: bool) -> ForeignContainer {
+    let member = ComposeMember { project: "shop".into(), service: "db".into(), directory: "/srv/shop".into() };
+    ForeignContainer { name: "shop-db-1".into(), compose: compose.then_some(member), ..ForeignContainer::default() }
+}
+
+impl Case {
+    fn mounting(source: &str) -> Case {
+        let (mut service, kind) =
+            (testing::service("shop_db"), if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume });
+        service.spec.mode = Mode::Replicated { replicas: 1 };
+        service.progress.data.is_compose = true;
+        let mount = Mount { kind, source: source.into(), target: "/data".into(), ..Mount::default() };
+        Arc::make_mut(&mut service.spec.task).container_mut().unwrap().mounts.push(mount);
+        let findings = ["a", "b", "c"].map(|name| (id(name), DataFindings::default())).into();
+        Case { service, findings, directories: BTreeMap::new(), records: Vec::new(), is_strict: true, grant: None }
+    }
+
+    fn on(&mut self, node: &str) -> &mut DataFindings {
+        self.findings.get_mut(&id(node)).unwrap()
+    }
+
+    fn data(&mut self, node: &str, source: &str) -> &mut FoundData {
+        let found = FoundData { has_data: true, ..FoundData::default() };
+        match source.starts_with('/') {
+            true => self.on(node).paths.entry(source.into()).or_insert(found),
+            false => self.on(node).volumes.entry(source.parse().unwrap()).or_insert(found),
+        }
+    }
+
+    fn constrain(&mut self, node: &str) {
+        let constraints = vec![format!("node.hostname=={node}").parse().unwrap()];
+        Arc::make_mut(&mut self.service.spec.task).placement = Some(Placement { constraints, ..Placement::default() });
+    }
+
+    fn decide(&self) -> Adoption {
+        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+        tx.create(testing::cluster());
+        for name in ["a", "b", "c"] {
+            let mut node = testing::node(name);
+            let description = node.description.as_mut().unwrap();
+            description.reads_format = persisted::FORMAT;
+            description.compose_projects.extend((name == "a").then(|| "shop".to_owned()));
+            tx.create(node);
+        }
+        self.records.iter().for_each(|record| _ = tx.create(record.clone()));
+        store.apply(1, &tx).unwrap();
+        let deployment = Deployment { stack: "shop", is_strict: self.is_strict, directories: &self.directories };
+        let state = store.snapshot();
+        Search::new(&state, [&self.service], Some(deployment), self.grant.as_ref())
+            .unwrap()
+            .decide(&self.findings, Timestamp(2))
+    }
+
+    /// Returns the node to which the accepted change ties the service.
+    fn home(&self) -> Option<NodeId> {
+        let adoption = self.decide();
+        assert_eq!(adoption.refusals, []);
+        let by_volume = adoption.volumes.iter().find_map(|volume| volume.copy_of(&self.service.spec.name));
+        let mut paths = adoption.services.iter().flat_map(|service| service.progress.data.paths.values());
+        by_volume.map(|copy| &copy.node).or_else(|| paths.find(|at| !at.is_shared)?.with_data.first()).cloned()
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, words: &str) {
+        let refusals = self.decide().refusals;
+        assert!(matches!(&refusals[..], [(_, Refusal::Unsafe(text))] if text.contains(words)), "{refusals:?}");
+    }
+
+    #[track_caller]
+    fn assert_warned(&self, words: &str) {
+        let Adoption { warnings, refusals, .. } = self.decide();
+        assert!(refusals.is_empty() && warnings.concat().contains(words), "{warnings:?} {refusals:?}");
+    }
+}
+
+const SOURCES: [&str; 2] = ["shop_rows", "/srv/rows"];
+
+#[test]
+fn only_node_with_data_is_used() {
+    for source in SOURCES {
+        let mut case = Case::mounting(source);
+        assert_eq!(case.home(), None);
+        case.data("a", source).has_data = false;
+        case.data("b", source);
+        assert_eq!(case.home(), Some(id("b")));
+    }
+}
+
+#[test]
+fn data_on_several_nodes_stops_only_deploy_until_a_constraint_decides() {
+    for source in SOURCES {
+        let mut case = Case::mounting(source);
+        case.data("a", source);
+        case.data("b", source);
+        case.assert_refused("has data on nodes a, b");
+        case.is_strict = false;
+        case.assert_warned("has data on nodes a, b");
+        case.is_strict = true;
+        case.constrain("b");
+        assert_eq!(case.home(), Some(id("b")));
+    }
+}
+
+#[test]
+fn shared_storage_ties_nothing() {
+    for source in SOURCES {
+        let mut case = Case::mounting(source);
+        case.data("a", source).is_shared = true;
+        case.data("b", source).is_shared = true;
+        assert_eq!(case.home(), None);
+        assert_eq!(case.decide().services[0].progress.data.paths[source].lacking, [id("c")].into());
+    }
+}
+
+#[test]
+fn record_wins_and_the_other_data_is_protected() {
+    let mut case = Case::mounting("shop_rows");
+    case.data("b", "shop_rows");
+    case.records = case.decide().volumes;
+    case.data("a", "shop_rows");
+    assert_eq!(case.home(), Some(id("b")));
+    case.assert_warned("swarmlite volume revert --node a shop_rows");
+    assert!(case.decide().volumes[0].copies.iter().any(|copy| copy.node == id("a") && copy.is_foreign()));
+}
+
+#[test]
+fn running_container_is_a_writer_unless_sharing_is_meant() {
+    for source in SOURCES {
+        let mut case = Case::mounting(source);
+        case.data("a", source).writers = vec![container(false)];
+        case.assert_refused("docker stop shop-db-1");
+        case.is_strict = false;
+        case.assert_warned("docker stop shop-db-1");
+        case.data("a", source).writers = vec![container(true)];
+        case.assert_refused("docker compose -p shop stop");
+        case.service.spec.labels.insert(labels::VOLUME_SHARED.into(), "true".into());
+        assert_eq!(case.home(), Some(id("a")));
+        case.service.spec.labels.clear();
+        Arc::make_mut(&mut case.service.spec.task).container_mut().unwrap().mounts[0].read_only = true;
+        assert_eq!(case.home(), Some(id("a")));
+    }
+}
+
+#[test]
+fn silent_node_stops_only_its_own_project() {
+    let mut case = Case::mounting("shop_rows");
+    case.findings.remove(&id("b"));
+    case.assert_warned("node b could not be searched");
+    case.findings.remove(&id("a"));
+    case.assert_refused("node a has Compose project shop");
+}
+
+#[test]
+fn project_directory_and_anonymous_volume_are_adopted() {
+    let (mut case, anonymous) = (Case::mounting("shop_data"), "f".repeat(64));
+    case.directories.insert("shop_data".into(), vec!["/srv/shop/data".into()]);
+    case.data("a", "/srv/shop/data");
+    case.data("a", &anonymous);
+    let mount = ForeignMount { source: anonymous.clone(), target: "/rows".into(), ..ForeignMount::default() };
+    case.on("a").containers.push(ForeignContainer { mounts: vec![mount], ..container(true) });
+    let adoption = case.decide();
+    let origins: Vec<_> = adoption.volumes.iter().map(|volume| volume.copies[0].origin.clone()).collect();
+    assert_eq!(origins, [CopyOrigin::Volume, CopyOrigin::Directory("/srv/shop/data".into())]);
+    assert_eq!(adoption.services[0].progress.data.kept_volumes["/rows"].as_str(), anonymous);
+}
+
+#[test]
+fn limited_user_needs_a_grant_for_a_foreign_volume() {
+    for mode in [Mode::Replicated { replicas: 1 }, Mode::Replicated { replicas: 2 }, Mode::Global] {
+        let mut case = Case::mounting("shop_rows");
+        (case.grant, case.service.spec.mode) = (Some(Grant::default()), mode);
+        case.data("a", "shop_rows");
+        assert!(matches!(case.decide().refusals[..], [(_, Refusal::Denied(_))]));
+        case.grant.as_mut().unwrap().names.insert(GrantedName::Volume, ["shop_rows".parse().unwrap()].into());
+        assert_eq!(case.decide().refusals, []);
+    }
+}
