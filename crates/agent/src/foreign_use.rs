@@ -10,17 +10,30 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Publishes every change. The last result stays while the engine is unavailable. Never returns.
 pub(crate) async fn watch(context: Arc<AgentContext>) {
     let found = &context.networks.node.foreign_use;
-    let report = |new| {
+    let has_projects = tokio::sync::Notify::new();
+    let report = |new: model::ForeignUse| {
+        if !new.projects.is_empty() {
+            has_projects.notify_one();
+        }
         seams::send_if_changed(found, Some(new));
     };
-    loop {
-        if let Err(error) = context.engine.watch_foreign_use(&report).await {
-            tracing::debug!("failed to list the containers outside the swarm, retrying: {error}");
-            // The session and the proxy must not wait for an engine that refuses the request.
-            if !error.is_unavailable() && found.borrow().is_none() {
-                report(model::ForeignUse::default());
-            }
+    let remember = async {
+        loop {
+            has_projects.notified().await;
+            crate::past_projects::remember(&context).await;
         }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
+    };
+    let follow = async {
+        loop {
+            if let Err(error) = context.engine.watch_foreign_use(&report).await {
+                tracing::debug!("failed to list the containers outside the swarm, retrying: {error}");
+                // The session and the proxy must not wait for an engine that refuses the request.
+                if !error.is_unavailable() && found.borrow().is_none() {
+                    report(model::ForeignUse::default());
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    };
+    let ((), ()) = futures::future::join(follow, remember).await;
 }

@@ -46,6 +46,7 @@ mod names;
 mod networks;
 mod outbox;
 mod own_data;
+mod past_projects;
 mod plugin;
 mod plugin_owners;
 mod requests;

@@ -63,7 +63,7 @@ pub struct StepInput<'a> {
     /// Whether the agent stopped the container because it was unhealthy. The agent has to remember this, because not
     /// every engine still reports a stopped container as unhealthy.
     pub was_unhealthy: bool,
-    /// Whether the container appears to have stopped because the engine shut down.
+    /// Whether the container appears to have been ended from outside, such as by a shutdown of the engine.
     pub was_interrupted: bool,
     /// Whether it is certain that the container never started. Such a container is recreated if it disappears.
     pub is_unstarted: bool,
@@ -300,6 +300,9 @@ fn exit_status(input: StepInput<'_>, container: &ContainerState, now: Timestamp)
             TaskStatus { cause: Some(TaskCause::BrokenHealthCheck), ..status }
         }
         Some(_) => TaskStatus { cause: Some(TaskCause::Unhealthy), ..status },
+        None if input.was_interrupted && !unhealthy && !container.oom_killed => {
+            TaskStatus { cause: Some(TaskCause::Interrupted), ..status }
+        }
         None => status,
     }
 }

@@ -151,7 +151,9 @@ async fn execute(
         }
         VolumeRequest::HashFiles { paths } => context.engine.hash_files(paths).await.map(VolumeResponse::Files),
         VolumeRequest::FindPaths { paths } => start_check::existing(context, paths).await.map(VolumeResponse::Paths),
-        VolumeRequest::FindData(query) => engine::data_search::find(engine, &query).await.map(VolumeResponse::Data),
+        VolumeRequest::FindData(query) => {
+            crate::past_projects::find_data(context, &query).await.map(VolumeResponse::Data)
+        }
         VolumeRequest::Progress { operation } => Ok(VolumeResponse::Progress(calls.fences.progress(&operation))),
         VolumeRequest::Pull { images } => pull(context, &images).await.map(done),
         VolumeRequest::Stage { volume, staging, labels, required_bytes, required_files } => {

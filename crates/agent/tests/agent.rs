@@ -398,6 +398,7 @@ async fn engine_restart_fails_only_killed_tasks() {
     assert_eq!(fixture.manager().status(&task_id(2)).err, "");
     fixture.until_state(1, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(1)).err, "task: non-zero exit (137)");
+    assert_eq!(fixture.manager().status(&task_id(1)).cause, Some(model::TaskCause::Interrupted));
 }
 
 // Promise: engine-restart

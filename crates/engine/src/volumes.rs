@@ -19,6 +19,8 @@ pub struct VolumeState {
     pub labels: BTreeMap<String, String>,
     /// The reason why it cannot be moved or restored.
     pub unsupported: Option<String>,
+    /// Whether it binds a host directory and has [`crate::staging::ADOPTED_LABEL`]. Removing it deletes no files.
+    pub is_adopted: bool,
 }
 
 /// The directory that currently holds a volume's data.
@@ -101,6 +103,15 @@ pub trait Volumes: Send + Sync + 'static {
     }
     /// Returns a volume's properties, or `None` if it does not exist.
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure>;
+    /// Merges an archive of [project files](model::PROJECT_FILES_NAME) into a volume. A file that differs from the last
+    /// delivery is never replaced or deleted. An engine that runs no programs ignores the files.
+    async fn volume_deliver(&self, _name: &VolumeName, _archive: &model::Data) -> Result<(), VolumeFailure> {
+        Ok(())
+    }
+    /// Returns the files of each of these host paths that is readable, and no larger than a config.
+    async fn hash_files(&self, _paths: Vec<String>) -> Result<BTreeMap<String, model::FileVersions>, VolumeFailure> {
+        Ok(BTreeMap::new())
+    }
     /// Lists the volumes whose label `key` has this value.
     async fn volumes_with_label(&self, key: &str, value: &str)
     -> Result<Vec<(VolumeName, VolumeState)>, VolumeFailure>;

@@ -193,13 +193,24 @@ pub(super) fn events(docker: &Docker, label: &str, since: Option<String>) -> Box
         .boxed()
 }
 
-/// Returns the container's recorded exit events up to `now`: `die` for each exit, and also `stop` if a stop request
-/// caused the exit.
+/// The numbers of `SIGHUP`, `SIGUSR1` and `SIGUSR2`, which do not ask a program to exit.
+const RELOAD_SIGNALS: [&str; 3] = ["1", "10", "12"];
+
+/// Returns the container's recorded exit events up to `now`: `die` for each exit, and also `stop` if a request
+/// caused the exit. The engine records its own `stop` only after the exit, so the signal before it counts as one.
 pub(super) async fn exit_events(docker: &Docker, id: &str, now: &str) -> Result<Vec<String>, bollard::errors::Error> {
-    let filters = [("type", vec!["container"]), ("container", vec![id]), ("event", vec!["die", "stop"])];
+    let filters = [("type", vec!["container"]), ("container", vec![id]), ("event", vec!["die", "stop", "kill"])];
     let filters = filters.into_iter().collect();
     let options = EventsOptionsBuilder::new().since("0").until(now).filters(&filters).build();
-    docker.events(Some(options)).map_ok(|event| event.action.unwrap_or_default()).try_collect().await
+    let events: Vec<_> = docker.events(Some(options)).try_collect().await?;
+    let actions = events.into_iter().filter_map(|event| match event.action? {
+        action if action == "kill" => {
+            let signal = event.actor?.attributes?.remove("signal")?;
+            (!RELOAD_SIGNALS.contains(&signal.as_str())).then(|| "stop".to_owned())
+        }
+        action => Some(action),
+    });
+    Ok(actions.collect())
 }
 
 #[cfg(test)]

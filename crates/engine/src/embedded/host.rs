@@ -1,6 +1,7 @@
 //! The simulated host paths and the foreign containers of the embedded engine.
 //!
-//! Every path is an empty directory, unless a test has filled or removed it. Like a volume, it holds a list of writes.
+//! Every path can be bound unless a test has removed it, but a search finds only those that a test has put there. Like a
+//! volume, a path holds a list of writes.
 
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, summary};
@@ -160,7 +161,7 @@ impl Host for EmbeddedEngine {
         let found = paths.iter().filter_map(|path| {
             let writes = match path.strip_prefix(VOLUMES_DIR) {
                 Some(volume) => self.volume_content(volume)?,
-                None => self.path_content(path)?,
+                None => self.inner.with(|s, _| s.host.paths.get(Path::new(path)).cloned())??,
             };
             Some((path.clone(), FoundData { has_data: !writes.is_empty(), ..FoundData::default() }))
         });

@@ -128,6 +128,23 @@ fn content_id(data: &[u8]) -> String {
     text::hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[format!("blob {}\0", data.len()).as_bytes(), data].concat()).as_ref())
 }
 
+/// Returns the index of the Git checkout around a directory, or nothing if there is none that can be read.
+fn checkout_index(directory: &Path) -> Vec<u8> {
+    let index = directory
+        .ancestors()
+        .find_map(|parent| Handle::open(&parent.join(".git")).ok()?.child("index".as_ref()).ok()?);
+    index.and_then(|index| index.content().ok()?).unwrap_or_default()
+}
+
+/// Returns true if the index has this version of a file. In its versions 2 and 3, an entry ends with the ID of the
+/// content, two bytes of flags, the path and a NUL byte (see gitformat-index).
+fn is_checked_out(index: &[u8], name: &str, id: &str) -> bool {
+    let id = Vec::from_iter((0..id.len()).step_by(2).filter_map(|at| u8::from_str_radix(id.get(at..at + 2)?, 16).ok()));
+    let starts = index.windows(id.len()).enumerate().filter(|(_, bytes)| *bytes == id).map(|(at, _)| at + id.len() + 2);
+    let mut paths = starts.filter_map(|at| index.get(at..)?.split(|byte| *byte == 0).next());
+    paths.any(|path| Path::new(&*String::from_utf8_lossy(path)).ends_with(name))
+}
+
 fn is_plain(path: &Path) -> bool {
     path.components().all(|part| matches!(part, Component::Normal(_))) && path.iter().count() <= DEPTH_MAX
 }
@@ -187,6 +204,8 @@ impl Delivery {
                 self.delete(&root, path, id).map_err(located(path))?;
             }
         }
+        // Where the checkout already had a version, the application has made any difference, even a deletion.
+        let index = if creator.is_none() && before.is_empty() { checkout_index(directory) } else { Vec::new() };
         let (mut after, mut kept) = (Manifest::new(), Vec::new());
         for (path, entry) in &self.entries {
             if entry.kind.is_dir() {
@@ -195,7 +214,10 @@ impl Delivery {
             }
             let name = path.to_string_lossy().into_owned();
             let (old, new) = (before.get(&name), (content_id(&entry.data), entry.is_executable()));
-            if old == Some(&new) || self.update(&root, path, old, is_new).map_err(located(path))? {
+            if old == Some(&new)
+                || is_checked_out(&index, &name, &new.0)
+                || self.update(&root, path, old, is_new).map_err(located(path))?
+            {
                 after.insert(name, new);
             } else {
                 after.extend(old.map(|old| (name.clone(), old.clone())));

@@ -85,3 +85,19 @@ fn volume_without_files_gets_its_mode_and_stays_empty() {
     }
     assert_eq!(fs::read_dir(volume.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn file_that_the_application_deleted_before_the_takeover_stays_deleted() {
+    let checkout = tempfile::tempdir().unwrap();
+    let root = &checkout.path().join("site");
+    fs::create_dir(root).unwrap();
+    fs::write(root.join("install.php"), "1").unwrap();
+    for args in [["init", "--quiet"], ["add", "site"]] {
+        assert!(std::process::Command::new("git").args(args).current_dir(checkout.path()).status().unwrap().success());
+    }
+    fs::remove_file(root.join("install.php")).unwrap();
+    for _ in 0..2 {
+        delivery(&[("install.php", "1"), ("new.php", "1")]).write(root, None).unwrap();
+        assert_eq!(read(root, ["install.php", "new.php"]), ["absent", "1"]);
+    }
+}
