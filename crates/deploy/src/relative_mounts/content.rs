@@ -16,7 +16,7 @@ const METADATA: [&str; 6] = [".git", ".gitignore", ".gitkeep", ".keep", ".DS_Sto
 /// The permissions that matter in a read-only mount. The others depend on the umask.
 pub(super) const READ_ONLY_BITS: u32 = 0o755;
 /// The end of the first and last line of a private key.
-const KEY_MARK: &str = "PRIVATE KEY-----";
+pub(super) const KEY_MARK: &str = "PRIVATE KEY-----";
 
 /// A file or a directory tree.
 #[derive(Debug, Clone, Default)]

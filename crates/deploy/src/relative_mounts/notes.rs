@@ -13,7 +13,7 @@ pub(super) fn notes(source: &Source, plan: &Plan, facts: &Facts) -> Vec<String> 
         Plan::Volume { is_tracked } => volume(source, *is_tracked, facts),
         Plan::Part(outer) => source.is_new().then(|| format!("is a part of volume {}", facts.name(outer))),
     });
-    let is_on_node = facts.nodes_with(&source.absolute).is_some();
+    let is_on_node = facts.nodes_with(&source.absolute).is_some() || facts.server_path(source).is_some();
     let omits = match plan {
         Plan::Send { is_tracked } => *is_tracked,
         Plan::Volume { is_tracked } => *is_tracked && !is_on_node,
@@ -30,7 +30,7 @@ pub(super) fn notes(source: &Source, plan: &Plan, facts: &Facts) -> Vec<String> 
             .push(format!("is sent without untracked files such as {names}; to send one, run `git add --force` on it"));
     }
     if source.is_staged {
-        notes.push("is also on a node, so the changes to its tracked files count as data until you commit them".into());
+        notes.push("is also on a node, so its uncommitted changes count as data, and are not deployed".into());
     }
     notes
 }
@@ -38,7 +38,16 @@ pub(super) fn notes(source: &Source, plan: &Plan, facts: &Facts) -> Vec<String> 
 fn bind(source: &Source, host_path: &String, facts: &Facts) -> Option<String> {
     let nodes = facts.nodes_with(host_path)?;
     let (names, is_new) = (nodes.join(", "), !source.earlier.binds.contains(host_path));
+    let convert = format!("run `swarmlite stack rm {}` and `swarmlite deploy`, which keep its files", facts.stack);
     if facts.is_compose {
+        let is_local_directory = facts.server_path(source).is_some_and(|(_, at)| !at.is_file && !at.is_shared);
+        let is_data =
+            source.is_written() && (source.local.git.is_some() || source.guess() != Ok(Meaning::Configuration));
+        if !is_new && is_local_directory && is_data && !source.is_spread && !source.has_bind_options(false) {
+            return Some(format!(
+                "stays {host_path} of {names}, which is neither backed up nor moved; to change that, {convert}"
+            ));
+        }
         let is_hidden = *host_path != source.absolute && source.is_local_file.is_some();
         return (is_new || is_hidden).then(|| {
             format!(
@@ -48,8 +57,8 @@ fn bind(source: &Source, host_path: &String, facts: &Facts) -> Option<String> {
     }
     (is_new && (nodes.len() as u64) < facts.on_nodes.as_ref()?.searched).then(|| {
         format!(
-            "is not sent, because {host_path} exists on {names}; its tasks cannot run on the other nodes, so use \
-             `swarmlite deploy`, or deploy from a machine that is not a node"
+            "is not sent, because {host_path} exists on {names}; its tasks cannot run on the other nodes; to change \
+             that, {convert}"
         )
     })
 }
@@ -77,7 +86,7 @@ fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
         return Some(format!("is volume {name}, whose tracked files are not updated; the source {reason}"));
     }
     if source.is_volume() {
-        let is_data = facts.is_compose && source.local.git.is_some();
+        let is_data = source.local.git.as_ref().is_some_and(|git| facts.is_compose || git.is_ignored);
         return (!is_tracked && !is_data && source.is_written() && source.local.has_files)
             .then(|| "stays a volume, so its files are not sent; if they should be, add `:ro`".to_owned());
     }
@@ -87,6 +96,9 @@ fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
                 "has files in {host_path} on {}, and becomes volume {name}",
                 facts.nodes_with(host_path)?.join(", ")
             )
+        }
+        None if is_tracked && !source.is_written() => {
+            format!("becomes volume {name}, which receives the files that Git tracks")
         }
         None if is_tracked => format!(
             "becomes volume {name}, which receives the files that Git tracks; if no container writes to it, add `:ro`, so \

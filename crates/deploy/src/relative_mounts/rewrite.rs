@@ -3,7 +3,7 @@
 //! Nested sources have a volume each. A container that mounts the outer one also gets the inner one at its place.
 
 use super::checkout::Checkout;
-use super::content::{Content, Entry, Kind, READ_ONLY_BITS, are_equivalent};
+use super::content::{Content, Entry, KEY_MARK, Kind, READ_ONLY_BITS, are_equivalent};
 use super::guess::names_file;
 use super::rule::Plan;
 use super::source::{Facts, Source, inside, mounts_of};
@@ -237,6 +237,14 @@ impl Rewriter<'_> {
         }
         let (data, mode) = content.pack().map_err(|error| source.question(&format!("cannot be sent: {error}")))?;
         let name = self.config_name(source, &data);
+        // A source that is sent already keeps its meaning, but must not take a first key along.
+        let has_key = !is_tracked && self.facts.is_compose && source.local.git.is_some() && content.has_active_key();
+        if let Some((old, _)) = source.earlier.config.as_ref().filter(|old| has_key && old.0 != name) {
+            let config = self.ctx.client().get::<SecretOrConfig>(&format!("/configs/{}", escape(old)), &[]).await;
+            if !config.is_ok_and(|config| String::from_utf8_lossy(&config.spec.data.0).contains(KEY_MARK)) {
+                return Err(super::rule::untracked_key(source));
+            }
+        }
         // Releases up to 0.4.0 sent the permissions that the umask had left.
         let mask =
             if source.local.git.as_ref().is_some_and(|git| git.has_strict_umask) { 0o700 } else { READ_ONLY_BITS };

@@ -10,6 +10,10 @@ use super::content::{Content, is_metadata};
 use super::guess::{HAS_CREDENTIALS, Meaning};
 use super::source::{Facts, Source, inside};
 use docker_api::HostPath;
+use std::path::Path;
+
+/// The extensions of the key files that are not text.
+const KEY_EXTENSIONS: [&str; 4] = ["jks", "key", "p12", "pfx"];
 
 /// The starts of the paths at which programs read their settings.
 const SETTINGS: [&str; 3] = ["/etc/", "/usr/local/etc/", "/docker-entrypoint"];
@@ -179,14 +183,26 @@ fn untracked(source: &Source, facts: &Facts, has_inner: bool) -> Result<Plan, St
     {
         return volume(source, facts);
     }
-    if (git.is_some() || source.earlier.is_tracked) && source.content(false).is_ok_and(Content::has_credentials) {
-        return Err(format!(
-            "`{}` has a private key or a `.env` file that Git does not track, so it is not sent: use `secrets`, or copy \
-             it to a node and write its absolute path",
-            source.path
-        ));
+    let is_key = |name: &Path| name.extension().is_some_and(|own| KEY_EXTENSIONS.iter().any(|known| own == *known));
+    let has_key = |files: &Content| {
+        files.has_credentials() || files.files().any(|(name, _)| is_key(&Path::new(&source.path).join(name)))
+    };
+    if (git.is_some() || source.earlier.is_tracked) && source.content(false).is_ok_and(has_key) {
+        return Err(untracked_key(source));
+    }
+    if git.is_some() && source.is_written() && source.path.ends_with("/.env") && plan.is_ok() {
+        return Err(source.question("is not tracked by Git and may have passwords, but users can read what is sent"));
     }
     plan
+}
+
+/// Returns the error for a source that would be sent with an untracked key.
+pub(super) fn untracked_key(source: &Source) -> String {
+    format!(
+        "`{}` has a private key or a `.env` file that Git does not track, so it is not sent: use `secrets`, or copy it to \
+         a node and write its absolute path",
+        source.path
+    )
 }
 
 fn guessed(source: &Source) -> Result<Plan, String> {
@@ -275,7 +291,7 @@ fn volume(source: &Source, facts: &Facts) -> Result<Plan, String> {
     match tracked_files(source) {
         Ok(content) => {
             // A lone `.gitkeep` is left out, because databases initialize only empty directories.
-            let counts = |name: &std::path::Path| !is_metadata(name) || !source.is_volume() && name.iter().count() > 1;
+            let counts = |name: &Path| !is_metadata(name) || !source.is_volume() && name.iter().count() > 1;
             Ok(Plan::Volume { is_tracked: has_files || content.files().any(|(name, _)| counts(name)) })
         }
         Err(_)
