@@ -81,6 +81,7 @@ async fn task_waits_for_compose_and_keeps_it_stopped() {
         [("rows", "rows", exclusive()), (DIRECTORY, DIRECTORY, exclusive()), (DIRECTORY, "rows", adopting())]
     {
         let fixture = Fixture::started(1).await;
+        fixture.engine.put_path(DIRECTORY, &["order"]);
         let db = compose_up(&fixture, "shop", "db", theirs);
         let (web, other) = (compose_up(&fixture, "shop", "web", ""), compose_up(&fixture, "blog", "db", ""));
         let returns = async |id: &str| fixture.engine.foreign_settings(id).await.unwrap().unwrap().restarts_always;

@@ -120,7 +120,7 @@ async fn automatic_rollback_keeps_a_started_database_and_runs_no_old_migration()
 }
 
 #[tokio::test]
-async fn automatic_rollback_keeps_a_renamed_database_and_a_setup_service_but_no_new_anonymous_volume() {
+async fn automatic_rollback_keeps_a_renamed_database_a_setup_service_and_a_new_image_on_a_kept_volume() {
     let project = Project::start("127.67.86.8").await;
     let file = |database: &str, worker: &str| {
         let mut file = release("web:1", worker, "one");
@@ -135,7 +135,8 @@ async fn automatic_rollback_keeps_a_renamed_database_and_a_setup_service_but_no_
     assert!(project.write(&file("pg", CRASHING)).run(DEPLOY, 1).await.stderr.contains("still writes to volume"));
     let run = project.run(&format!("{DEPLOY} --prune"), 1).await;
     assert!(run.stderr.contains("myshop_setup was not rolled back"), "{run:?}");
-    assert_eq!(project.images().await, "pg:1 exit:0 web:1 worker:1");
+    assert!(run.stderr.contains("myshop_worker was not rolled back"), "{run:?}");
+    assert_eq!(project.images().await, format!("pg:1 exit:0 web:1 {CRASHING}"));
 }
 
 #[tokio::test]

@@ -625,6 +625,9 @@ async fn compose_service_gets_its_volume_back_after_a_version_that_declared_anot
     let original = database.running()[0].anonymous_volumes()[PATH].clone();
     database.path = "/other";
     database.perform(Action::Update).await;
+    // An agent reports the volumes with a new state, which triggers a pass. `settle` reports them alone.
+    database.swarm.change_leader();
+    database.settle().await;
     assert!(!database.swarm.service("db").progress.data.kept_volumes.contains_key(PATH));
     database.path = PATH;
     database.perform(Action::Update).await;

@@ -64,6 +64,7 @@ pub(super) fn extensions(
     let labels = Labels::new("service", labels);
     labels.check_known(Object::Service)?;
     labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
+    labels.one_of(labels::VOLUME_SHARED, &[("true", true), ("false", false)])?;
     ServiceBackup::from_labels(labels.all).map_err(Failure::invalid)?;
     Ok(Extensions {
         cron: cron(&labels, mode)?,

@@ -12,7 +12,7 @@ pub(crate) const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const VERSION_LABEL: &str = "com.docker.compose.version";
 /// A container with one of these labels belongs to Swarmlite or to Docker Swarm.
-pub(crate) const SWARM_LABELS: [&str; 2] = ["com.docker.swarm.task.id", "com.swarmlite.node"];
+pub(crate) const SWARM_LABELS: [&str; 2] = ["com.docker.swarm.task.id", labels::CONTAINER_NODE];
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 
 /// An entry of the list of foreign containers.

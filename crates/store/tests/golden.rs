@@ -148,7 +148,10 @@ fn snapshot_has_a_newer_format_only_if_needed_and_every_manager_reads_it() {
     assert_eq!(format(sample::volumes::objects_with_operation(), 5), 3);
     assert_eq!([3, 4, 5].map(|reads| format(sample::faults::objects(), reads)), [3, 4, 5]);
 
-    for object in sample::existing_data::objects().into_iter().filter(|object| !matches!(object, Object::Task(_))) {
+    for object in sample::existing_data::objects()
+        .into_iter()
+        .filter(|object| matches!(object, Object::Service(_) | Object::Volume(_)))
+    {
         assert_eq!(format(vec![object], 6), 6);
     }
 
