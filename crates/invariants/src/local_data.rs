@@ -29,11 +29,24 @@ impl LocalDataChecker {
             let Some(service) = service.filter(|_| task.node_id.is_some()) else { continue };
             if let Some(old) = before.task(&task.id).filter(|old| old.node_id.is_some()) {
                 self.on_changed(service, old, task);
+                self.on_failed_replacement(after, service, task);
             } else if let Some(holder) = self.holders.get(&(service.id.clone(), task.slot)) {
                 check_assignment(before, service, holder, task, &mut violations);
             }
         }
         violations
+    }
+
+    /// A start-first replacement that ends beside its old task has never taken the slot over.
+    fn on_failed_replacement(&mut self, after: &Snapshot, service: &Service, task: &Task) {
+        let runs = |old: &&Arc<Task>| old.is_active() && old.status.running_at.is_some() && !service.is_canary(old);
+        if let Some(holder) = self.holders.get_mut(&(service.id.clone(), task.slot))
+            && holder.id == task.id
+            && !task.is_active()
+            && let Some(old) = after.tasks_of_slot(task).find(runs)
+        {
+            *holder = Arc::clone(old);
+        }
     }
 
     fn on_changed(&mut self, service: &Service, old: &Task, task: &Arc<Task>) {

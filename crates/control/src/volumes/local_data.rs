@@ -43,7 +43,11 @@ fn inherit(context: &ServiceContext<'_>, slots: &mut Slots) {
         };
         let new = &slot.items[index].task;
         // A start-first replacement runs alongside the old task, and the two must not write to the same files.
-        let can_inherit = |old: &&Task| old.node_id == new.node_id && (!old.should_run() || new.is_held_back());
+        // The only replica of a Compose service shares them like a named volume, even before they are kept.
+        let (progress, mode) = (&context.service.progress, &context.service.spec.mode);
+        let shares = progress.data.is_compose && mode.has_single_slot() && progress.canary.is_none();
+        let can_inherit =
+            |old: &&Task| old.node_id == new.node_id && (shares || !old.should_run() || new.is_held_back());
         let counts = |old: &&Task| old.node_id == new.node_id || !failed_to_arrive(context.snapshot, old);
         let Some(old) = holders(context.service, slot, &new.spec).find(counts).filter(can_inherit) else { continue };
         // Nothing protects the volumes of a version that an update has replaced, so a rollback cannot wait for them.
