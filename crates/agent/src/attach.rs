@@ -64,7 +64,7 @@ pub struct NodeNetworks {
     pub traffic: crate::traffic::TrafficInbox,
     /// The reason why this node's HTTP proxy does not start.
     pub proxy_error: watch::Sender<Option<ProxyError>>,
-    /// What the engine holds apart from the swarm. `None` until it is known.
+    /// The engine's Compose projects and foreign ports. `None` until it is known.
     pub foreign_use: watch::Sender<Option<model::ForeignUse>>,
     /// The last panic or hang of the daemon, the data path or the proxy, if it is recent.
     pub last_fault: watch::Sender<Option<String>>,

@@ -22,7 +22,7 @@ bodies! {
         "Searched" searched: u64;
         /// Those of `Unsearched` that are known to have the project.
         "UnsearchedWithProject" unsearched_with_project: Vec<String>, "omit";
-        /// What the nodes have at each path of `Found`.
+        /// The details of each path in `Found`.
         "Details" details: BTreeMap<String, HostPath>, "omit";
         /// The project's containers, running or not.
         "Containers" containers: Vec<ProjectContainer>, "omit";

@@ -1,4 +1,4 @@
-//! What a node's engine holds apart from the swarm: Compose projects, and the ports of foreign containers.
+//! The Compose projects on a node, and the ports of foreign containers.
 
 use crate::{ComposeMember, ForeignContainer, NodeDescription, PortConfig, Protocol};
 use compact::Sort;

@@ -1,4 +1,4 @@
-//! What a deployment learns about the project on the user's machine.
+//! The facts about the project on the user's machine.
 
 use super::content::Content;
 use async_trait::async_trait;
@@ -29,7 +29,7 @@ pub struct LocalSource {
     pub git: Option<TrackedSource>,
 }
 
-/// What Git knows about a source.
+/// The state of a source in Git.
 pub struct TrackedSource {
     /// The tracked files and the empty directories, or the reason why they cannot be sent.
     pub content: Result<Content, String>,

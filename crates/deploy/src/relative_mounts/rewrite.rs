@@ -299,7 +299,7 @@ impl Rewriter<'_> {
             if source.is_in_home() {
                 content.add(Path::new(""), Kind::Directory);
             }
-            // The files of whoever made the checkout go to the service's user.
+            // The files of the checkout's owner go to the service's user.
             let maker = content.entries.values().next().map(|first| first.owner.0).filter(|uid| *uid != user.0);
             content.entries.values_mut().filter(|e| Some(e.owner.0) == maker).for_each(|entry| entry.owner = user);
         }

@@ -20,7 +20,7 @@ const SETTINGS: [&str; 3] = ["/etc/", "/usr/local/etc/", "/docker-entrypoint"];
 /// The start of the paths at which programs read static files.
 const STATIC_FILES: [&str; 1] = ["/usr/share/"];
 
-/// What replaces a source.
+/// The replacement of a source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Plan {
     /// A bind mount of this path on the nodes.

@@ -14,7 +14,7 @@ use std::path::{Component, Path};
 /// The words that mark a file as the template of another one.
 const TEMPLATE_WORDS: [&str; 4] = ["dist", "example", "sample", "template"];
 
-/// What the swarm has and can do, as far as relative mounts depend on it.
+/// The state and features of the swarm on which relative mounts depend.
 #[derive(Default)]
 pub(super) struct Facts {
     pub(super) stack: String,
@@ -33,7 +33,7 @@ pub(super) struct Facts {
     pub(super) on_nodes: Option<HostPaths>,
 }
 
-/// What a copy takes from other stacks.
+/// The data and mounts that a copy takes from other stacks.
 pub(super) struct Original {
     /// The stack whose data it starts with, or empty.
     pub(super) stack: String,
@@ -64,7 +64,7 @@ pub(super) struct Source {
     pub(super) is_staged: bool,
 }
 
-/// What the running stack has in the place of a source.
+/// The replacement of a source in the running stack.
 #[derive(Default)]
 pub(super) struct Earlier {
     /// `None` if the source is new, a bind mount, or a part of another source's volume.

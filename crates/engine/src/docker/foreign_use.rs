@@ -22,7 +22,7 @@ const SCAN_PAUSE: Duration = Duration::from_millis(100);
 /// The events of containers and volumes that can change the result.
 const ACTIONS: [&str; 7] = ["create", "start", "die", "stop", "rename", "destroy", "prune"];
 
-/// What one scan passes on to the next.
+/// The state that one scan passes on to the next.
 #[derive(Default)]
 struct Scanner {
     /// The configured ports by container ID, which never change. A list has only the ports of running containers.

@@ -21,7 +21,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time that a node has to answer about a project that it is not known to have.
 const UNRELATED_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a node has found, with the files of its small paths.
+/// A node's findings, with the files of its small paths.
 type Answer = (DataFindings, BTreeMap<String, FileVersions>);
 
 /// `POST /swarmlite/host-paths`

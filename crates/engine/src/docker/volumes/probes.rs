@@ -50,7 +50,7 @@ type Outcome = Shared<oneshot::Receiver<Probe>>;
 /// The probes in progress, by the arguments of [`probe`].
 static RUNNING: Mutex<BTreeMap<(String, bool), Outcome>> = Mutex::new(BTreeMap::new());
 
-/// What this process sees at a path.
+/// A path as this process sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Probe {
     Missing,

@@ -55,7 +55,7 @@ type Manifest = BTreeMap<String, (String, bool)>;
 struct Delivery {
     /// The root has the empty path.
     entries: BTreeMap<PathBuf, Entry>,
-    /// What a checkout of an earlier commit has. It stands in for the manifest in a directory that was taken over.
+    /// The files of earlier commits. They stand in for the manifest in a directory that was taken over.
     earlier: FileVersions,
 }
 
@@ -288,7 +288,7 @@ impl Entry {
         self.access.mode & 0o100 != 0
     }
 
-    /// Returns the access to a new entry. In a volume that is in use, whoever writes to its directory can write to it.
+    /// Returns the access to a new entry. In a volume that is in use, its directory's writers can write to it.
     fn access_in(&self, parent: &Handle, is_new: bool) -> Access {
         let outer = parent.access();
         let writers = if self.kind.is_dir() { outer.mode & 0o022 } else { 0 };
