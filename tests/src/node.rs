@@ -168,7 +168,9 @@ impl Node {
 
     /// Initializes a swarm with this node as its first manager.
     pub async fn init(&mut self) -> Outcome<()> {
-        let request = json!({ "ListenAddr": self.control_addr(), "AdvertiseAddr": self.control_addr() });
+        // The default pool depends on the addresses of the machine.
+        let addr = self.control_addr();
+        let request = json!({ "ListenAddr": addr, "AdvertiseAddr": addr, "DefaultAddrPool": ["10.0.0.0/8"] });
         self.api()
             .post("/swarm/init", &request)
             .await

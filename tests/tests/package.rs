@@ -316,7 +316,7 @@ fn package_installs_upgrades_removes_and_purges() -> Outcome<()> {
     let seconds = host.sh(&format!("echo $((($({started}) - $({waited})) / 1000000))"))?;
     assert!(seconds.trim().parse::<u64>()? < 30, "the engine needed {seconds} s to start");
     host.running_container()?;
-    host.until("the container has its address", "docker inspect plain | grep '\"IPAddress\": \"10.0.1'")?;
+    host.until("the container has its address", "docker inspect plain | grep '\"IPAddress\": \"10.208.1'")?;
     host.sh("docker rm --force plain; swarmlite network rm front")?;
 
     log_step("a daemon that cannot start is retried indefinitely, and its socket stays open");

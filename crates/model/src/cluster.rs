@@ -22,7 +22,7 @@ pub struct Cluster {
     pub join_tokens: JoinTokens,
     /// The gossip keyring. The first key encrypts, and all keys decrypt.
     pub gossip_keys: Vec<SharedKey>,
-    /// Address pools for overlay networks, in CIDR form (`10.0.0.0/8` unless given at init).
+    /// Address pools for overlay networks, in CIDR form. They are fixed when the swarm is created.
     pub default_addr_pool: Vec<String>,
     /// The prefix length of subnets allocated from the pools.
     pub subnet_size: u32,

@@ -19,6 +19,8 @@ use std::time::Duration;
 /// Docker's default address pool and subnet size (SwarmKit node/node.go).
 const ADDR_POOL_DEFAULT: &str = "10.0.0.0/8";
 const SUBNET_SIZE_DEFAULT: u32 = 24;
+/// The shortest subnet prefix for which a [`model::distant_pool`] holds enough networks.
+const DISTANT_SUBNET_SIZE_MIN: u32 = 16;
 /// The longest subnet prefix. A subnet needs addresses for a gateway and some tasks (SwarmKit controlapi).
 const SUBNET_SIZE_MAX: u32 = 29;
 /// The timeout for resolving one host name.
@@ -226,6 +228,18 @@ pub(crate) fn new_raft_id(rand: &dyn Rand) -> u64 {
     rand.next_u64().max(1)
 }
 
+/// Chooses the address pool if the user specified none. Simulated networks hide no host, so their pool does not depend
+/// on the machine.
+async fn default_pool(context: &NodeContext, membership: &Membership, subnet_size: u32) -> String {
+    if context.networks.underlay.is_none() || subnet_size < DISTANT_SUBNET_SIZE_MIN {
+        return ADDR_POOL_DEFAULT.into();
+    }
+    let routes = context.networks.routes().await;
+    let own = context.interfaces.addresses().into_iter().map(|(_, address)| address);
+    let addresses = own.chain([membership.advertise_addr.ip(), membership.data_path().ip()]);
+    model::distant_pool(addresses.map(Into::into).chain(routes)).to_string()
+}
+
 /// Builds the initial state of a new single-node cluster.
 pub(crate) async fn plan_init(
     config: &NodeConfig,
@@ -272,7 +286,11 @@ pub(crate) async fn plan_init(
     .with_interface(&*context.interfaces);
     let unlock_key =
         options.spec.autolock.then(|| UnlockKey { generation: 1, key: *seal::Key::generate(rand).as_bytes() });
-    let pools = options.default_addr_pool;
+    let subnet_size = if options.subnet_size == 0 { SUBNET_SIZE_DEFAULT } else { options.subnet_size };
+    let mut default_addr_pool = options.default_addr_pool;
+    if default_addr_pool.is_empty() {
+        default_addr_pool.push(default_pool(context, &membership, subnet_size).await);
+    }
     let cluster = Cluster {
         id: cluster_id,
         meta: Meta::default(),
@@ -280,8 +298,8 @@ pub(crate) async fn plan_init(
         join_tokens: ca::generate_join_tokens(&root_ca.cert_pem, rand),
         root_ca,
         gossip_keys,
-        default_addr_pool: if pools.is_empty() { vec![ADDR_POOL_DEFAULT.into()] } else { pools },
-        subnet_size: if options.subnet_size == 0 { SUBNET_SIZE_DEFAULT } else { options.subnet_size },
+        default_addr_pool,
+        subnet_size,
         data_path_port,
         newest_vni: None,
         ingress_made: false,

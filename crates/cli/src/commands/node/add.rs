@@ -251,6 +251,14 @@ async fn choose_addresses(args: &AddArgs, jobs: &mut [Job<'_>], target: &Target)
     run_all(MAX_PARALLEL, checks).await.map(drop)
 }
 
+/// Chooses the address pool of a new swarm. The first manager alone would not know the networks of the other machines.
+fn address_pool(jobs: &[Job<'_>]) -> String {
+    let own = jobs.iter().flat_map(|job| &job.facts.addresses).map(|(_, address)| *address);
+    let addresses = own.chain(jobs.iter().filter_map(|job| job.address));
+    let routes = jobs.iter().flat_map(|job| &job.facts.routes).filter_map(|route| route.parse().ok());
+    model::distant_pool(addresses.map(Into::into).chain(routes)).to_string()
+}
+
 /// Decides whether a new swarm encrypts all traffic. The policy of an existing swarm does not change.
 fn choose_encryption(ctx: &Context, choice: Encryption, jobs: &mut [Job<'_>]) {
     let is_wanted = choice.encrypts_all(jobs.iter().filter_map(|job| job.address));
@@ -344,11 +352,13 @@ async fn apply(
             first.machine.report(ctx, "creating a new swarm")?;
             // Run all commands in one script, which keeps running if `node add` is interrupted. If only `init` ran,
             // the next `node add` would find the swarm and skip this step, leaving the settings unset.
-            let mut script = r#"swarmlite init "$1" >/dev/null; swarmlite swarm update --route-nodes "$2""#.to_owned();
+            let mut script = r#"swarmlite init "$1" --default-addr-pool "$3" >/dev/null"#.to_owned();
+            script.push_str(r#"; swarmlite swarm update --route-nodes "$2""#);
             if first.enables_encryption {
                 script.push_str("; swarmlite swarm update --policy encryption=all --skip-port-check");
             }
-            first.machine.run("create the swarm", &script, &[first.address_flag().as_str(), route_nodes], b"").await?;
+            let (flag, pool) = (first.address_flag(), address_pool(jobs));
+            first.machine.run("create the swarm", &script, &[flag.as_str(), route_nodes, pool.as_str()], b"").await?;
         }
         let destination = &first.machine.destination;
         // Open a new SSH connection. The setup may have added the user to the `swarmlite` group, and group changes

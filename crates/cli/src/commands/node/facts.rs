@@ -34,6 +34,8 @@ pub(crate) struct Facts {
     free_bytes: Option<u64>,
     /// The global addresses with their interfaces, in the kernel's order.
     pub(super) addresses: Vec<(String, IpAddr)>,
+    /// The subnets to which the machine has IPv4 routes, in CIDR form.
+    pub(super) routes: Vec<String>,
     /// The ports in use, such as `22/tcp`.
     ports: BTreeSet<String>,
     /// Docker Engine's version and its swarm mode state. `None` if the engine does not respond.
@@ -74,6 +76,7 @@ impl Facts {
                     let address = second.split('/').next().and_then(|address| address.parse().ok());
                     facts.addresses.extend(address.map(|address| (first.to_owned(), address)));
                 }
+                "route" => facts.routes.push(value.into()),
                 "port" => facts.ports.extend([value.to_owned()]),
                 "engine" if !first.is_empty() => facts.engine = Some((first.into(), second.into())),
                 "compose" => facts.compose_projects.add(value),

@@ -48,6 +48,7 @@ done
 df -Pk /usr /var/lib /var/cache | awk 'NR > 1 { print "free-kib=" $4 }'
 if has ip; then
     ip -o address show up scope global | awk '!/ (temporary|deprecated) / { print "address=" $2, $4 }'
+    ip -4 route show | awk '$1 ~ /\// && n++ < 100 { print "route=" $1 }'
     ss -Hltun | awk '{ sub(/.*:/, "", $5); print "port=" $5 "/" $1 }'
 fi
 if is_podman; then
