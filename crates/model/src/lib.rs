@@ -157,7 +157,7 @@ pub use policy::{
     RoutePolicy, SPARE_MANAGER_LABEL,
 };
 pub use port_check::{PortCheck, PortFault};
-pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest};
+pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest, TrafficOutcome, TrafficProbe};
 pub use project_files::{FileVersions, PROJECT_FILES_NAME};
 pub use proxy_probe::{AddressHistory, FaultEffect, ProxyFault, ProxyProbe, ProxyProbeReport};
 pub use raft_settings::{InvalidRaftSettings, RaftSettings, RaftTicks};

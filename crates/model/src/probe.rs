@@ -25,6 +25,44 @@ pub struct ProbeRequest {
     pub seen_at: Option<IpAddr>,
     /// The nodes to send packets to.
     pub peers: Vec<ProbePeer>,
+    /// Connections to test instead of the paths to peers. Releases up to 0.4.0 ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub traffic: Vec<TrafficProbe>,
+}
+
+/// A TCP connection that tests a part of the path from clients to tasks. It carries no data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TrafficProbe {
+    /// From outside the host to one of its published ports. `0.0.0.0` stands for the host's main address.
+    Port(SocketAddr),
+    /// From the host to a published port of another node. The application does not see the connection.
+    PeerPort(SocketAddr),
+    /// To the node's proxy.
+    Proxy {
+        /// Whether to use the HTTPS port.
+        is_tls: bool,
+        /// Whether the connection comes from outside the host.
+        is_external: bool,
+    },
+    /// To a task on the ingress network, as the proxy connects.
+    Task(SocketAddr),
+    /// Like [`TrafficProbe::Task`], but the application does not see the connection.
+    Listener(SocketAddr),
+}
+
+/// The result of a [`TrafficProbe`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrafficOutcome {
+    /// Packets passed in both directions.
+    Answered,
+    /// Nothing listens on the port, or a firewall rejected the connection.
+    Refused,
+    /// The connection failed with this error.
+    Failed(String),
+    /// The port is bound to an address that this host does not have.
+    Elsewhere,
+    /// The node sent nothing, for this reason.
+    NotSent(String),
 }
 
 /// A node to probe, with the addresses that the swarm has recorded for it.
@@ -64,6 +102,9 @@ pub struct ProbeReport {
     /// Whether [`ProbeRequest::seen_at`] is an address that the node neither has nor advertises.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub is_behind_nat: bool,
+    /// The results of [`ProbeRequest::traffic`], in the same order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub traffic: Vec<TrafficOutcome>,
 }
 
 /// The result of probing a node's data path.
@@ -101,4 +142,6 @@ pub struct PeerPath {
 impl ProbeRequest {
     /// The maximum number of peers in one request.
     pub const PEERS_MAX: usize = 100;
+    /// The maximum number of connections that a node tests for one request.
+    pub const TRAFFIC_MAX: usize = 128;
 }

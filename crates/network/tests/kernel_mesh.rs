@@ -5,6 +5,7 @@
 mod addresses;
 mod isolation;
 mod repair;
+mod test_client;
 
 use crate::common::lab::{NetnsLab, check_echo, ip, udp_responder};
 use crate::common::node::{TestNode, endpoint_id};

@@ -176,7 +176,7 @@ pub fn plan_probes(state: &Snapshot, about: &BTreeSet<NodeId>, id: &str) -> Prob
             available.iter().filter(|n| n.id != node.id && (about.len() != 1 || is_named(n) || is_named(node)));
         let (id, peers) = (id.to_owned(), others.map(|n| peer(n)).collect());
         let seen_at = node.status.addr.parse().ok();
-        let request = ProbeRequest { id, data_path_port, encrypted, checks_paths, seen_at, peers };
+        let request = ProbeRequest { id, data_path_port, encrypted, checks_paths, seen_at, peers, traffic: Vec::new() };
         (node.id.clone(), request)
     };
     ProbePlan {

@@ -18,10 +18,12 @@ mod observe;
 mod probe;
 mod shared_sockets;
 mod sysctl;
+mod test_client;
 mod tunnels;
 
 pub use ingress_net::IngressNet;
 pub(crate) use shared_sockets::ProcessSockets;
+pub use test_client::{TestClient, TestSocket};
 
 use crate::balance::{AntiSpoofRules, HostRules, MESH_LINK, Namespace, NamespaceError, RuleManager, Rules, VipRules};
 use crate::fabric::{DNS_PORT, DnsSockets, Fabric, FabricError, PortBinding, Uplink};

@@ -17,6 +17,7 @@ pub(crate) mod probe;
 mod proxy_probe;
 mod raft_group;
 mod session;
+mod traffic_probe;
 
 use crate::context::{InjectedBugs, NodeContext};
 use crate::keys::{gossip_keys, tunnel_keys};

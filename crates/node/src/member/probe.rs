@@ -1,6 +1,7 @@
 //! Probes the connectivity from this node to others while listening for their probes. All nodes in a connectivity check
 //! do this at the same time. Comparing their reports shows in which direction traffic is blocked.
 
+use super::traffic_probe;
 use crate::addr::Interfaces;
 use crate::storage::state::Membership;
 use agent::NodeNetworks;
@@ -50,6 +51,10 @@ pub(crate) struct Prober {
 impl Prober {
     pub(crate) async fn probe(&self, request: &ProbeRequest, interfaces: &dyn Interfaces) -> ProbeReport {
         let advertised = self.membership.borrow().advertise_addr.ip();
+        if let Some(&ports) = self.networks.proxy_ports.get().filter(|_| !request.traffic.is_empty()) {
+            let traffic = traffic_probe::run(&request.traffic, advertised, ports, &*self.env.net, interfaces).await;
+            return ProbeReport { traffic, ..ProbeReport::default() };
+        }
         let is_behind_nat = request.seen_at.is_some_and(|seen_at| is_translated(seen_at, advertised, interfaces));
         let (control, gossip, data_path, encrypted, paths) = tokio::join!(
             self.control(request),
@@ -60,7 +65,17 @@ impl Prober {
         );
         let unix_ms = u64::try_from(self.env.clock.unix_now().as_millis()).unwrap_or(u64::MAX);
         let gossip_port = self.membership.borrow().gossip_port;
-        ProbeReport { unix_ms, control, gossip, gossip_port, data_path, encrypted, paths, is_behind_nat }
+        ProbeReport {
+            unix_ms,
+            control,
+            gossip,
+            gossip_port,
+            data_path,
+            encrypted,
+            paths,
+            is_behind_nat,
+            traffic: Vec::new(),
+        }
     }
 
     /// Returns this node's data path address and ID.

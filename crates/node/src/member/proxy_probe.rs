@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 /// The time limit of a probe. It allows for one retransmission of a lost SYN.
-const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the probes concurrently. `net` is the host's network, and `ingress` leads to the tasks.
 pub(crate) async fn run(
@@ -49,7 +49,7 @@ where
 }
 
 /// Ends a new connection, and waits for the proxy to do the same. The kernel alone accepts for a proxy that hangs.
-async fn knock(net: &dyn Net, proxy: SocketAddr) -> io::Result<()> {
+pub(super) async fn knock(net: &dyn Net, proxy: SocketAddr) -> io::Result<()> {
     let mut stream = net.connect(proxy).await?;
     if stream.shutdown().await.is_ok() {
         let _any_reaction = stream.read_u8().await;
