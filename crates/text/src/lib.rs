@@ -31,6 +31,12 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Returns the ID that Git gives to a file with this content.
+pub fn content_id(data: &[u8]) -> String {
+    let blob = [format!("blob {}\0", data.len()).as_bytes(), data].concat();
+    hex(ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, &blob).as_ref())
+}
+
 /// Quotes a word for a POSIX shell.
 pub fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))

@@ -3,7 +3,6 @@
 use docker_api::FileTarget;
 use model::limits::CONFIG_BYTES_LIMIT;
 use model::{FileVersions, PROJECT_FILES_NAME};
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{self, Read as _};
@@ -115,8 +114,7 @@ impl Entry {
 
     /// Returns the ID that Git gives to the content.
     pub(super) fn id(&self) -> String {
-        let blob = [format!("blob {}\0", self.data.len()).as_bytes(), &self.data].concat();
-        text::hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &blob).as_ref())
+        text::content_id(&self.data)
     }
 }
 

@@ -20,7 +20,6 @@ use compact::Collect;
 use model::limits::CONFIG_BYTES_LIMIT;
 use model::{Data, FileVersions, PROJECT_FILES_NAME, VolumeFailure, VolumeName};
 use parking_lot::Mutex;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -32,6 +31,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 use tar::EntryType;
+use text::content_id;
 
 /// The name under which a file is written before it takes its place.
 const SCRATCH_NAME: &str = ".swarmlite-new";
@@ -121,11 +121,6 @@ pub(super) async fn hash(
         Ok(hashed.collect_map())
     })
     .await
-}
-
-/// Returns the ID that Git gives to this content.
-fn content_id(data: &[u8]) -> String {
-    text::hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &[format!("blob {}\0", data.len()).as_bytes(), data].concat()).as_ref())
 }
 
 /// Returns the index of the Git checkout around a directory, or nothing if there is none that can be read.
