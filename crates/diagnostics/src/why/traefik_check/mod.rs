@@ -23,6 +23,7 @@ use static_config::StaticConfig;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
+use text::shell_word;
 
 /// The maximum number of names in one finding.
 const NAMED_MAX: usize = 5;
@@ -152,12 +153,6 @@ pub fn check(
 /// Returns the command that changes one swarm setting.
 fn swarm_update(flag: &str, value: &str) -> String {
     format!("swarmlite swarm update --{flag} {}", shell_word(value))
-}
-
-/// Quotes text if necessary, so that a suggested command is safe to paste into a shell.
-fn shell_word(text: &str) -> String {
-    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "@=:,./_+-".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 // === impl Severity ===
