@@ -44,7 +44,7 @@ fn add_compose_labels(task: &Task, labels: &mut BTreeMap<String, String>) {
     let Some(service) = task.service_name.as_str().strip_prefix(&format!("{stack}_")) else { return };
     for (name, value) in [
         (model::ComposeMember::PROJECT_LABEL, stack),
-        ("com.docker.compose.service", service.to_owned()),
+        (model::ComposeMember::SERVICE_LABEL, service.to_owned()),
         (model::ComposeMember::NUMBER_LABEL, task.slot.max(1).to_string()),
     ] {
         labels.entry(name.to_owned()).or_insert(value);

@@ -7,7 +7,6 @@ use model::{ComposeMember, ForeignContainer, ForeignMount, FoundData, PortConfig
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-pub(crate) const SERVICE_LABEL: &str = "com.docker.compose.service";
 pub(crate) const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const VERSION_LABEL: &str = "com.docker.compose.version";
@@ -106,7 +105,7 @@ impl ForeignSummary {
         }
         let compose = text(ComposeMember::PROJECT_LABEL).filter(|_| !is_from_build).map(|project| ComposeMember {
             project,
-            service: text(SERVICE_LABEL).unwrap_or_default(),
+            service: text(ComposeMember::SERVICE_LABEL).unwrap_or_default(),
             directory: text(DIRECTORY_LABEL).unwrap_or_default(),
         });
         let is_one_off = text(ONE_OFF_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"));

@@ -91,6 +91,8 @@ pub struct ForeignMount {
 impl ComposeMember {
     /// The label with the project's name, on its containers and volumes.
     pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+    /// The label with the service's key in the Compose file.
+    pub const SERVICE_LABEL: &str = "com.docker.compose.service";
     /// The label with the number of a replica. Unlike the project's name, no image has it.
     pub const NUMBER_LABEL: &str = "com.docker.compose.container-number";
     /// The label with the ports that a task's container would expose under Compose.

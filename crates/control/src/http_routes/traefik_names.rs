@@ -4,7 +4,7 @@
 //! that defines a middleware also controls the requests of every router that uses it.
 
 use super::traefik_labels::{Label, items};
-use model::ServiceSpec;
+use model::{ComposeMember, ServiceSpec};
 use routes::RouteSettings;
 use std::collections::BTreeMap;
 
@@ -138,7 +138,7 @@ fn describe(((kind, name), origin): (&Name, &String)) -> String {
 
 /// Returns the name that Traefik gives to a service's router, Traefik service and host if no label sets them.
 pub fn default_name(spec: &ServiceSpec) -> String {
-    match (spec.labels.get("com.docker.compose.service"), spec.labels.get("com.docker.compose.project")) {
+    match (spec.labels.get(ComposeMember::SERVICE_LABEL), spec.labels.get(ComposeMember::PROJECT_LABEL)) {
         (Some(service), Some(project)) => normalized(&format!("{service}_{project}")),
         _ => normalized(spec.name.as_str()),
     }

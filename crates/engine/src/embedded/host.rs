@@ -5,7 +5,7 @@
 
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, summary};
-use crate::host::{DIRECTORY_LABEL, SERVICE_LABEL};
+use crate::host::DIRECTORY_LABEL;
 use crate::{EngineError, ForeignSettings, ForeignSummary, Host, NewContainer, VolumePlace};
 use async_trait::async_trait;
 use compact::Collect;
@@ -83,7 +83,8 @@ impl EmbeddedEngine {
         if let Some(ComposeMember { project, service, directory }) = container.compose.clone() {
             volume_labels.insert(ComposeMember::PROJECT_LABEL.to_owned(), project);
             new.labels.clone_from(&volume_labels);
-            new.labels.extend([(SERVICE_LABEL.to_owned(), service), (DIRECTORY_LABEL.to_owned(), directory)]);
+            new.labels
+                .extend([(ComposeMember::SERVICE_LABEL.to_owned(), service), (DIRECTORY_LABEL.to_owned(), directory)]);
         }
         for ForeignMount { kind, source, target, read_only } in container.mounts.clone() {
             let volume_labels = volume_labels.clone();
