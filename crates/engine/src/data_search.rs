@@ -49,12 +49,7 @@ pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings
     let (examined, locations) = join(engine.examine_paths(&paths), Locations::of(engine, &sources, &foreign)).await;
 
     let writers = |source: &str| -> Vec<ForeignContainer> {
-        // `docker compose stop` does not stop the containers of `docker compose run`.
-        let describe = |c: &ForeignSummary| ForeignContainer {
-            compose: c.container.compose.clone().filter(|_| !c.is_one_off),
-            ..c.container.clone()
-        };
-        foreign.iter().filter(|c| locations.writes_to(&c.container, source)).map(describe).collect()
+        foreign.iter().filter(|c| locations.writes_to(&c.container, source)).map(ForeignSummary::to_stop).collect()
     };
     let volumes = places.into_iter().map(|(name, VolumePlace { labels, directory, is_shared })| {
         let found = match directory {

@@ -118,10 +118,15 @@ impl ForeignSummary {
         self.container.compose.as_ref().map(|member| member.project.as_str())
     }
 
-    /// Like [`ForeignContainer::stop_command`], but takes into account that Compose does not stop one-off containers.
-    pub fn stop_command(&self) -> String {
+    /// Returns the container, with its project only if `docker compose stop` stops it. That excludes one-off ones.
+    pub(crate) fn to_stop(&self) -> ForeignContainer {
         let compose = self.container.compose.clone().filter(|_| !self.is_one_off);
-        ForeignContainer { compose, ..self.container.clone() }.stop_command()
+        ForeignContainer { compose, ..self.container.clone() }
+    }
+
+    /// Returns the command that stops the container on its node.
+    pub fn stop_command(&self) -> String {
+        self.to_stop().stop_command()
     }
 }
 

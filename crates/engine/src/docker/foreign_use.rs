@@ -77,16 +77,14 @@ fn is_foreign(event: &EventMessage) -> bool {
 }
 
 fn add(found: &mut ForeignUse, listed: &ForeignSummary, ports: &[PortConfig]) {
-    let project = listed.project().map(str::to_owned);
-    found.projects.extend(project.clone());
+    found.projects.extend(listed.project().map(str::to_owned));
     found.claimed_ports.extend(ports.iter().filter(|own| own.protocol == Protocol::Tcp).map(|own| own.published_port));
     found.ports.extend(ports.iter().filter(|_| listed.container.is_running).map(|own| ForeignPort {
         port: own.published_port,
         protocol: own.protocol,
         address: own.host_ips.first().copied(),
         container: listed.container.name.clone(),
-        // `docker compose stop` does not stop the containers of `docker compose run`.
-        project: project.clone().filter(|_| !listed.is_one_off),
+        project: listed.to_stop().compose.map(|member| member.project),
         is_proxy_port: false,
     }));
 }
