@@ -1,10 +1,13 @@
 //! Finds the data that a host has, and the foreign containers that write to it.
 
-use crate::{Engine, ForeignSummary, VolumePlace, check_volume_name};
+use crate::{Engine, EngineError, ForeignSummary, NewContainer, VolumePlace, check_volume_name};
 use compact::Collect;
 use futures::future::join;
 use futures::{StreamExt as _, stream};
-use model::{DataFindings, DataQuery, ForeignContainer, ForeignMount, FoundData, MountKind, VolumeFailure, VolumeName};
+use model::{
+    ContainerSpec, DataFindings, DataQuery, ForeignContainer, ForeignMount, FoundData, Mount, MountKind, VolumeFailure,
+    VolumeName,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,6 +65,17 @@ pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings
     let paths = examined.iter().filter(|(path, _)| requested.contains(*path));
     let paths = paths.map(|(path, found)| (path.clone(), FoundData { writers: writers(path), ..found.clone() }));
     Ok(DataFindings { volumes: volumes.collect_map(), paths: paths.collect_map(), containers })
+}
+
+/// Returns whether the engine would accept the path as the source of a bind mount.
+///
+/// # Errors
+/// Fails if the engine does not answer.
+pub async fn can_bind(engine: &dyn Engine, path: &str) -> Result<bool, EngineError> {
+    let mount = Mount { kind: MountKind::Bind, source: path.into(), target: "/path".into(), ..Mount::default() };
+    let spec = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
+    let check = NewContainer { name: "swarmlite-path-check".into(), spec, ..NewContainer::default() };
+    Ok(engine.start_obstacle(&check).await?.is_none())
 }
 
 /// Returns true if the source of a mount is a host path, and not the name of a volume.

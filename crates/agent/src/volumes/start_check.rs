@@ -2,8 +2,8 @@
 
 use crate::runner::substitute_api_socket;
 use crate::{AgentContext, names};
-use engine::NewContainer;
-use model::{ContainerSpec, Mount, MountKind, Task, TemplateContext, VolumeFailure};
+use engine::data_search::can_bind;
+use model::{Task, TemplateContext, VolumeFailure};
 
 /// Describes each task that could not start. The task's image is not checked.
 pub(super) async fn obstacles(context: &AgentContext, tasks: &[Task]) -> Result<Vec<String>, VolumeFailure> {
@@ -31,10 +31,7 @@ pub(super) async fn obstacles(context: &AgentContext, tasks: &[Task]) -> Result<
 pub(super) async fn existing(context: &AgentContext, paths: Vec<String>) -> Result<Vec<String>, VolumeFailure> {
     let mut found = Vec::new();
     for path in paths {
-        let mount = Mount { kind: MountKind::Bind, source: path.clone(), target: "/path".into(), ..Mount::default() };
-        let spec = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
-        let probe = NewContainer { name: "swarmlite-path-check".into(), spec, ..NewContainer::default() };
-        if context.engine.start_obstacle(&probe).await?.is_none() {
+        if can_bind(&*context.engine, &path).await? {
             found.push(path);
         }
     }

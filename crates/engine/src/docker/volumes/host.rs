@@ -1,8 +1,9 @@
 //! The [`Host`] implementation for Docker.
 
 use super::{host_dir, keeper, probes};
+use crate::data_search::can_bind;
 use crate::docker::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
-use crate::{Engine as _, EngineError, ForeignSettings, ForeignSummary, Host, NewContainer, VolumePlace, bind_options};
+use crate::{EngineError, ForeignSettings, ForeignSummary, Host, VolumePlace, bind_options};
 use async_trait::async_trait;
 use bollard::models::{
     ContainerUpdateBody, MountPoint, PortMap, RestartPolicy, RestartPolicyNameEnum as Policy, VolumeCreateRequest,
@@ -10,10 +11,7 @@ use bollard::models::{
 use bollard::query_parameters as query;
 use compact::{Collect, Sort};
 use futures::{StreamExt as _, stream};
-use model::{
-    ContainerSpec, ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, VolumeFailure,
-    VolumeName,
-};
+use model::{ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, VolumeFailure, VolumeName};
 use probes::{MountTable, Probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -59,11 +57,8 @@ impl DockerEngine {
         // The engine would hang on this path too.
         let Some(probe) = probe else { return Some((path, unknown)) };
 
-        let mount = Mount { kind: MountKind::Bind, source: path.clone(), target: "/path".into(), ..Mount::default() };
-        let spec = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
-        let check = NewContainer { name: "swarmlite-path-check".into(), spec, ..NewContainer::default() };
-        let obstacle = timeout_at(deadline, self.start_obstacle(&check)).await.ok().and_then(Result::ok);
-        match (probe, obstacle.map(|obstacle| obstacle.is_none())) {
+        let exists = timeout_at(deadline, can_bind(self, &path)).await.ok().and_then(Result::ok);
+        match (probe, exists) {
             // The engine may have other reasons to reject the check, so data that this process sees always counts.
             (Probe::Found(resolved, found), exists) if found.has_data || exists != Some(false) => {
                 Some((path, FoundData { is_shared: mounts.is_shared(&resolved), ..found }))
