@@ -1,19 +1,16 @@
 //! Searches the nodes for the data of the services that a request changes. `features::existing_data` decides.
 
+use super::node_calls::collect_within;
 use crate::Api;
 use compact::Collect;
 use docker_api::Failure;
 use features::existing_data::{Adoption, Deployment, Findings, Refusal, Search};
-use futures::{StreamExt as _, stream};
 use model::{Feature, NodeState, Service, VolumeRequest, VolumeResponse};
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Transaction};
 
 /// The time that all nodes together have to answer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The number of nodes that are asked concurrently.
-const CONCURRENT_NODES: usize = 128;
 
 impl Api {
     /// Returns the result of the search for an authorized change that stores these services.
@@ -35,9 +32,7 @@ impl Api {
                 _ => None,
             }
         }));
-        let answers =
-            stream::iter(calls).buffer_unordered(CONCURRENT_NODES).take_until(tokio::time::sleep(SEARCH_TIMEOUT));
-        let findings: Findings = answers.collect::<Vec<_>>().await.into_iter().flatten().collect_map();
+        let findings: Findings = collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect_map();
         search.decide(&findings, self.now())
     }
 

@@ -6,5 +6,6 @@ pub(crate) mod client;
 pub(crate) mod compute;
 mod data_search;
 pub(crate) mod json_cache;
+pub(crate) mod node_calls;
 pub(crate) mod repository;
 pub(crate) mod store_access;

@@ -2,6 +2,7 @@
 
 use super::node_queries;
 use crate::Api;
+use crate::state::node_calls::collect_within;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use compact::Collect;
@@ -36,7 +37,7 @@ pub(crate) async fn find(api: &Api, mut request: Request) -> Result<Reply, Failu
     let nodes: Vec<NodeId> = state.nodes().map(|node| node.id.clone()).collect();
     let calls =
         nodes.into_iter().map(|node| async move { ask(api, state, &node, query).await.map(|found| (node, found)) });
-    let mut answers = node_queries::collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect_map();
+    let mut answers = collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect_map();
     let mut result = HostPaths { searched: answers.len() as u64, ..HostPaths::default() };
     for node in state.nodes() {
         let name = node_queries::hostname(state, &node.id);

@@ -2,11 +2,11 @@
 //! does not respond in time, its sizes and progress are omitted, and the API request still succeeds.
 
 use crate::Api;
+use crate::state::node_calls::collect_within;
 use compact::Collect;
 use convert::CopySizes;
 use docker_api::GoDuration;
 use engine::staging::FreeSpace;
-use futures::{StreamExt as _, stream};
 use model::{
     Feature, Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName, VolumeOperation,
     VolumeOperationId, VolumeRequest, VolumeResponse, VolumeUsage,
@@ -15,14 +15,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// The overall timeout for collecting sizes from the nodes.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The overall timeout for collecting progress from the nodes.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of concurrent calls to nodes for one API request.
-pub(super) const CONCURRENT_CALLS_MAX: usize = 64;
 
 /// Returns whether the node can answer requests about volumes.
 pub(super) fn is_available(node: &Node) -> bool {
@@ -123,12 +121,6 @@ async fn done_bytes(api: &Api, state: &Snapshot, operation: &VolumeOperation) ->
     });
     let completed = operation.volumes.values().take(position.unwrap_or(0)).filter_map(|volume| volume.bytes);
     Some((operation.id.to_string(), completed.fold(progress.done_bytes, u64::saturating_add)))
-}
-
-/// Runs the calls concurrently, and returns the results that arrive within `limit`.
-pub(super) async fn collect_within<T>(limit: Duration, calls: Vec<impl Future<Output = Option<T>>>) -> Vec<T> {
-    let results = stream::iter(calls).buffer_unordered(CONCURRENT_CALLS_MAX).take_until(sleep(limit));
-    results.collect::<Vec<_>>().await.into_iter().flatten().collect()
 }
 
 /// Returns a node's hostname for a message.

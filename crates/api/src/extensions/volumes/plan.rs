@@ -1,8 +1,9 @@
 //! The cost of volume moves in a dry run: the bytes to copy, the target's free space and the estimated downtime.
 //! Also asks the target whether the tasks could start there.
 
-use super::node_queries::{self, CONCURRENT_CALLS_MAX, hostname};
+use super::node_queries::{self, hostname};
 use crate::Api;
+use crate::state::node_calls::CONCURRENT_CALLS_MAX;
 use compact::Collect;
 use docker_api::{DryRunReport, VolumeMovePlan};
 use engine::VolumeSize;

@@ -2,6 +2,7 @@
 
 use super::node_queries;
 use crate::Api;
+use crate::state::node_calls::collect_within;
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use compact::Collect;
@@ -65,7 +66,7 @@ async fn search(
         };
         Some((node, result))
     });
-    node_queries::collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect_map()
+    collect_within(SEARCH_TIMEOUT, calls.collect()).await.into_iter().collect_map()
 }
 
 /// `DELETE /swarmlite/stacks/{id}/volumes`
