@@ -2,7 +2,7 @@
 
 use super::group::{Group, locate};
 use super::target::Targets;
-use crate::volume_location::{bound_paths, is_same_stack, node_name, project_node};
+use crate::volume_location::{VolumeLocator, bound_paths, node_name, project_node};
 use model::{NodeId, Service};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -12,7 +12,7 @@ use store::Snapshot;
 pub fn project_group<'a>(snapshot: &'a Snapshot, group: &Group<'_>, source: &NodeId) -> Group<'a> {
     let mut project = Group::default();
     let Some(member) = group.services.iter().find(|service| is_member(service)) else { return project };
-    for service in snapshot.services().filter(|other| is_member(other) && is_same_stack(member, other)) {
+    for service in VolumeLocator::new(snapshot).project(member) {
         for mount in service.local_mounts(1) {
             if !project.volumes.contains(&mount.name)
                 && locate(snapshot, &mount.name).copy_of(&service.spec.name).is_some_and(|copy| copy.node == *source)
