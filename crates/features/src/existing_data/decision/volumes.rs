@@ -12,6 +12,24 @@ use model::{
 };
 use std::collections::BTreeSet;
 
+/// A volume that a service mounts, and the data for it that its record does not list.
+struct Choice<'a> {
+    record: Volume,
+    /// The name of the volume in messages.
+    subject: String,
+    all: Vec<Candidate<'a>>,
+    is_shared: bool,
+}
+
+fn with_data<'a>(all: &[Candidate<'a>]) -> Vec<&'a NodeId> {
+    all.iter().filter(|one| one.found.has_data).map(|one| one.node).collect()
+}
+
+/// Returns the path in the container if the mount is a kept anonymous volume.
+fn kept_at(service: &Service, mount: &VolumeMount) -> Option<String> {
+    service.kept_volumes().find(|(_, kept)| **kept == mount.name).map(|(path, _)| path.clone())
+}
+
 impl<'a> Decision<'a> {
     /// Returns what each node has for a volume: the volume itself, or else a directory that it could bind.
     fn candidates(&self, mount: &VolumeMount, record: &Volume) -> Vec<Candidate<'a>> {
@@ -43,9 +61,8 @@ impl<'a> Decision<'a> {
 
     /// Returns false if the service starts with an empty volume although a node that did not answer may have data.
     pub(super) fn decide_volume(&mut self, service: &Service, mount: &VolumeMount) -> bool {
-        let (name, mut record) = (&mount.name, self.record(&mount.name));
-        let kept_at = service.kept_volumes().find(|(_, kept)| *kept == name).map(|(path, _)| path);
-        let subject = match (&mount.relative_path, kept_at) {
+        let (name, record) = (&mount.name, self.record(&mount.name));
+        let subject = match (&mount.relative_path, kept_at(service, mount)) {
             (Some(path), _) => format!("`{path}`"),
             (None, Some(path)) => format!("the anonymous volume at {path}"),
             (None, None) => format!("volume {name}"),
@@ -70,23 +87,39 @@ impl<'a> Decision<'a> {
             self.check_writers(service, &subject, all.iter().filter(|one| is_reached(one.node)), is_shared);
         }
         all.retain(|one| record.copies.iter().chain(&record.forgotten).all(|copy| copy.node != *one.node));
-        let with_data =
-            |all: &[Candidate<'a>]| Vec::from_iter(all.iter().filter(|one| one.found.has_data).map(|one| one.node));
-        if let Some(current) = current {
-            self.check_ignored_directory(service, mount, &record, &current);
-            all.retain(|one| one.origin != CopyOrigin::Swarm && !is_shared && !self.volumes.contains_key(name));
-            if let Some(other) = with_data(&all).first().copied().or(original.as_ref()) {
-                let (own, other) = (host(&current), node_name(self.search.before, other));
-                let message = format!(
-                    "it uses {subject} on node {own}, but node {other} has data for it too; to use that instead, run \
+        let choice = Choice { record, subject, all, is_shared };
+        let Some(current) = current else { return self.decide_first_use(service, mount, choice) };
+        self.check_ignored_directory(service, mount, &choice.record, &current);
+        self.keep_recorded(service, choice, &current, original.as_ref());
+        true
+    }
+
+    /// Leaves the service with the `current` copy, and reports and protects the data on other nodes.
+    fn keep_recorded(
+        &mut self,
+        service: &Service,
+        choice: Choice<'a>,
+        current: &VolumeCopy,
+        original: Option<&NodeId>,
+    ) {
+        let Choice { mut record, subject, mut all, is_shared } = choice;
+        let name = &record.id;
+        all.retain(|one| one.origin != CopyOrigin::Swarm && !is_shared && !self.volumes.contains_key(name));
+        if let Some(other) = with_data(&all).first().copied().or(original) {
+            let (own, other) = (host(current), node_name(self.search.before, other));
+            let message = format!(
+                "it uses {subject} on node {own}, but node {other} has data for it too; to use that instead, run \
                      `swarmlite volume revert --node {other} {name}`"
-                );
-                self.report(service, false, message);
-                record.copies.splice(..0, self.unused_copies(&all));
-                self.volumes.insert(name.clone(), record);
-            }
-            return true;
+            );
+            self.report(service, false, message);
+            record.copies.splice(..0, self.unused_copies(&all));
+            self.volumes.insert(name.clone(), record);
         }
+    }
+
+    /// Chooses the data of a volume that no service uses yet. The result is that of [`Decision::decide_volume`].
+    fn decide_first_use(&mut self, service: &Service, mount: &VolumeMount, choice: Choice<'a>) -> bool {
+        let (name, Choice { mut record, subject, all, is_shared }) = (&mount.name, choice);
         let is_directory = all.iter().any(|one| matches!(one.origin, CopyOrigin::Directory(_)));
         if (is_shared || service.spec.mode.is_global()) && !is_directory {
             return true;
@@ -148,9 +181,9 @@ impl<'a> Decision<'a> {
             record.copies.extend(self.unused_copies(&allowed[1..]).into_iter().chain(self.unused_copies(&excluded)));
         }
         record.copies.push(VolumeCopy { services: compact::set([service.spec.name.clone()]), ..self.copy(chosen) });
-        if let Some(path) = kept_at {
+        if let Some(path) = kept_at(service, mount) {
             let stack = service.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default();
-            record.anonymous = Some(AnonymousMount { service: service.spec.name.clone(), stack, path: path.clone() });
+            record.anonymous = Some(AnonymousMount { service: service.spec.name.clone(), stack, path });
         }
         self.volumes.insert(name.clone(), record);
         true
