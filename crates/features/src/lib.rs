@@ -21,3 +21,4 @@ pub mod route_dns;
 pub mod stack_copies;
 pub mod stack_volumes;
 pub mod volume_operations;
+mod volume_origin;

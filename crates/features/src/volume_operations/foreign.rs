@@ -4,13 +4,14 @@
 //! can join later. An operation first asks its nodes, and stores the corrections. Its phase then starts again.
 
 use super::records;
+use crate::volume_origin::is_foreign;
 use compact::Collect;
 use control::volume_location::node_name;
 use control::volume_moves::group::Group;
 use control::volume_moves::{choose_target, project_group};
 use model::{
-    ComposeMember, CopyOrigin, Feature, FoundData, NodeId, OperationKind, OperationTrigger, RestoreFrom, STACK_LABEL,
-    StackCopy, Task, Timestamp, VolumeCopy, VolumeName, VolumeOperation,
+    CopyOrigin, Feature, FoundData, NodeId, OperationKind, OperationTrigger, RestoreFrom, Timestamp, VolumeCopy,
+    VolumeName, VolumeOperation,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Snapshot, Transaction};
@@ -55,21 +56,11 @@ fn real_origin(snapshot: &Snapshot, name: &VolumeName, node: &NodeId, found: &Fo
         return if is_deleted { CopyOrigin::Swarm } else { copy.origin.clone() };
     }
     let has_replaced = volume.replaced.iter().any(|copy| copy.node == *node);
-    let Some(found) = found.filter(|found| (found.has_data || has_replaced) && !found.is_shared) else {
-        return CopyOrigin::Swarm;
-    };
-    // The swarm has no record of the volumes of global services and of several replicas.
-    let has_written = |task: &Task| {
-        task.node_id.as_ref() == Some(node)
-            && task.has_started()
-            && task.local_mounts().any(|mount| mount.name == *name && !mount.read_only)
-    };
-    let has_label = |key: &str| found.labels.contains_key(key);
-    let is_used = || recorded.is_some() || snapshot.tasks_mounting(name).any(|task| has_written(task));
-    let is_own = has_label(STACK_LABEL)
-        || has_label(StackCopy::VOLUME_LABEL)
-        || !has_label(ComposeMember::PROJECT_LABEL) && is_used();
-    if is_own { CopyOrigin::Swarm } else { CopyOrigin::Volume }
+    // An operation can lose nothing in an empty volume, or in one on shared storage.
+    match found.filter(|found| (found.has_data || has_replaced) && !found.is_shared) {
+        Some(found) if is_foreign(snapshot, &volume, node, found) => CopyOrigin::Volume,
+        _ => CopyOrigin::Swarm,
+    }
 }
 
 /// Stores the corrections. A removal no longer deletes the copies that have turned out to be foreign.

@@ -4,6 +4,7 @@ use super::{CHOOSE_NODE, Candidate, Decision, is_of_compose, is_shared};
 use crate::access::Denial;
 use crate::existing_data::Refusal;
 use crate::existing_data::mounts::VolumeMount;
+use crate::volume_origin;
 use compact::{Collect, Sort};
 use control::volume_location::{host, node_name};
 use model::{
@@ -35,9 +36,8 @@ impl<'a> Decision<'a> {
     fn candidates(&self, mount: &VolumeMount, record: &Volume) -> Vec<Candidate<'a>> {
         let of_node = |(node, all): (&'a NodeId, &'a model::DataFindings)| {
             let volume = all.volumes.get(&mount.name).map(|found| {
-                let is_foreign = is_of_compose(found)
-                    || mount.name.is_anonymous()
-                    || found.has_data && !found.labels.contains_key(STACK_LABEL);
+                let is_foreign =
+                    mount.name.is_anonymous() || volume_origin::is_foreign(self.search.before, record, node, found);
                 Candidate { node, found, origin: if is_foreign { CopyOrigin::Volume } else { CopyOrigin::Swarm } }
             });
             // An empty directory of the project is adopted too, so that Compose finds the later data there.
@@ -255,9 +255,9 @@ impl<'a> Decision<'a> {
     /// Denies a limited user a foreign volume, unless it is granted or an administrator has adopted it.
     fn may_use(&mut self, service: &Service, record: &Volume, candidates: &[Candidate<'_>]) -> bool {
         let (before, name) = (self.search.before, &record.id);
-        let is_foreign = |one: &Candidate<'_>| match record.copies.iter().find(|copy| copy.node == *one.node) {
+        let needs_grant = |one: &Candidate<'_>| match record.copies.iter().find(|copy| copy.node == *one.node) {
             Some(copy) => copy.is_foreign() && record.copies.iter().all(|copy| copy.services.is_empty()),
-            // The replicas of a service create volumes that have neither a label nor a record.
+            // The engine also fills a volume from the image for a task that only reads it, or never starts.
             None => {
                 let is_mounted = before.tasks_mounting(name).any(|task| task.node_id.as_ref() == Some(one.node));
                 one.origin != CopyOrigin::Swarm && (is_of_compose(one.found) || !is_mounted)
@@ -268,7 +268,7 @@ impl<'a> Decision<'a> {
         let may_be_foreign =
             silent.flat_map(|node| &node.description).any(|own| own.compose_projects.iter().any(is_of));
         let is_denied = self.search.grant.is_some_and(|grant| !grant.allows(GrantedName::Volume, name.as_str()))
-            && (may_be_foreign || candidates.iter().any(is_foreign));
+            && (may_be_foreign || candidates.iter().any(needs_grant));
         if is_denied {
             let act =
                 format!("mount volume {name}, under whose name a node may have data that the swarm did not create");
