@@ -63,8 +63,10 @@ pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings
         (name, FoundData { labels, writers, ..found })
     });
     let paths = examined.iter().filter(|(path, _)| requested.contains(*path));
+    let unanswered = paths.clone().filter(|(_, found)| found.is_unanswered).map(|(path, _)| path.clone()).collect_set();
+    let paths = paths.filter(|(_, found)| !found.is_unanswered);
     let paths = paths.map(|(path, found)| (path.clone(), FoundData { writers: writers(path), ..found.clone() }));
-    Ok(DataFindings { volumes: volumes.collect_map(), paths: paths.collect_map(), containers })
+    Ok(DataFindings { volumes: volumes.collect_map(), paths: paths.collect_map(), unanswered, containers })
 }
 
 /// Returns whether the engine would accept the path as the source of a bind mount.

@@ -26,6 +26,8 @@ pub struct DataFindings {
     pub volumes: BTreeMap<VolumeName, FoundData>,
     /// The requested paths that exist.
     pub paths: BTreeMap<String, FoundData>,
+    /// The requested paths about which the host did not answer in time.
+    pub unanswered: BTreeSet<String>,
     /// The project's containers, running or not, except those of `docker compose run`.
     pub containers: Vec<ForeignContainer>,
 }
@@ -36,6 +38,8 @@ pub struct DataFindings {
 pub struct FoundData {
     /// Whether it is or contains a file. Also true if the node cannot tell.
     pub has_data: bool,
+    /// Whether the host did not answer in time, so that the path may not even exist.
+    pub is_unanswered: bool,
     /// Whether it is known not to be a directory.
     pub is_file: bool,
     /// Whether it is on a network file system, or is a volume whose data is not on the node's disk.

@@ -197,3 +197,15 @@ fn limited_user_needs_a_grant_for_a_foreign_volume() {
         assert_eq!(case.decide().refusals, []);
     }
 }
+
+#[test]
+fn unanswered_path_is_neither_data_nor_proof_that_there_is_none() {
+    let mut case = Case::mounting("/srv/rows");
+    case.on("b").unanswered.insert("/srv/rows".into());
+    assert_eq!(case.home(), None);
+    case.assert_warned("node b could not be searched");
+    case.data("c", "/srv/rows");
+    assert_eq!(case.home(), Some(id("c")));
+    case.on("a").unanswered.insert("/srv/rows".into());
+    case.assert_refused("node a has Compose project shop");
+}

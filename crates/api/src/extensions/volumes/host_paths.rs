@@ -84,6 +84,7 @@ async fn ask(api: &Api, state: &Snapshot, node: &NodeId, query: &HostPathsReques
             let paths = found.into_iter().map(|path| (path, FoundData::default())).collect_map();
             Some((DataFindings { paths, ..DataFindings::default() }, BTreeMap::new()))
         }
+        VolumeResponse::Data(findings) if !findings.unanswered.is_empty() => None,
         VolumeResponse::Data(findings) if findings.paths.is_empty() => Some((findings, BTreeMap::new())),
         VolumeResponse::Data(findings) => {
             let request = VolumeRequest::HashFiles { paths: findings.paths.keys().cloned().collect() };

@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The time after which the file systems that have not answered count as hung.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time after which the file systems that have not answered count as hung. Managers wait for at least 3 s.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONCURRENT_PROBES: usize = 32;
 
 /// The part of the engine's host that this process sees.
@@ -52,10 +52,12 @@ impl DockerEngine {
     ) -> Option<(String, FoundData)> {
         let unknown =
             FoundData { has_data: true, is_shared: mounts.is_shared(Path::new(&path)), ..FoundData::default() };
+        // The mount table is evidence for a network file system, even a hung one.
+        let unanswered = FoundData { is_unanswered: !unknown.is_shared, ..unknown.clone() };
         let is_visible = view == View::All || view == View::Mounts && mounts.is_mounted(Path::new(&path));
         let probe = if is_visible { probes::run(&path, true, deadline).await } else { Some(Probe::Unreadable) };
         // The engine would hang on this path too.
-        let Some(probe) = probe else { return Some((path, unknown)) };
+        let Some(probe) = probe else { return Some((path, unanswered)) };
 
         let exists = timeout_at(deadline, can_bind(self, &path)).await.ok().and_then(Result::ok);
         match (probe, exists) {
@@ -64,7 +66,8 @@ impl DockerEngine {
                 Some((path, FoundData { is_shared: mounts.is_shared(&resolved), ..found }))
             }
             (_, Some(false)) | (Probe::Missing, None) => None,
-            _ => Some((path, unknown)),
+            (_, None) => Some((path, unanswered)),
+            (_, Some(true)) => Some((path, unknown)),
         }
     }
 }

@@ -24,7 +24,9 @@ impl<'a> Decision<'a> {
             self.check_writers(service, path, reached, is_shared);
         }
         let known = service.progress.data.paths.get(path).filter(|_| !is_new);
-        let is_silent = known.is_some_and(|known| known.with_data.iter().any(|node| !self.findings.contains_key(node)));
+        let findings = self.findings;
+        let has_answered = |node: &NodeId| findings.get(node).is_some_and(|all| !all.unanswered.contains(path));
+        let is_silent = known.is_some_and(|known| !known.with_data.iter().all(has_answered));
         if service.spec.mode.is_global() || is_silent && is_written && !is_shared {
             return true;
         }
@@ -52,7 +54,8 @@ impl<'a> Decision<'a> {
         let lacks = |node: &&NodeId| {
             !has_path.is_empty() && !is_created && !has_path.contains(node) && self.is_allowed(service, node)
         };
-        let lacking: BTreeSet<NodeId> = self.findings.keys().filter(lacks).cloned().collect_set();
+        let lacking: BTreeSet<NodeId> =
+            findings.keys().filter(|node| has_answered(node)).filter(lacks).cloned().collect_set();
         // A network file system that only one node mounts is that node's.
         let is_shared = is_shared && (has_path.len() > 1 || lacking.is_empty());
         let chooses = is_written && !is_shared && service.spec.mode.has_single_slot();

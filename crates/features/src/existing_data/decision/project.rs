@@ -103,8 +103,8 @@ impl<'a> Decision<'a> {
     /// A node that did not answer stops a deployment only if it is known to have the Compose project.
     pub(super) fn check_silent_nodes(&mut self) {
         let nodes = self.search.before.nodes().map(AsRef::as_ref);
-        let silent: Vec<&Node> =
-            nodes.filter(|node| node.description.is_some() && !self.findings.contains_key(&node.id)).collect();
+        let is_silent = |node: &Node| self.findings.get(&node.id).is_none_or(|all| !all.unanswered.is_empty());
+        let silent: Vec<&Node> = nodes.filter(|node| node.description.is_some() && is_silent(node)).collect();
         let stack = self.new_stack();
         let has_project = |node: &&&Node| {
             node.description.iter().flat_map(|own| &own.compose_projects).any(|name| Some(name.as_str()) == stack)
