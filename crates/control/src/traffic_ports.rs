@@ -41,6 +41,11 @@ pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
     Some(if ports.any(|port| port == Listeners::HTTP_PORT) { Listeners::HTTP_PORT } else { first })
 }
 
+/// Returns true if the service has a route or publishes a port.
+pub fn is_exposed(spec: &ServiceSpec) -> bool {
+    spec.has_routes() || spec.endpoint.iter().any(|endpoint| !endpoint.ports.is_empty())
+}
+
 /// Returns the container port of each entrance. `None` stands for [`Listeners::default_route_port`].
 pub fn entrances(spec: &ServiceSpec) -> BTreeMap<Entrance, Option<u16>> {
     let labels = spec.labels.iter().filter(|(label, _)| spec.has_traefik_routes && is_port_label(label));

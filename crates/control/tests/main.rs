@@ -15,6 +15,7 @@ mod cron;
 mod data_safety;
 mod deleted_volumes;
 mod disks;
+mod drain;
 mod drills;
 mod driver;
 mod dry_run;

@@ -1,9 +1,9 @@
 //! The system's invariants, as pure checks on snapshots and commits.
 //!
 //! **Owns** the invariants that are visible in the replicated state. Each has an ID, which the documentation also uses.
-//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39 and S45–S52. The liveness invariants are
-//! L4, L5 and L9 ([`check_converged`]), and L12 ([`check_network_view`]). The simulation runs the checks at every step.
-//! The chaos tests run them at the end of a test.
+//! The safety invariants are S4, S10, S12–S23, S25–S27, S30, S32–S34, S37–S39, S45–S52 and S54. The liveness
+//! invariants are L4, L5 and L9 ([`check_converged`]), and L12 ([`check_network_view`]). The simulation runs the checks
+//! at every step. The chaos tests run them at the end of a test.
 //!
 //! **Must never** depend on the control loops. It uses only `model` and `store`, so that a check cannot share a bug
 //! with a loop.
@@ -14,6 +14,7 @@ mod addresses;
 mod autoscale;
 mod canary;
 mod convergence;
+mod drain;
 mod failover;
 mod history;
 mod identity;
@@ -68,7 +69,7 @@ impl fmt::Display for Violation {
 
 /// Checks the invariants of one commit: S12 (identity), S13 and S14 (task states), S17 (slots), S19, S20 and S48
 /// (placement), S21 and S49 (updates), S25 (removed nodes), S38 and S39 (volume operations), S45 (autoscaling), S46
-/// (canaries), S47 (failover) and S50 (stops). `before` and `after` are the states before and after the commit.
+/// (canaries), S47 (failover), S50 (stops) and S54 (drains). `before` and `after` are the states around the commit.
 pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
     let mut violations = Vec::new();
     tasks::check_commit(before, commit, &mut violations);
@@ -81,6 +82,7 @@ pub fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec
     updates::check_commit(before, commit, after, &mut violations);
     canary::check_commit(before, commit, after, &mut violations);
     failover::check_commit(before, commit, after, &mut violations);
+    drain::check_commit(before, commit, after, &mut violations);
     autoscale::check_commit(commit, &mut violations);
     volume_operations::check_commit(before, commit, after, &mut violations);
     violations

@@ -5,7 +5,7 @@ use crate::Violation;
 use crate::volume_operations::{may_await_move, may_resume};
 use model::{
     Availability, GenericResource, Node, NodeId, NodeState, OperationKind, Platform, Protocol, ServiceId, SlotKey,
-    Task, TaskSpec, TaskState, Timestamp, VolumeOperation,
+    Task, TaskSpec, TaskState, Timestamp, VolumeOperation, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use std::time::Duration;
 use store::{Commit, Object, Snapshot};
 
 /// S18: no task should run on a node that was drained or removed more than `bound` ago. `removed` holds the removal
-/// times that the caller knows. A task may stay on a drained node while it waits for its volume to move.
+/// times that the caller knows. A task may stay on a drained node while it waits for its volume to move, and for a
+/// limited time while it waits for a replacement.
 // Promise: S18
 pub fn check_drained(
     snapshot: &Snapshot,
@@ -26,12 +27,12 @@ pub fn check_drained(
         let Some(id) = &t.node_id else { return false };
         let since = match snapshot.node(id) {
             Some(n) if n.spec.availability == Availability::Drain && !may_await_move(snapshot, t, n) => {
-                Some(&n.meta.updated_at)
+                Some(t.failover.departure.as_ref().map_or(n.meta.updated_at, |d| d.since.plus(limits::DRAIN_TIMEOUT)))
             }
             Some(_) => None,
-            None => removed.get(id),
+            None => removed.get(id).copied(),
         };
-        !t.status.state.is_terminal() && since.is_some_and(|s| now.since(*s) > bound)
+        !t.status.state.is_terminal() && since.is_some_and(|s| now.since(s) > bound)
     });
     late.map(|t| Violation::new("S18", format!("task {} should still run on a node that is drained or removed", t.id)))
         .collect()

@@ -110,10 +110,11 @@ fn overlaps_by_default(service: &Service, desired: &[&Arc<Task>]) -> bool {
         && !desired.iter().any(|task| task.writes_data())
 }
 
-/// Returns true if one of the tasks is the target of a rebalancing move.
+/// Returns true if one of the tasks is the target of a rebalancing move, or leaves a drained node and has no data.
 fn is_moved(service: &Service, desired: &[&Arc<Task>]) -> bool {
     let moving = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref());
     moving.is_some_and(|m| desired.iter().any(|t| t.id == m.task))
+        || desired.iter().any(|t| t.is_departing() && !t.spec.writes_data())
 }
 
 fn desired_tasks_by_slot<'a>(snapshot: &'a Snapshot, service: &ServiceId) -> BTreeMap<SlotKey, Vec<&'a Arc<Task>>> {

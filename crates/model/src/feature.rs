@@ -105,8 +105,10 @@ features! {
     ForeignUse: 6, Managers, "tracking Compose projects and their ports";
     KeptVolumes: 6, ManagersAndTaskNode, "keeping anonymous volumes like named ones";
     DataAlerts: 6, Managers, "alerts about data that a task left behind";
+    OrderedDrains: 6, Managers, "draining tasks in their update order";
     ProjectFiles: 6, Nodes, "delivering a project's files into volumes";
     Rollouts: 6, Managers, "judging deployments";
+    RotationWithOptions: 6, Nodes, "rotating a log that has other options";
     StateChecks: 6, Managers, "alerts about restored, cloned and damaged disks";
 }
 

@@ -145,6 +145,8 @@ pub const KILL_MARGIN: Duration = Duration::from_secs(5);
 /// How long the new task of a start-first update waits for other tasks to free capacity. The update then falls back to
 /// stop-first. The timeout equals the default stop grace period, because tasks usually stop within that time.
 pub const START_FIRST_CAPACITY_TIMEOUT: Duration = STOP_GRACE_PERIOD_DEFAULT;
+/// How long a task keeps running on a drained node to wait for replacements.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Once a version of a service has failed this many times on a node, the scheduler prefers other nodes (SwarmKit
 /// scheduler/nodeinfo.go).
 pub const NODE_FAILURES_MAX: usize = 5;

@@ -94,6 +94,9 @@ pub struct ServiceProgress {
     /// The rules of the last deployment, if `swarmlite deploy` made it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_rules: Option<Box<crate::StartRules>>,
+    /// Whether the last deployment made start-first the default order of tasks that serve requests. Drains follow it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub starts_first: bool,
     /// The facts about the service's data.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub data: crate::ServiceData,

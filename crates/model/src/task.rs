@@ -82,18 +82,30 @@ pub struct Task {
 
 /// Records that a task was stopped because its node went down. Such a stop is *provisional*: the node is not told, and
 /// the stop is canceled if the node returns before a replacement runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Failover {
     /// When the task was stopped, for as long as the stop is provisional.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_at: Option<Timestamp>,
-    /// The log index at which a stop was last canceled, or 0. It keeps later replacements from getting the IDs of the
-    /// discarded ones.
+    /// The log index at which the task last outlived a replacement or a canceled stop, or 0. It keeps later replacements
+    /// from getting the IDs of the discarded ones.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub kept_at_index: u64,
     /// When a stop was last canceled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_at: Option<Timestamp>,
+    /// Present if the task has kept running on a drained node to wait for a replacement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub departure: Option<Box<Departure>>,
+}
+
+/// The progress of a task's move off a drained node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departure {
+    /// When the leader found the task on the drained node.
+    pub since: Timestamp,
+    /// When the last replacement was created.
+    pub replaced_at: Option<Timestamp>,
 }
 
 /// The service and cluster settings that a task inherits at creation, in addition to its spec.
@@ -106,7 +118,7 @@ pub struct Inherited {
     /// Which API a container reaches if it mounts the Docker socket. This is the cluster's default setting.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub docker_socket: crate::DockerSocket,
-    /// Whether to rotate the container's log. Ignored if the node's engine has a custom logging configuration.
+    /// Whether to rotate the container's log. Applies only to a `json-file` log without a size limit.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub rotates_logs: bool,
     /// Whether the node skips the pull if it has the image. Set for the first task after a migration from Docker Swarm.
@@ -411,6 +423,11 @@ impl Task {
     pub fn awaits_health_check(&self) -> bool {
         let has_process = self.status.container.as_ref().is_some_and(|container| container.pid != 0);
         self.status.state == TaskState::Starting && self.should_run() && has_process
+    }
+
+    /// Returns true if the task keeps running on a drained node until other tasks can take its traffic.
+    pub fn is_departing(&self) -> bool {
+        self.should_run() && self.failover.departure.is_some()
     }
 
     /// True when the task is to be prepared on its node (image and container) but may not start yet.

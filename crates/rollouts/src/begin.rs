@@ -8,7 +8,7 @@ use control::change::service;
 use control::change::stack_copy::is_in_stack;
 use control::change::stop::services_of;
 use control::stack_record;
-use control::traffic_ports::entrances;
+use control::traffic_ports::{entrances, is_exposed};
 use model::{
     Config, Dependency, DependencyKind, Feature, RestorePoint, Rollout, RolloutState, Service, ServiceChange,
     ServiceName, ServiceSpec, StackRollouts, Timestamp, VersionOutcome,
@@ -226,6 +226,10 @@ fn mark_services(
         let unset = request.services.get(name).copied();
         if is_deploy && unset.is_some() && reruns.is_due(&service) && (request.may_run)(&service.spec) {
             service = with_new_run(after, &service, tx.at).unwrap_or(service);
+        }
+        if let Some(unset) = unset.filter(|_| request.restores.is_none() && (request.may_run)(&service.spec)) {
+            let may_serve = is_exposed(&service.spec) || dependencies.contains(name);
+            service.progress.starts_first = is_deploy && unset.order && may_serve;
         }
         let phase = unset.map_or(Phase::Ready, |_| assessor.assess(&service).phase);
         let change =

@@ -1,7 +1,7 @@
 //! Gives a service the settings that apply while its deployment is judged.
 
 use control::planning::effective_config;
-use control::traffic_ports::{Entrance, entrances, moved_ports, port_check, serving_tasks};
+use control::traffic_ports::{Entrance, entrances, is_exposed, moved_ports, port_check, serving_tasks};
 use model::{Listeners, PortCheck, Service, ServiceRollout, Task, TaskSpec, TaskState, Timestamp, UpdateOrder};
 use store::Snapshot;
 
@@ -55,9 +55,7 @@ pub(crate) fn mark(
     let spec = &service.spec;
     let listens = before.service(&service.id).and_then(|old| listeners(before, old)).map(|open| !open.ports.is_empty());
     // A service that others depend on, but that has no port open, is a worker or a scheduler.
-    let is_server = spec.has_routes()
-        || spec.endpoint.iter().any(|e| !e.ports.is_empty())
-        || has_dependents && listens != Some(false);
+    let is_server = is_exposed(spec) || has_dependents && listens != Some(false);
     let (config, options) = (spec.update.clone().unwrap_or_default(), unset.unwrap_or_default());
     let starts_first = options.order && is_server;
     let rollout = ServiceRollout {

@@ -9,7 +9,9 @@
 
 use crate::canary::CanaryPolicy;
 use crate::canary::lifecycle::{self, FAILED};
-use crate::orchestrator::{data_versions, failover, placement, reaper, rebalance, replicated, restart, stop, update};
+use crate::orchestrator::{
+    data_versions, drain, failover, placement, reaper, rebalance, replicated, restart, stop, update,
+};
 use crate::planning::context::ServiceContext;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, Slot, SlotTask, Slots, StopMode};
@@ -151,6 +153,7 @@ fn maintain_stable(context: &mut ServiceContext<'_>, slots: &mut Slots) -> bool 
     data_versions::update_in_place(context, slots);
     let more = replicated::scale(context, slots);
     stop::suspend(context, slots);
+    drain::advance(context, slots);
     restart::replace(context, slots);
     // A slot runs at most two tasks: here, a stable task and a canary. To make room for the canary, finish or cancel
     // any replacement that an earlier update or rebalance began.

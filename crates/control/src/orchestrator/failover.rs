@@ -80,8 +80,8 @@ pub(crate) fn resolve(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             if item.task.id == id && verdict == Verdict::Keep {
                 let kept = item.edit();
                 kept.desired = kept.running_goal();
-                kept.failover =
-                    Failover { lost_at: None, kept_at_index: context.snapshot.index(), kept_at: Some(context.now) };
+                let (kept_at_index, kept_at) = (context.snapshot.index(), Some(context.now));
+                kept.failover = Failover { kept_at_index, kept_at, ..Failover::default() };
             } else if item.task.id == id {
                 item.edit().failover.lost_at = None;
             } else if verdict == Verdict::Keep && replaces(item, &task) {

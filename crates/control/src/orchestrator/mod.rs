@@ -4,6 +4,7 @@ pub(crate) mod canary;
 pub(crate) mod cron;
 pub mod data_versions;
 pub(crate) mod depends_on;
+pub mod drain;
 pub(crate) mod enforce;
 pub(crate) mod failover;
 pub(crate) mod global;

@@ -7,7 +7,7 @@ use model::{PayloadId, Service, Task, TaskState, UpdateState};
 use std::sync::Arc;
 
 /// Returns the outdated task whose spec the slot's next task keeps, or `None` if the next task gets the service's spec.
-/// The slot must have no task that should run.
+/// The slot must have no task that should run, except one on a drained node.
 ///
 /// A slot in which the new spec has already started does not go back, because that version may have changed the data.
 pub(crate) fn task_to_repeat<'s>(context: &ServiceContext<'_>, slot: &'s Slot) -> Option<&'s SlotTask> {

@@ -71,7 +71,8 @@ pub(crate) fn task_to_keep<'s>(service: &Service, slot: &'s Slot) -> Option<&'s 
     let current_move = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref()).map(|m| &m.task);
     let newest = slot.newest();
     let is_latest = |i: &&SlotTask| newest.is_none_or(|n| n.task.spec_version <= i.task.spec_version);
-    slot.present().filter(is_latest).find(|i| i.is_wanted() && Some(&i.task.id) == current_move).or(newest)
+    let stays = |i: &&SlotTask| i.is_wanted() && !i.task.is_departing();
+    slot.present().filter(is_latest).filter(stays).find(|i| Some(&i.task.id) == current_move).or(newest)
 }
 
 /// Advances the rebalance by one step. Returns the service if its stored progress changes.
@@ -160,7 +161,7 @@ fn is_converged(context: &ServiceContext<'_>, slots: &Slots) -> bool {
     let updating = context.service.current_update().is_some_and(|u| u.state.is_in_progress());
     let runs = |i: &SlotTask| {
         let is_good = i.task.status.state == TaskState::Running && i.task.desired == TaskState::Running;
-        is_good && !i.is_dirty(context)
+        is_good && !i.is_dirty(context) && !i.task.is_departing()
     };
     let is_stable = |slot: &Slot| {
         let mut wanted = slot.present().filter(|i| i.is_wanted());

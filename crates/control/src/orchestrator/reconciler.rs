@@ -7,7 +7,7 @@
 use crate::allocator::endpoint::missing_ports;
 use crate::canary::lifecycle;
 use crate::orchestrator::depends_on::{self, DependencyStatus};
-use crate::orchestrator::{canary, one_off, stop};
+use crate::orchestrator::{canary, drain, one_off, stop};
 use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
 use crate::planning::dirty::SpecMatchCache;
@@ -155,6 +155,7 @@ fn run_loops(
         Mode::ReplicatedJob { .. } | Mode::GlobalJob => job::reconcile(context, slots),
     };
     stop::suspend(context, slots);
+    drain::advance(context, slots);
     restart::replace(context, slots);
     // A job has no rolling update: each change starts a new run.
     let is_stopped = service.progress.stop.is_some();

@@ -22,8 +22,8 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// for the task's service, so polling is needed.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Replaces ended tasks after the restart delay. Tasks on down or drained nodes, and tasks that must stop for a volume
-/// operation, are replaced immediately.
+/// Replaces ended tasks after the restart delay. Tasks that must leave their node or stop for a volume operation are
+/// replaced immediately.
 pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut().filter(|s| s.is_occupied()) {
         retire(context, slot);
@@ -107,11 +107,14 @@ fn must_release_volumes(snapshot: &Snapshot, task: &Task) -> bool {
 }
 
 /// Returns true if the task must stop because its node is drained. A task may stay on a drained node while it waits for
-/// its volumes to be moved.
+/// its volumes to be moved, or for a replacement (see `drain`).
 fn must_leave_drained_node(context: &mut ServiceContext<'_>, task: &Task) -> bool {
     let snapshot = context.snapshot;
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
     let Some(node) = node.filter(|n| n.spec.availability == Availability::Drain) else { return false };
+    if let Some(departure) = &task.failover.departure {
+        return context.has_elapsed(departure.since, limits::DRAIN_TIMEOUT);
+    }
     // Read the service from the store to get the latest volume policy. While an update waits for the service's
     // dependencies, `context.service` still has the previous spec.
     let service = snapshot.service(&task.service_id).map_or(context.service, AsRef::as_ref);

@@ -5,7 +5,7 @@
 
 use crate::canary::lifecycle;
 use crate::orchestrator::restart::{may_restart, restart_delay};
-use crate::orchestrator::{data_versions, failover, rebalance, standby};
+use crate::orchestrator::{data_versions, failover, paused_update, rebalance, standby};
 use crate::planning::context::{ServiceContext, effective_config, replacement_order};
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::revision::{begin_rollback, with_spec};
@@ -146,7 +146,7 @@ fn is_waiting(context: &ServiceContext<'_>, slot: &Slot) -> bool {
 /// out of turn if its old version restarts during the wait. All of them would otherwise take over at the same time.
 fn withdraw_surplus(context: &ServiceContext<'_>, slots: &mut Slots, width: usize) -> bool {
     let mut any = false;
-    for slot in slots.values_mut().filter(|slot| is_waiting(context, slot)).skip(width) {
+    for slot in slots.values_mut().filter(|slot| is_waiting(context, slot) && slot.departing().is_none()).skip(width) {
         slot.present_mut().filter(|i| i.is_unplaced()).for_each(SlotTask::remove);
         any = true;
     }
@@ -346,8 +346,8 @@ fn replace(context: &ServiceContext<'_>, slot: &mut Slot, has_standbys: bool) {
     }
 }
 
-/// Stops the old task once the new one runs, for start-first updates and rebalancing. A slot never has more than two
-/// active tasks.
+/// Stops the old task once the new one runs, for start-first updates, drains and rebalancing. A slot never has more
+/// than two active tasks.
 pub(crate) fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut() {
         let wanted = slot.present().filter(|i| i.is_wanted()).count();
@@ -357,7 +357,12 @@ pub(crate) fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots
         let newest = rebalance::task_to_keep(context.service, slot);
         let newest_is_good = newest.is_some_and(|i| i.task.status.state == TaskState::Running);
         let newest = newest.map(|i| i.task.id.clone());
-        let outdated = is_outdated(context, slot);
+        // While an update is paused, a drain moves the old version.
+        let is_moved = slot.departing().is_some_and(|old| {
+            paused_update::is_paused(context.service)
+                && slot.newest().is_some_and(|new| new.task.spec_version == old.task.spec_version)
+        });
+        let outdated = is_outdated(context, slot) && !is_moved;
         for item in slot.present_mut().filter(|i| i.is_wanted()) {
             let is_newest = Some(&item.task.id) == newest.as_ref();
             // If the new task is running, stop the old one. If the new task became outdated before it started, stop it

@@ -4,6 +4,7 @@ use crate::InjectedBugs;
 use crate::eligibility::{Eligibility, eligibility};
 use crate::planning::dirty::SpecMatchCache;
 use crate::planning::inherit;
+use crate::traffic_ports::is_exposed;
 use model::{Inherited, Service, SlotKey, Task, TaskSpec, Timestamp, UpdateConfig, UpdateOrder, UpdateState};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -58,11 +59,24 @@ pub(crate) fn replacement_order(service: &Service, old: &Task) -> UpdateOrder {
     let is_preferred = service.progress.rollout.as_ref().is_some_and(|rollout| {
         if is_rolled_back(service) { rollout.rollback_starts_first } else { rollout.starts_first }
     });
+    order_with_default(service, old, is_preferred).unwrap_or_else(|| effective_config(service).order)
+}
+
+/// Returns the order in which a drain replaces the running task `old`.
+pub(crate) fn drain_order(service: &Service, old: &Task) -> UpdateOrder {
+    let configured = service.spec.update.as_ref().map(|config| config.order);
+    // A service that others depend on, but that has no port open, is a worker or a scheduler.
+    let is_server =
+        is_exposed(&service.spec) || old.status.listeners.as_ref().is_none_or(|open| !open.ports.is_empty());
+    order_with_default(service, old, service.progress.starts_first && is_server).or(configured).unwrap_or_default()
+}
+
+fn order_with_default(service: &Service, old: &Task, starts_first: bool) -> Option<UpdateOrder> {
     let can_overlap = || {
         let has_host_port = old.host_ports.iter().chain(&service.host_ports()).any(|port| port.published_port != 0);
         !(old.writes_data() || has_host_port || is_exclusive(&old.spec) || is_exclusive(&service.spec.task))
     };
-    if is_preferred && can_overlap() { UpdateOrder::StartFirst } else { effective_config(service).order }
+    (starts_first && can_overlap()).then_some(UpdateOrder::StartFirst)
 }
 
 /// Returns true if two tasks could disturb each other through their data, a device or the host's network.

@@ -5,7 +5,10 @@ use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
 use crate::planning::inherit;
 use crate::planning::task_id::{TaskIdSeed, next_task_id};
-use model::{Meta, ServiceId, SlotId, SlotKey, StopReason, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp};
+use crate::traffic_ports::{entrances, port_check};
+use model::{
+    Meta, PortCheck, ServiceId, SlotId, SlotKey, StopReason, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -187,7 +190,8 @@ impl Slot {
     pub(crate) fn sort(&mut self) {
         self.items.sort_by(|a, b| {
             let age = |i: &SlotTask| {
-                (i.task.should_run(), i.task.desired < TaskState::Remove, i.task.spec_version, i.task.meta.created_at)
+                let (task, is_kept) = (&i.task, i.task.desired < TaskState::Remove);
+                (task.should_run(), is_kept, task.spec_version, !task.is_departing(), task.meta.created_at)
             };
             age(a).cmp(&age(b)).then_with(|| a.task.id.cmp(&b.task.id))
         });
@@ -217,6 +221,11 @@ impl Slot {
         self.present().next_back()
     }
 
+    /// Returns the task that keeps running on a drained node until other tasks can take its traffic.
+    pub(crate) fn departing(&self) -> Option<&SlotTask> {
+        self.present().find(|i| i.task.is_departing())
+    }
+
     /// Returns the slot's standby and the task that it replaces, if the slot has a standby.
     pub fn handover(&self) -> Option<Handover<'_>> {
         let wanted = || self.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref());
@@ -241,7 +250,8 @@ impl Slot {
         };
         let old = self.present().find(|item| item.task.status.listeners.is_some() && item.is_dirty(context));
         let mut inherited = context.inherited();
-        if let Some(check) = inherit::port_check(context.snapshot, service, old.map(|item| &*item.task)) {
+        let check = inherit::port_check(context.snapshot, service, old.map(|item| &*item.task));
+        if let Some(check) = self.drained_ports(context).or(check) {
             Arc::make_mut(inherited.get_or_insert_default()).port_check = Some(check);
         }
         let mut task = Task {
@@ -279,6 +289,16 @@ impl Slot {
         let kept_volumes = compact::Collect::collect_map(kept.map(|(path, name)| (path.clone(), name.clone())));
         task.set_data(model::TaskData { kept_volumes, ..model::TaskData::default() });
         self.items.push(SlotTask { task: Arc::new(task), edit: Edit::Created });
+    }
+
+    /// Returns the ports that the slot's task serves on a drained node. Its replacement must open them too.
+    fn drained_ports(&self, context: &ServiceContext<'_>) -> Option<PortCheck> {
+        let is_drained = |i: &&SlotTask| i.task.failover.departure.is_some() && !i.task.status.state.is_terminal();
+        let old = self.present().rfind(is_drained).filter(|i| !i.is_dirty(context))?;
+        let (spec, listeners) = (&context.service.spec, old.task.status.listeners.as_ref()?);
+        let mut check = port_check(&entrances(spec), listeners, spec, |_| true);
+        check.needs_any_port = context.service.progress.starts_first && !listeners.ports.is_empty();
+        (check.needs_any_port || !check.ports.is_empty()).then_some(check)
     }
 
     /// Derives the next task's ID from its predecessor. After a clock jump the wrong predecessor may be chosen, which

@@ -387,8 +387,8 @@ impl World {
     fn check_placement(&self) {
         let unsuited = invariants::check_node_suitability(&self.snapshot(), self.now, Duration::ZERO);
         assert!(unsuited.is_empty(), "{unsuited:#?}");
-        let end_of_time = Timestamp(u64::MAX);
-        let drained = invariants::check_drained(&self.snapshot(), end_of_time, Duration::ZERO, &BTreeMap::new());
+        let next_instant = self.now.plus(Duration::from_nanos(1));
+        let drained = invariants::check_drained(&self.snapshot(), next_instant, Duration::ZERO, &BTreeMap::new());
         assert!(drained.is_empty(), "{drained:#?}");
         let excess = excess_slots(&self.snapshot());
         assert!(excess.is_empty(), "{excess:#?}");

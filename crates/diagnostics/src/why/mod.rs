@@ -262,6 +262,7 @@ impl<'a> Explainer<'a> {
         lines.extend(self.next_run());
         lines.extend((!update.is_empty()).then(|| update.to_owned()));
         lines.extend(rebalance::status_line(self.service));
+        lines.extend(control::orchestrator::drain::status_line(self.snapshot, self.service));
         lines.extend(
             missing_ports(self.service)
                 .filter(|_| self.blocked_reason.is_none())
