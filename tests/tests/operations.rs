@@ -12,6 +12,8 @@ mod canary;
 mod compose;
 #[path = "operations/deploy.rs"]
 mod deploy;
+#[path = "operations/maintenance.rs"]
+mod maintenance;
 #[path = "operations/support.rs"]
 mod support;
 #[path = "operations/usage.rs"]
