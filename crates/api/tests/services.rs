@@ -547,3 +547,30 @@ async fn legacy_restart_policy_forms_are_equivalent() {
         assert!(!stored().spec.task.is_equivalent_to(&before));
     }
 }
+
+#[tokio::test]
+async fn port_of_the_ssh_server_is_refused_unless_it_is_kept_or_rolled_back() {
+    let world = manager().await;
+    let mut ingress = model::testing::network("ingress");
+    ingress.spec.ingress = true;
+    world.put(ingress).await;
+    let publishing = |name: &str, port: u16| {
+        let mut spec = minimal(name, 1);
+        spec["EndpointSpec"] = json!({"Ports": [{"TargetPort": 22, "PublishedPort": port}]});
+        spec
+    };
+    world.post("/services/create", &publishing("git", 22)).await.ok(201);
+    let mut node = model::testing::node("h2");
+    node.description.as_mut().expect("it is described").ssh_listeners =
+        [22, 2222].map(|port| ([0, 0, 0, 0].into(), port)).to_vec();
+    world.put(node).await;
+    for (port, rollback, status) in [(22, "none", 200), (23, "none", 200), (22, "none", 400), (22, "previous", 200)] {
+        let query = format!("version={}&rollback={rollback}", world.version_of("/services/git").await);
+        update(&world, "git", &query, &publishing("git", port)).await.ok(status);
+    }
+    let message = world.post("/services/create", &publishing("new", 2222)).await.ok(400).message();
+    assert!(message.contains("SSH server on node h2"), "{message}");
+    let checked =
+        world.post("/swarmlite/validate", &json!({"Services": [publishing("new", 2222)]})).await.ok(200).json();
+    assert_eq!(checked["Errors"][0]["Message"], message);
+}

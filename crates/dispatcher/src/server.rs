@@ -620,6 +620,8 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
     description.limit_foreign_use();
     description.compose_projects.retain(|_| can_store(Feature::ForeignUse));
     description.foreign_ports.retain(|_| can_store(Feature::ForeignUse));
+    description.ssh_listeners.retain(|_| can_store(Feature::ForeignUse));
+    description.proxy_ports.take_if(|_| !can_store(Feature::ForeignUse));
     Ok(description)
 }
 

@@ -1,4 +1,4 @@
-//! The Compose projects on a node, and the ports of foreign containers.
+//! The Compose projects on a node, and the ports of foreign containers and of its SSH server.
 
 use crate::{ComposeMember, ForeignContainer, NodeDescription, PortConfig, Protocol};
 use compact::Sort;
@@ -22,6 +22,8 @@ pub struct ForeignUse {
     pub ports: BTreeSet<ForeignPort>,
     /// The fixed TCP ports of all containers, including stopped ones.
     pub claimed_ports: BTreeSet<u16>,
+    /// The addresses and TCP ports on which the host's SSH server listens.
+    pub ssh_listeners: BTreeSet<(IpAddr, u16)>,
 }
 
 /// A host port that a foreign container publishes.
@@ -72,6 +74,8 @@ impl NodeDescription {
             let is_proxy_port = own.protocol == Protocol::Tcp && proxy_ports.contains(&own.port);
             ForeignPort { is_proxy_port, ..own.clone() }
         };
+        self.ssh_listeners = found.ssh_listeners.iter().copied().collect();
+        self.proxy_ports = <[u16; 2]>::try_from(proxy_ports).ok().filter(|ports| *ports != [0, 0]);
         self.compose_projects = found.projects.iter().cloned().collect();
         self.foreign_ports = found.ports.iter().map(marked).collect();
         self.foreign_ports.sort_compact_by_key(|own| (!own.is_proxy_port, own.port));
@@ -88,6 +92,7 @@ impl NodeDescription {
         self.compose_projects.truncate(PROJECTS_MAX);
         self.foreign_ports.retain(|port| is_name(&port.container) && port.project.iter().all(is_name));
         self.foreign_ports.truncate(PORTS_MAX);
+        self.ssh_listeners.truncate(PORTS_MAX);
     }
 }
 

@@ -110,6 +110,12 @@ pub struct NodeDescription {
     /// The ports that running containers outside the swarm publish.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign_ports: Vec<crate::ForeignPort>,
+    /// The addresses and TCP ports on which the host's SSH server listens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ssh_listeners: Vec<(IpAddr, u16)>,
+    /// The HTTP port and the HTTPS port of the node's proxy. `None` if not reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_ports: Option<[u16; 2]>,
 }
 
 /// The information that a node reports about its certificate.

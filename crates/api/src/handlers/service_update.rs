@@ -4,9 +4,9 @@ use crate::handlers::services::{add_warnings, data_warnings, local_state_with, r
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
 use crate::{Api, handlers::digests, handlers::versions};
-use control::change::image;
 use control::change::registry_auth::renew;
 use control::change::service::{self, AuthFrom, ServiceUpdate};
+use control::change::{displacement, image};
 use convert::lookup;
 use convert::registry_auth::keeps_registry;
 use docker_api::{Failure, ServiceUpdateResponse};
@@ -61,6 +61,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             port_warning = applied.and_then(|applied| convert::port_exposure_warning(service, applied));
             if let Some(requested) = &sent.task_template.container_spec {
                 image::keep_unchanged(&mut spec.task, &requested.image, &service.spec.task);
+            }
+            if !rollback {
+                displacement::check(state, &spec)?;
             }
             let update = ServiceUpdate { version, spec, rollback };
             autoscaling_warning = service::autoscaling_warning(service, &update, replicas);

@@ -159,6 +159,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
                 sent.name = change::service::free_name(state, rand).to_string();
             }
             let spec = convert::service_spec(state, sent.clone(), auth.clone())?;
+            change::displacement::check(state, &spec)?;
             Ok(change::service::create(state, id.clone(), spec, now)?)
         })
         .await;

@@ -10,6 +10,7 @@
 pub mod allow_from;
 pub mod attachment;
 pub mod cluster;
+pub mod displacement;
 pub mod image;
 pub mod import;
 pub mod login;

@@ -111,6 +111,8 @@ pub enum Rejection {
     PortTaken(PortTaken),
     /// The port is used for traffic between nodes.
     PortReserved(u16),
+    /// A new published port would take the connections of an SSH server or a route. Has the problem and its remedy.
+    PortDisplaces(String),
     /// The network is in use.
     NetworkInUse {
         /// The network.

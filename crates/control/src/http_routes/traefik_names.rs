@@ -8,6 +8,12 @@ use model::{ComposeMember, ServiceSpec};
 use routes::RouteSettings;
 use std::collections::BTreeMap;
 
+/// Returns whether the service's image is named `traefik`.
+pub fn runs_traefik(spec: &ServiceSpec) -> bool {
+    let Some(container) = spec.task.container() else { return false };
+    container.image.rsplit('/').next().unwrap_or_default().split([':', '@']).next() == Some("traefik")
+}
+
 /// A kind of object and a lowercase name. Each kind has its own names.
 type Name = (&'static str, String);
 

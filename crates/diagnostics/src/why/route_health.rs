@@ -4,6 +4,7 @@
 use super::format::{DisplayNames, join_list};
 use compact::{Collect, Sort};
 use control::foreign_ports::ForeignPorts;
+use control::http_routes::traefik_names::runs_traefik;
 use control::routing;
 use model::{Listeners, NodeState, ProxyFault, Service, ServiceId, Task, TaskState, Timestamp};
 use routes::Route;
@@ -104,7 +105,7 @@ impl<'a> RouteHealth<'a> {
         self.node_faults.get_or_init(|| node_faults(self.snapshot))
     }
 
-    /// Describes the proxies that get visitors, but reach none of the service's tasks although other proxies do.
+    /// Describes the proxies that get visitors, but reach none of the service's tasks although other nodes do.
     pub(super) fn cut_off_proxies(&self, service: &Service) -> Option<String> {
         let cluster = self.snapshot.cluster()?;
         let state = &cluster.route_dns;
@@ -116,7 +117,7 @@ impl<'a> RouteHealth<'a> {
         (!names.is_empty()).then(|| {
             let names = join_list(&names, "and", NAMED_MAX);
             format!(
-                "the proxy on {names} reaches none of its tasks, unlike other proxies: run `swarmlite network check`"
+                "the proxy on {names} reaches none of its tasks, unlike other nodes: run `swarmlite network check`"
             )
         })
     }
@@ -211,17 +212,11 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
     by_error.into_iter().take(NAMED_MAX).map(message).collect()
 }
 
-/// Returns whether the service's image is named `traefik`.
-pub(super) fn runs_traefik(service: &Service) -> bool {
-    let Some(container) = service.spec.task.container() else { return false };
-    container.image.rsplit('/').next().unwrap_or_default().split([':', '@']).next() == Some("traefik")
-}
-
 /// Returns whether a service runs Traefik on port 80 or 443 of the nodes.
 fn has_traefik(snapshot: &Snapshot) -> bool {
     snapshot.services().any(|service| {
         let holds_port = routing::WEB_PORTS.into_iter().any(|port| routing::publishes(service, port));
-        runs_traefik(service)
+        runs_traefik(&service.spec)
             && (holds_port || service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()))
     })
 }

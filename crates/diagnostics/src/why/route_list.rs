@@ -1,9 +1,10 @@
 //! `route ls`: every route with its backends, certificates and problems.
 
-use super::route_health::{RouteHealth, default_port, forwards, runs_traefik};
+use super::route_health::{RouteHealth, default_port, forwards};
 use crate::certificate_health;
 use compact::Sort;
 use control::certificate_use::{CertificateScope, ParseCertificate};
+use control::http_routes::traefik_names::runs_traefik;
 use control::inactivity::Inactivity;
 use control::routing;
 use control::wildcard::order_for;
@@ -97,7 +98,7 @@ fn add_port_conflicts(snapshot: &Snapshot, all: &mut [RouteStatus]) {
             let uses_port = if port == 443 { route.entry_points.https } else { route.entry_points.http };
             // There is no conflict if the publisher is Traefik and the route comes from Traefik labels. Traefik serves
             // such routes until the built-in proxy replaces it.
-            let is_served = runs_traefik(publisher) && route.service.spec.routes.is_empty();
+            let is_served = runs_traefik(&publisher.spec) && route.service.spec.routes.is_empty();
             if uses_port && !is_served {
                 route.problems.push(problem.clone());
             }

@@ -1,5 +1,7 @@
 //! Follows the Compose projects and the published ports of foreign containers. An idle engine gets no requests.
 
+mod ssh;
+
 use super::{DockerEngine, READ_TIMEOUT, label_filters, observe};
 use crate::host::SWARM_LABELS;
 use crate::{EngineError, ForeignSummary, Host as _};
@@ -11,7 +13,7 @@ use model::{ComposeMember, ForeignPort, ForeignUse, PortConfig, Protocol};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// The average interval between scans of an engine that keeps changing. Each new result is a write to the Raft log.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -19,6 +21,8 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const SCAN_BURST: u32 = 40;
 /// The time for which events are collected after a scan.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
+/// The interval between looks at the host's SSH server, whose changes cause no event.
+const SSH_INTERVAL: Duration = Duration::from_secs(20);
 /// The events of containers and volumes that can change the result.
 const ACTIONS: [&str; 7] = ["create", "start", "die", "stop", "rename", "destroy", "prune"];
 
@@ -48,15 +52,22 @@ pub(super) async fn watch(engine: &DockerEngine, report: &(dyn Fn(ForeignUse) + 
     };
     let scan = async {
         let (mut scanner, mut paid_until) = (Scanner::default(), Instant::now());
+        let mut ssh = ssh::Finder::default();
         loop {
-            match scanner.scan(engine, &client).await {
-                Ok(found) => report(found),
+            let mut found = match scanner.scan(engine, &client).await {
+                Ok(found) => found,
                 Err(error) => return error,
-            }
+            };
+            found.ssh_listeners = ssh.listeners().await;
+            report(found.clone());
             let now = Instant::now();
             paid_until = paid_until.max(now) + SCAN_INTERVAL;
             sleep_until(now + (paid_until - now).saturating_sub(SCAN_INTERVAL * SCAN_BURST).max(SCAN_PAUSE)).await;
-            changed.notified().await;
+            while timeout(SSH_INTERVAL, changed.notified()).await.is_err() {
+                if ssh.listeners().await != found.ssh_listeners {
+                    break;
+                }
+            }
         }
     };
     tokio::select! {
@@ -133,7 +144,8 @@ mod tests {
 
     #[test]
     fn stopped_container_claims_its_ports_but_does_not_hold_them() {
-        let expected = ForeignUse { projects: ["shop".into()].into(), claimed_ports: [80].into(), ports: [].into() };
+        let expected =
+            ForeignUse { projects: ["shop".into()].into(), claimed_ports: [80].into(), ..ForeignUse::default() };
         assert_eq!(found(false, false), expected);
         assert_eq!(found(true, false).ports.len(), 2);
     }

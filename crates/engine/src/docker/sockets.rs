@@ -46,16 +46,21 @@ pub(super) async fn listeners(container: &ContainerState) -> Option<Listeners> {
 /// Adds the listening ports of a socket table such as `/proc/net/tcp`. Reads only the start of the table: the kernel
 /// lists listening sockets before connections, of which there may be many.
 fn add_listeners(listeners: &mut Listeners, list: impl BufRead) {
-    let engine_dns = format!("{:08X}", u32::from_ne_bytes(ENGINE_DNS));
-    for line in list.lines().skip(1).map_while(Result::ok) {
-        let mut fields = line.split_ascii_whitespace().skip(1);
-        let (Some(local), Some(TCP_LISTEN)) = (fields.next(), fields.nth(1)) else { return };
-        let Some((address, port)) = local.split_once(':').filter(|(address, _)| *address != engine_dns) else {
-            continue;
-        };
-        let ports = if is_loopback(address) { &mut listeners.loopback_ports } else { &mut listeners.ports };
-        ports.extend(u16::from_str_radix(port, 16));
+    for ((address, port), _) in listening(list).filter(|((address, _), _)| *address != IpAddr::from(ENGINE_DNS)) {
+        let ports = if address.is_loopback() { &mut listeners.loopback_ports } else { &mut listeners.ports };
+        ports.insert(port);
     }
+}
+
+/// Returns the address, the port and the inode of the listening sockets at the start of a TCP socket table.
+pub(super) fn listening(list: impl BufRead) -> impl Iterator<Item = ((IpAddr, u16), Option<u64>)> {
+    list.lines().skip(1).map_while(Result::ok).map_while(|line| {
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        let (Some(local), Some(TCP_LISTEN)) = (fields.next(), fields.nth(1)) else { return None };
+        let (address, port) = local.split_once(':')?;
+        let inode = fields.nth(5).and_then(|inode| inode.parse().ok());
+        Some(((parse_address(address)?, u16::from_str_radix(port, 16).ok()?), inode))
+    })
 }
 
 /// If `exposed` contains exactly one TCP port, returns that port. Entries have the form `80/tcp`.

@@ -145,6 +145,8 @@ pub(crate) fn node() -> Node {
             last_fault: None,
             compose_projects: Vec::new(),
             foreign_ports: Vec::new(),
+            ssh_listeners: Vec::new(),
+            proxy_ports: None,
             routes: Vec::new(),
         }),
         status: NodeStatus {

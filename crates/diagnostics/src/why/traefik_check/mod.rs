@@ -13,10 +13,10 @@ mod static_config;
 mod tests;
 
 use super::format::join_list;
-use super::route_health::runs_traefik;
 use super::route_list::CertificateIndex;
 use compact::{Collect, Sort};
 use control::certificate_use::ParseCertificate;
+use control::http_routes::traefik_names::runs_traefik;
 use model::{Cluster, Service, Timestamp};
 use routes::RouteSettings;
 use static_config::StaticConfig;
@@ -104,7 +104,7 @@ struct Comparison<'a> {
 /// # Errors
 /// A message for the user if there are several.
 pub fn find_traefik(snapshot: &Snapshot) -> Result<Option<&Arc<Service>>, String> {
-    let found: Vec<_> = snapshot.services().filter(|service| runs_traefik(service)).collect();
+    let found: Vec<_> = snapshot.services().filter(|service| runs_traefik(&service.spec)).collect();
     if found.len() > 1 {
         let names: Vec<String> = found.iter().map(|service| service.spec.name.to_string()).collect();
         let names = join_list(&names, "or", NAMED_MAX);
