@@ -26,6 +26,7 @@ cd '%{staged}'
 install -D -m 755 -t '%{buildroot}/usr/bin' swarmlite
 install -D -m 644 -t '%{buildroot}/usr/lib/systemd/system' swarmlite*.service swarmlite.socket
 install -D -m 644 -t '%{buildroot}/etc/swarmlite' daemon.toml
+install -D -m 644 needrestart.conf '%{buildroot}/etc/needrestart/conf.d/swarmlite.conf'
 install -D -m 644 -t '%{buildroot}/usr/share/man/man1' man/*
 install -D -m 644 -t '%{buildroot}/usr/share/licenses/swarmlite' LICENSE NOTICE THIRD-PARTY-LICENSES
 install -D -m 644 completion.bash '%{buildroot}/usr/share/bash-completion/completions/swarmlite'
@@ -37,6 +38,9 @@ install -D -m 644 completion.fish '%{buildroot}/usr/share/fish/vendor_completion
 /usr/lib/systemd/system/swarmlite*
 %dir /etc/swarmlite
 %config(noreplace) /etc/swarmlite/daemon.toml
+%dir /etc/needrestart
+%dir /etc/needrestart/conf.d
+%config(noreplace) /etc/needrestart/conf.d/swarmlite.conf
 %doc /usr/share/man/man1/*
 %license /usr/share/licenses/swarmlite
 /usr/share/bash-completion/completions/swarmlite

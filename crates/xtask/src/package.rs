@@ -12,8 +12,14 @@ const VERSION: &str = "3.8.0";
 /// The time limit for compiling cargo-deb, which happens once per target directory.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// Files of the Debian package that the archive also contains.
-const CONTRIB: [&str; 5] =
-    ["swarmlite.service", "swarmlite.socket", "swarmlite-network.service", "swarmlite-shutdown.service", "daemon.toml"];
+const CONTRIB: [&str; 6] = [
+    "swarmlite.service",
+    "swarmlite.socket",
+    "swarmlite-network.service",
+    "swarmlite-shutdown.service",
+    "daemon.toml",
+    "needrestart.conf",
+];
 
 /// The environment variable that tells the package test where to find two revisions of the Debian package.
 pub(crate) const ENV_PACKAGES: &str = "SWARMLITE_TEST_PACKAGES";

@@ -24,7 +24,15 @@ fn run_whole(setup: &str, script: &str, arguments: &[&str]) -> Run {
     assert!(script.contains(search_path), "the script would run the real package tools");
     let mut script = script.replace(search_path, "PATH=$ROOT/bin:/usr/local/bin");
     // The first prefix is the only one that the temporary directory's own path may contain.
-    for prefix in ["/var/", "/usr/local/bin", "/usr/bin/swarmlite", "/etc/systemd/", "/lib/modules/", "/sys/module/"] {
+    for prefix in [
+        "/var/",
+        "/usr/local/bin",
+        "/usr/bin/swarmlite",
+        "/etc/systemd/",
+        "/etc/needrestart/",
+        "/lib/modules/",
+        "/sys/module/",
+    ] {
         script = script.replace(prefix, &format!("{path}{prefix}"));
     }
     let script = script.replace("/run/swarmlite-setup.lock", "lock");
@@ -192,6 +200,7 @@ fn cloud_init_verifies_and_unpacks_the_archive_of_its_architecture() {
         let script = user_data(&Software::default(), "https://example.org/v1", &archives, &[], "token");
         let run = run_whole(&setup, &script, &[]);
         assert!(run.stderr.contains(error) && run.has_binary() == is_installed, "{archives}: {}", run.stderr);
+        assert_eq!(run.root.path().join("etc/needrestart/conf.d/swarmlite.conf").exists(), is_installed);
         assert!(!is_installed || run.log.contains("--url https://example.org/v1/a\n"), "{}", run.log);
     }
 }

@@ -6,8 +6,9 @@ use flate2::read::GzDecoder;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-/// The names and contents of the systemd units, which are the same as in the Debian package.
-const UNITS: [[&str; 2]; 4] = [
+/// The names and contents of the files that accompany a binary, which are the same as in the Debian package.
+const FILES: [[&str; 2]; 5] = [
+    ["needrestart.conf", include_str!("../../../contrib/needrestart.conf")],
     ["swarmlite.service", include_str!("../../../contrib/swarmlite.service")],
     ["swarmlite.socket", include_str!("../../../contrib/swarmlite.socket")],
     ["swarmlite-network.service", include_str!("../../../contrib/swarmlite-network.service")],
@@ -97,7 +98,7 @@ impl Software {
     /// Returns the arguments of `scripts/install.sh`.
     pub(super) fn install_arguments(&self) -> Vec<&str> {
         match self.kind {
-            Kind::Binary => ["binary", self.checksum.as_str()].into_iter().chain(UNITS.into_iter().flatten()).collect(),
+            Kind::Binary => ["binary", self.checksum.as_str()].into_iter().chain(FILES.into_iter().flatten()).collect(),
             Kind::Deb => vec!["deb", self.checksum.as_str()],
             Kind::Rpm => vec!["rpm", self.checksum.as_str()],
         }

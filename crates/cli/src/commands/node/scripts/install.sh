@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Installs or upgrades Swarmlite from standard input, and restarts the daemon. Containers keep running.
-# Arguments: "deb", "rpm" or "binary", the SHA-256 checksum, and for a binary the name and content of each systemd unit.
+# Arguments: "deb", "rpm" or "binary", the SHA-256 checksum, and for a binary the name and content of each other file.
 
 # Gives a file the SELinux label of its final path.
 relabel() {
@@ -47,9 +47,13 @@ else
     fi
     groupadd --system --force swarmlite
     while [ $# -gt 0 ]; do
-        printf %s "$2" >"/etc/systemd/system/.$1.new"
-        mv "/etc/systemd/system/.$1.new" "/etc/systemd/system/$1"
-        relabel "/etc/systemd/system/$1"
+        file=/etc/systemd/system/$1
+        # needrestart may be installed later.
+        [ "$1" != needrestart.conf ] || file=/etc/needrestart/conf.d/swarmlite.conf
+        mkdir -p "${file%/*}"
+        printf %s "$2" >"${file%/*}/.$1.new"
+        mv "${file%/*}/.$1.new" "$file"
+        relabel "$file"
         shift 2
     done
     sync "$upload"
