@@ -2,6 +2,8 @@
 //!
 //! The commands only add rules. They never enable, disable or reload a firewall, and they are safe to repeat.
 
+pub(crate) mod packet_filter;
+
 use model::Protocol;
 use std::fmt;
 use std::net::IpAddr;
@@ -20,6 +22,26 @@ pub(crate) struct Rule {
     pub(crate) protocol: Protocol,
     /// The only address that may connect, or `None` for all addresses.
     pub(crate) source: Option<IpAddr>,
+}
+
+/// The commands that one of a machine's firewalls needs.
+#[derive(Debug, Default)]
+pub(crate) struct Addition {
+    /// The firewall's name.
+    pub(crate) program: String,
+    /// The rules for incoming traffic among those that the commands add.
+    pub(crate) rules: Vec<Rule>,
+    pub(crate) commands: Vec<String>,
+    /// Whether a reboot undoes the commands, because the place of the saved rules is unknown.
+    pub(crate) is_temporary: bool,
+}
+
+impl Addition {
+    fn note(&mut self, rule: Rule) {
+        if !self.rules.contains(&rule) {
+            self.rules.push(rule);
+        }
+    }
 }
 
 impl Firewall {
@@ -75,6 +97,29 @@ impl Rule {
              protocol={protocol} accept'"
         )
     }
+}
+
+/// Returns whether `port` is in `range`, which is a port, `FIRST:LAST` or `FIRST-LAST`.
+pub(crate) fn is_in_range(range: &str, port: u16) -> bool {
+    let (first, last) = range.split_once([':', '-']).unwrap_or((range, range));
+    first.parse().is_ok_and(|first: u16| first <= port) && last.parse().is_ok_and(|last: u16| port <= last)
+}
+
+/// Returns whether `pattern` matches the interface. A final `+` or `*` is a wildcard.
+pub(crate) fn is_interface(pattern: &str, interface: Option<&str>) -> bool {
+    interface
+        .is_some_and(|name| pattern.strip_suffix(['+', '*']).map_or(pattern == name, |prefix| name.starts_with(prefix)))
+}
+
+/// Returns whether `subnet`, which is an address or a CIDR range, contains `address`.
+pub(crate) fn contains(subnet: &str, address: IpAddr) -> bool {
+    let (network, length) = subnet.split_once('/').unwrap_or((subnet, "128"));
+    let (difference, bits) = match (network.parse::<IpAddr>(), address) {
+        (Ok(IpAddr::V4(network)), IpAddr::V4(address)) => (u128::from(network.to_bits() ^ address.to_bits()), 32_u32),
+        (Ok(IpAddr::V6(network)), IpAddr::V6(address)) => (network.to_bits() ^ address.to_bits(), 128),
+        _ => return false,
+    };
+    length.parse().is_ok_and(|length: u32| difference.checked_shr(bits.saturating_sub(length)).unwrap_or(0) == 0)
 }
 
 /// Quotes a word for a POSIX shell, if it needs quotes.

@@ -48,7 +48,7 @@ pub(crate) struct AddArgs {
     /// Encryption policy of a new swarm; "auto" encrypts all traffic if a node advertises a public address
     #[arg(long, value_enum, default_value = "auto", value_name = "string")]
     encryption: Encryption,
-    /// What to do if ufw or firewalld lacks rules for the swarm: ask on a terminal, add them, or skip the check
+    /// What to do if a host's firewall lacks rules for the swarm: ask on a terminal, add them, or skip the check
     #[arg(long, value_enum, default_value = "ask", value_name = "string")]
     firewall: firewall::Mode,
     /// Add the machines as managers instead of workers

@@ -1,6 +1,6 @@
-//! Plans and adds the ufw and firewalld rules that the machines of `node add` and the swarm's other nodes need.
+//! Plans and adds the firewall rules that the machines of `node add` and the swarm's other nodes need.
 
-use super::firewall_state::{Missing, State};
+use super::firewall_state::State;
 use super::{AddArgs, CONTROL_PORT, Job, MAX_MACHINES};
 use crate::commands::node::add_plan::Target;
 use crate::commands::node::facts::Facts;
@@ -9,7 +9,7 @@ use crate::commands::node::{address, upgrade};
 use crate::commands::swarm_policy::encrypts_all;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::firewall::{Firewall, Rule};
+use crate::firewall::{Addition, Firewall, Rule};
 use crate::format::count;
 use crate::ssh::Destination;
 use crate::terminal::stdin_is_terminal;
@@ -26,7 +26,7 @@ const INSPECT: &str = include_str!("../scripts/firewall.sh");
 /// Runs the commands on standard input, which can be too long for an argument, and stops at the first that fails.
 const RUN_COMMANDS: &str = r#"commands=$(cat); eval "$commands""#;
 const BYPASS_WARNING: &str = "\
-    Warning: published ports bypass ufw and firewalld, so any IPv4 client that reaches a node can connect to them. To \
+    Warning: published ports bypass a host's firewall, so any IPv4 client that reaches a node can connect to them. To \
     restrict a port to source addresses, give its service a label such as \
     `swarmlite.publish.allow-from=5432=203.0.113.0/24`.";
 
@@ -53,7 +53,7 @@ struct Change {
     destination: Destination,
     /// The interface and the address at which other nodes reach the machine.
     local: Option<(String, IpAddr)>,
-    missing: Vec<Missing>,
+    missing: Vec<Addition>,
     /// Whether the swarm cannot work without the rules.
     is_essential: bool,
 }
@@ -162,7 +162,7 @@ impl Plan {
                 self.active.push(*firewall);
             }
         }
-        let missing = state.missing(local.as_ref(), wanted);
+        let missing = state.additions(local.as_ref(), wanted);
         if !missing.is_empty() {
             let is_essential = missing.iter().flat_map(|missing| &missing.rules).any(is_essential);
             self.changes.push(Change { destination: destination.clone(), local, missing, is_essential });
@@ -183,10 +183,10 @@ impl Plan {
     fn listing(&self) -> String {
         let mut out = String::new();
         for change in &self.changes {
-            for Missing { firewall, zone, rules } in &change.missing {
-                let commands = indented(&firewall.commands_in_zone(zone.as_deref(), rules));
+            for Addition { program, commands, .. } in &change.missing {
+                let commands = indented(commands);
                 out.push_str(&format!(
-                    "{}: {firewall} is active and needs these rules:{commands}\n",
+                    "{}: {program} is active and needs these rules:{commands}\n",
                     change.destination
                 ));
             }
@@ -209,7 +209,15 @@ impl Plan {
                  `swarmlite node update --label-add {SSH_LABEL}=USER@HOST NODE`."
             ));
         }
-        if !self.active.is_empty() {
+        for Change { destination, missing, .. } in &self.changes {
+            warnings.extend(missing.iter().filter(|own| own.is_temporary).map(|Addition { program, .. }| {
+                format!(
+                    "Warning: a reboot of {destination} removes these rules, because the file from which it loads its \
+                     {program} rules is unknown. Add them to that file too."
+                )
+            }));
+        }
+        if !self.active.is_empty() || self.has_changes() {
             warnings.push(BYPASS_WARNING.to_owned());
         }
         warnings
@@ -254,18 +262,19 @@ impl Plan {
 impl Change {
     async fn apply(&self, ctx: &Context, machine: &Machine) -> Result<(), CliError> {
         let mut added = Vec::new();
-        for Missing { firewall, zone, rules } in &self.missing {
-            machine.report(ctx, format!("adding {} to {firewall}", count(rules.len(), "rule")))?;
-            let commands = firewall.commands_in_zone(zone.as_deref(), rules).join("\n");
-            machine.run(&format!("add rules to {firewall}"), RUN_COMMANDS, &[], commands.as_bytes()).await?;
+        for Addition { program, rules, commands, .. } in &self.missing {
+            let subject = if rules.is_empty() { "forwarding rules".to_owned() } else { count(rules.len(), "rule") };
+            machine.report(ctx, format!("adding {subject} to {program}"))?;
+            let commands = commands.join("\n");
+            machine.run(&format!("add rules to {program}"), RUN_COMMANDS, &[], commands.as_bytes()).await?;
             added.extend_from_slice(rules);
         }
         // `firewall-cmd` reports success if it has added at least one of several rules.
-        match inspect(machine).await?.missing(self.local.as_ref(), &added).first() {
+        match inspect(machine).await?.additions(self.local.as_ref(), &added).first() {
             None => Ok(()),
-            Some(Missing { firewall, zone, rules }) => Err(machine.error(format!(
-                "{firewall} did not add all rules: to see why, run this on the machine as root:{}",
-                indented(&firewall.commands_in_zone(zone.as_deref(), rules))
+            Some(Addition { program, commands, .. }) => Err(machine.error(format!(
+                "{program} did not add all rules: to see why, run this on the machine as root:{}",
+                indented(commands)
             ))),
         }
     }

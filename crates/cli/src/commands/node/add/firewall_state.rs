@@ -1,10 +1,10 @@
-//! The state of a machine's ufw and firewalld, parsed from the output of `scripts/firewall.sh`, and the rules that they
-//! lack.
+//! The state of a machine's firewalls, parsed from the output of `scripts/firewall.sh`, and the rules that they lack.
 //!
-//! Only rules that allow traffic are read. If another rule denies that traffic first, the final check of `node add`
-//! reports the blocked port.
+//! Of ufw and firewalld, only rules that allow traffic are read. If another rule denies that traffic first, the final
+//! check of `node add` reports the blocked port.
 
-use crate::firewall::{Firewall, Rule};
+use crate::firewall::packet_filter::PacketFilter;
+use crate::firewall::{Addition, Firewall, Rule, contains, is_in_range, is_interface};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -18,6 +18,8 @@ pub(super) struct State {
     /// The firewalls that are active.
     pub(super) active: Vec<Firewall>,
     ufw: Vec<Opening>,
+    /// Empty if ufw or firewalld is active.
+    plain: PacketFilter,
     default_zone: String,
     runtime_zones: Vec<Zone>,
     permanent_zones: Vec<Zone>,
@@ -29,10 +31,10 @@ pub(super) struct State {
 
 /// The rules that a firewall, or one of its zones, lacks.
 #[derive(Debug)]
-pub(super) struct Missing {
-    pub(super) firewall: Firewall,
-    pub(super) zone: Option<String>,
-    pub(super) rules: Vec<Rule>,
+struct Missing {
+    firewall: Firewall,
+    zone: Option<String>,
+    rules: Vec<Rule>,
 }
 
 /// A zone of firewalld.
@@ -78,7 +80,7 @@ impl State {
                 ("setting", _) => {
                     state.settings.extend(value.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned())))
                 }
-                _ => {}
+                _ => state.plain.add_line(key, value),
             }
         }
         state
@@ -92,15 +94,30 @@ impl State {
         value.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(default)
     }
 
-    /// Returns those of `wanted` that the active firewalls do not allow yet. `local` is the interface and the address
-    /// at which other nodes reach the machine, or `None` if it is behind NAT.
-    pub(super) fn missing(&self, local: Option<&(String, IpAddr)>, wanted: &[Rule]) -> Vec<Missing> {
+    /// Returns the commands for those of `wanted` that the firewalls do not allow yet. `local` is the interface and the
+    /// address at which other nodes reach the machine, or `None` if it is behind NAT.
+    pub(super) fn additions(&self, local: Option<&(String, IpAddr)>, wanted: &[Rule]) -> Vec<Addition> {
+        let managed = self.missing(local, wanted).into_iter().map(|Missing { firewall, zone, rules }| {
+            let commands = firewall.commands_in_zone(zone.as_deref(), &rules);
+            Addition { program: firewall.to_string(), rules, commands, is_temporary: false }
+        });
+        let arriving = Vec::from_iter(wanted.iter().map(|rule| (*rule, self.interface(local, rule))));
+        managed.chain(self.plain.additions(&arriving)).collect()
+    }
+
+    /// Returns the interface on which the rule's traffic arrives.
+    fn interface<'a>(&'a self, local: Option<&'a (String, IpAddr)>, rule: &Rule) -> Option<&'a str> {
         let (own, default) = (local.map(|(interface, _)| interface.as_str()), self.default_interface.as_deref());
+        if rule.source.is_some() { own.or(default) } else { default.or(own) }
+    }
+
+    /// Returns the rules that ufw and firewalld lack.
+    fn missing(&self, local: Option<&(String, IpAddr)>, wanted: &[Rule]) -> Vec<Missing> {
         let mut missing = Vec::new();
         for &firewall in &self.active {
             let mut by_zone: BTreeMap<Option<&str>, Vec<Rule>> = BTreeMap::new();
             for rule in wanted {
-                let interface = if rule.source.is_some() { own.or(default) } else { default.or(own) };
+                let interface = self.interface(local, rule);
                 let allows = |opening: &Opening| opening.allows(rule, interface, local.map(|(_, address)| *address));
                 let zone = (firewall == Firewall::Firewalld).then(|| self.zone_of(rule.source, interface));
                 let is_allowed = match zone {
@@ -221,28 +238,6 @@ impl Opening {
         };
         has_port && has_addresses
     }
-}
-
-/// Returns whether `port` is in `range`, which is a port, `FIRST:LAST` or `FIRST-LAST`.
-fn is_in_range(range: &str, port: u16) -> bool {
-    let (first, last) = range.split_once([':', '-']).unwrap_or((range, range));
-    first.parse().is_ok_and(|first: u16| first <= port) && last.parse().is_ok_and(|last: u16| port <= last)
-}
-
-/// Returns whether `pattern` matches the interface. A final `+` is a wildcard.
-fn is_interface(pattern: &str, interface: Option<&str>) -> bool {
-    interface.is_some_and(|name| pattern.strip_suffix('+').map_or(pattern == name, |prefix| name.starts_with(prefix)))
-}
-
-/// Returns whether `subnet`, which is an address or a CIDR range, contains `address`.
-fn contains(subnet: &str, address: IpAddr) -> bool {
-    let (network, length) = subnet.split_once('/').unwrap_or((subnet, "128"));
-    let (difference, bits) = match (network.parse::<IpAddr>(), address) {
-        (Ok(IpAddr::V4(network)), IpAddr::V4(address)) => (u128::from(network.to_bits() ^ address.to_bits()), 32_u32),
-        (Ok(IpAddr::V6(network)), IpAddr::V6(address)) => (network.to_bits() ^ address.to_bits(), 128),
-        _ => return false,
-    };
-    length.parse().is_ok_and(|length: u32| difference.checked_shr(bits.saturating_sub(length)).unwrap_or(0) == 0)
 }
 
 #[cfg(test)]
