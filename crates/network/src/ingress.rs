@@ -86,8 +86,8 @@ pub struct IngressRoute {
     pub to: Ipv4Net,
 }
 
-/// A policy routing rule (`ip rule`). The rules form one contiguous block. Unrelated packets skip the block with a
-/// single jump, regardless of the number of nodes.
+/// A policy routing rule (`ip rule`). The rules for single marks form one contiguous block. Unrelated packets skip the
+/// block with a single jump, regardless of the number of nodes. Rules are added in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RoutingPolicy {
     /// The jump target after the last rule.
@@ -98,13 +98,30 @@ pub enum RoutingPolicy {
     Marked(u32),
     /// Rejects marked packets for which no table has a route.
     Unreachable,
-    /// Routes packets from the gateway address to the containers. With `arp_filter`, the kernel answers a container's
-    /// ARP request for its gateway only if this route exists.
-    Gateway,
+    /// A rule that precedes those of other software.
+    Entry(EntryRule),
+    /// Leaves a forwarded packet with the mark [`TO_CONTAINERS`] to the host's rules if no container has the address.
+    /// With `src_valid_mark`, the reverse path filter looks up the client's address with this mark, and must find the
+    /// host's route. An nftables rule drops any packet that would actually take such a route.
+    SkipForwarded,
     /// Uses the containers' routing table if no other table has a route. With `rp_filter`, the kernel drops a
     /// container's packets unless it has a route back to the container. A host without a default route needs this rule
     /// to find that return route.
     Fallback,
+}
+
+/// A rule that claims Swarmlite's packets before other software can route them. Their order does not matter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EntryRule {
+    /// Routes packets from the gateway address to the containers. With `arp_filter`, the kernel answers a container's
+    /// ARP request for its gateway only if this route exists.
+    Gateway,
+    /// Routes packets to containers. It ignores the low 24 bits of the mark, which other software may have set.
+    ToContainers,
+    /// Sends the host's own packets for containers to the block, so that they fail at once if there is no route.
+    FromHost,
+    /// Sends replies for other nodes to the block.
+    ToNodes,
 }
 
 /// The state of Swarmlite's rules in the host's firewall.
@@ -304,6 +321,24 @@ impl IngressChange {
             RemoveVeth(_) | RemovePolicy(_) | AddPolicy(_) | SetFirewall(_) | AddVeth(..) | ConfigureContainer(..)
         )
     }
+}
+
+// === impl RoutingPolicy ===
+
+impl RoutingPolicy {
+    /// The rules that every node on the ingress network has.
+    pub(crate) const BASE: [RoutingPolicy; 10] = [
+        RoutingPolicy::Entry(EntryRule::Gateway),
+        RoutingPolicy::Entry(EntryRule::ToContainers),
+        RoutingPolicy::Entry(EntryRule::FromHost),
+        RoutingPolicy::Entry(EntryRule::ToNodes),
+        RoutingPolicy::SkipUnmarked,
+        RoutingPolicy::SkipForwarded,
+        RoutingPolicy::Marked(TO_CONTAINERS),
+        RoutingPolicy::Unreachable,
+        RoutingPolicy::End,
+        RoutingPolicy::Fallback,
+    ];
 }
 
 // === impl IngressRoute ===

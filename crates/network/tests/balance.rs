@@ -134,8 +134,8 @@ fn published_port_targets_ready_tasks() {
     let both = mesh_rules(&desired, []);
     let change = both.changes_from(&before).unwrap();
     let expected = "add chain ip swarmlite_mesh tcp_8080
-add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp numgen random mod 2 == 0 ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.5 : 80
-add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.6 : 80
+add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp numgen random mod 2 == 0 ct mark set ct mark and 0xffffff or 0x52100000 meta mark set meta mark and 0xffffff or 0x52000000 dnat to 10.0.0.5 : 80
+add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set meta mark and 0xffffff or 0x52000000 dnat to 10.0.0.6 : 80
 ";
     let elements = "add element ip swarmlite_mesh ports { tcp . 8080 : goto tcp_8080, udp . 8080 : goto udp_8080 }";
     assert!(change.as_str().contains(elements), "{}", change.as_str());
@@ -146,7 +146,7 @@ add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xf
     assert!(!mesh_rules(&desired, []).forbids_more_than(&both), "existing flows to remote tasks continue");
     let own = mesh_rules(&desired, []).changes_from(&both).unwrap();
     let expected = "flush chain ip swarmlite_mesh tcp_8080
-add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.5 : 80
+add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set meta mark and 0xffffff or 0x52000000 dnat to 10.0.0.5 : 80
 ";
     assert!(own.as_str().starts_with(expected), "{}", own.as_str());
     put_container(&mut desired, &ingress, (1, 1), "web.1", "10.0.0.5", false);

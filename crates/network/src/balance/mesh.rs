@@ -4,11 +4,15 @@
 //! The node that receives a connection (the forwarding node) translates the destination to a container's address (DNAT)
 //! and sends the packet through the mesh's tunnel. The container's node records the forwarding node in the connection
 //! mark, and routes replies back to the forwarding node.
+//!
+//! VPNs copy and overwrite marks in chains at the `mangle` priority (-150), and chains of equal priority have no stable
+//! order. The mesh therefore sets its marks after those chains, and removes a forwarded packet's mark right after
+//! routing. Connection marks outlive an upgrade, so their values must not change.
 
 use super::ports::{Backends, PortTable, Restrictions, Upstream};
 use super::script::{NftScript, elements, nat_chains};
 use super::{Flow, Rules, isolation, protocol_number};
-use crate::ingress::{TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
+use crate::ingress::{SWARMLITE_MARK_MASK, TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
 use crate::overlay::CONTAINER_LINKS;
 use crate::{DesiredNetworks, PagedMap};
 use compact::Collect;
@@ -39,6 +43,10 @@ const SYSTEMD_RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
 /// The mark of packets that enter the tunnel. The outer packet that encapsulates them inherits this mark. No policy
 /// routing rule matches the mark, so the outer packet is routed normally.
 pub(super) const TUNNELED: u32 = 0x5500_0000;
+/// The priority of the chains that set marks: after `mangle` (-150) and firewalld's equivalent (-140), and before NAT.
+const AFTER_MANGLE: i32 = -130;
+/// The priority of the chain that removes the packet mark.
+const BEFORE_MANGLE: i32 = -160;
 
 /// A node's identifiers in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -242,7 +250,9 @@ impl Rules for Mesh {
         let [is_for, is_by] = [FOR_CONTAINER, BY_CONTAINER]
             .map(|bit| format!("ct mark and {:#x} == {:#x}", TO_NODES_MASK | bit, TO_CONTAINERS | bit));
         let through = format!("ct mark and {TO_NODES_MASK:#x} == {TO_NODES:#x}");
-        let by = set_mark_bit(BY_CONTAINER);
+        let [set_for, by] = [FOR_CONTAINER, BY_CONTAINER].map(set_mark_bit);
+        let (to_container, other_bits) = (set_packet_mark(), !TO_NODES_MASK);
+        let is_marked = format!("meta mark and {SWARMLITE_MARK_MASK:#x} == {TO_CONTAINERS:#x}");
         let to_port = "fib daddr type local meta l4proto . th dport vmap @ports";
         let to_bound_port = "fib daddr type local ip daddr . meta l4proto . th dport vmap @bound_ports";
         // Packets from outside must not reach a port that is bound to a loopback address. The kernel rejects external
@@ -281,6 +291,11 @@ impl Rules for Mesh {
         // - Packets from the tunnel cannot reach the host's own services.
         // - The first rule of the `arriving` chain accepts packets that do not belong to the mesh. An invalid packet
         //   has no conntrack entry, so it does not match `ct mark 0` and continues to the drop rules.
+        // - wg-quick copies the connection mark to UDP packets in both directions. `arriving` discards that copy.
+        // - NetBird overwrites the connection mark on its interface until the first reply. `unanswered` and `leaving`
+        //   set it again.
+        // - Tailscale marks the packets that it wants to masquerade. `leaving` clears the mark, so that a container
+        //   sees the client's address.
         let _ = write!(
             text,
             "{TABLE} {{
@@ -318,17 +333,24 @@ impl Rules for Mesh {
   meta mark set 0
  }}
  chain arriving {{
-  type filter hook prerouting priority -150; policy accept;
+  type filter hook prerouting priority {AFTER_MANGLE}; policy accept;
   ct mark 0 iifname != \"{links}*\" accept
   iifname \"{links}*\" ct state invalid drop
   ct state invalid fib daddr type local meta l4proto . th dport @open drop
   ct state invalid fib daddr type local ip daddr . meta l4proto . th dport @bound_open drop
   ct state new iifname \"{links}*\" jump beginning_there
   ct mark 0 accept
+  {is_marked} meta mark set 0
+  ct state new ct status dnat fib daddr type local jump unanswered
   {through} ct direction reply meta mark set ct mark
   {through} ct direction original meta mark set {TO_CONTAINERS:#x}
-  {is_for} ct direction original meta mark set {TO_CONTAINERS:#x}
-  {is_by} ct direction reply meta mark set {TO_CONTAINERS:#x}
+  {is_for} ct direction original {to_container}
+  {is_by} ct direction reply {to_container}
+ }}
+ chain unanswered {{
+  ct mark and {TO_NODES_MASK:#x} != 0 return
+  meta l4proto . th dport @open {set_for}
+  ip daddr . meta l4proto . th dport @bound_open {set_for}
  }}
  chain beginning_there {{
   iifname \"{tunnel}\" ct mark set ether saddr map @peers
@@ -337,7 +359,7 @@ impl Rules for Mesh {
   iifname != \"{tunnel}\" {by}
  }}
  chain beginning {{
-  type route hook output priority -150; policy accept;
+  type route hook output priority {AFTER_MANGLE}; policy accept;
   ct mark 0 accept
   {is_for} icmp type destination-unreachable icmp code net-unreachable drop
   {is_for} ct direction original meta mark set {TO_CONTAINERS:#x}
@@ -348,10 +370,16 @@ impl Rules for Mesh {
   {through} ct direction reply fib daddr type local ip daddr set {REPLY_PLACEHOLDER}
  }}
  chain to_containers {{
-  type filter hook forward priority -150; policy accept;
+  type filter hook forward priority {BEFORE_MANGLE}; policy accept;
+  {is_marked} jump routed
   oifname \"{links}*\" jump published
   iifname \"{links}*\" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
   oifname \"{links}*\" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+ }}
+ chain routed {{
+  oifname != \"{links}*\" drop
+  {through} meta mark set 0
+  meta mark set meta mark and {other_bits:#x}
  }}
  chain published {{
   iifname \"{tunnel}\" return
@@ -361,7 +389,9 @@ impl Rules for Mesh {
   drop
  }}
  chain leaving {{
-  type filter hook postrouting priority -150; policy accept;
+  type filter hook postrouting priority {AFTER_MANGLE}; policy accept;
+  ct state new iifname \"{links}*\" iifname != \"{tunnel}\" oifname != \"{links}*\" {by}
+  oifname \"{links}*\" meta mark set 0
   oifname \"{tunnel}\" meta mark set {TUNNELED:#x}
   oifname \"{tunnel}\" ip daddr {REPLY_PLACEHOLDER} ip daddr set ct original ip saddr
  }}
@@ -446,7 +476,13 @@ fn format_peer_mark(([a, b, c, d, e, f], mark): (&[u8; 6], &u32)) -> String {
 /// Returns the statements that set two marks for a new connection to a published port: the connection mark and the
 /// first packet's mark. Later packets get their mark from the connection mark.
 fn marking() -> String {
-    format!("{} meta mark set {TO_CONTAINERS:#x}", set_mark_bit(FOR_CONTAINER))
+    format!("{} {}", set_mark_bit(FOR_CONTAINER), set_packet_mark())
+}
+
+/// Returns the statement that routes a packet to a container. It keeps the mark's low bits, because NetBird forwards
+/// only packets that still have the mark that its access rules set.
+fn set_packet_mark() -> String {
+    format!("meta mark set meta mark and {:#x} or {TO_CONTAINERS:#x}", !TO_NODES_MASK)
 }
 
 /// Returns the statement that marks a connection as Swarmlite's and adds `bit`.

@@ -27,6 +27,8 @@ const GET_GENERATION: u16 = 0xa10;
 const GET_TABLE: u16 = 0xa01;
 /// The bit of multicast group 7, which reports nftables changes.
 const NFTABLES_GROUP: u32 = 1 << 6;
+/// The bit of multicast group 8, which reports changes to IPv4 policy routing rules.
+const IPV4_RULE_GROUP: u32 = 1 << 7;
 /// The bit of multicast group 24, which reports changes to IPv4 interface settings.
 const IPV4_NETCONF_GROUP: u32 = 1 << 23;
 
@@ -68,6 +70,11 @@ impl ChangeListener {
     pub(crate) fn ipv4_settings() -> io::Result<ChangeListener> {
         // `NETLINK_ROUTE` is protocol 0.
         ChangeListener::open(None, IPV4_NETCONF_GROUP)
+    }
+
+    /// Subscribes to changes of IPv4 policy routing rules.
+    pub(crate) fn ipv4_rules() -> io::Result<ChangeListener> {
+        ChangeListener::open(None, IPV4_RULE_GROUP)
     }
 
     fn open(protocol: Option<rustix::net::Protocol>, group: u32) -> io::Result<ChangeListener> {

@@ -1,5 +1,7 @@
 //! Reads and changes the ingress network in the host's network namespace.
 
+pub(super) mod policies;
+
 use super::apply::{SOURCE_PORTS, add_tunnel, address_message, neighbor_entry, vxlan_fdb_entry};
 use super::netlink::{Link, Neighbor, Netlink};
 use super::observe::{is_static, vxlan_destination};
@@ -8,8 +10,7 @@ use super::{firewall, namespace, sysctl};
 use crate::balance::{ENCRYPTED_MESH_LINK, MESH_LINK};
 use crate::fabric::FabricError;
 use crate::ingress::{
-    GATEWAY, Ingress, IngressChange, IngressContainer, IngressPeer, IngressRoute, IngressTunnel, RoutingPolicy,
-    STALE_ROUTE, SWARMLITE_MARK_MASK, TO_CONTAINERS,
+    GATEWAY, Ingress, IngressChange, IngressContainer, IngressPeer, IngressRoute, IngressTunnel, STALE_ROUTE,
 };
 use crate::overlay::Tunnel;
 use crate::{Mac, VethName};
@@ -18,22 +19,13 @@ use ipnet::{IpNet, Ipv4Net};
 use model::Vni;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope};
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage, RuleUidRange};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteScope};
 use rtnetlink::{LinkUnspec, LinkVeth, LinkVxlan, RouteMessageBuilder};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd as _;
 
-/// The priorities of the policy routing rules: after the kernel's `local` rule, and before those of other software.
-const GATEWAY_PRIORITY: u32 = 889;
-const SKIP_PRIORITY: u32 = 890;
-const MARKED_PRIORITY: u32 = 891;
-const UNREACHABLE_PRIORITY: u32 = 898;
-const END_PRIORITY: u32 = 899;
-/// The priority of the fallback rule, which comes after the host's default rules.
-const FALLBACK_PRIORITY: u32 = 32_768;
 /// The MAC address of the host's end of each veth pair. If the kernel chose one, udev would replace it a moment later
 /// (`MACAddressPolicy=persistent`), and a container that had already resolved its gateway would be cut off.
 const GATEWAY_MAC: Mac = Mac([0x02, 0x53, 169, 254, 83, 83]);
@@ -80,7 +72,7 @@ fn address_of(link: &Link, addresses: &[(u32, IpNet)]) -> Option<Ipv4Addr> {
 pub(super) async fn read_state(host: &Netlink, tunnels: &Tunnels) -> io::Result<Ingress> {
     let links = host.links().await?;
     let veths: Vec<_> = links.iter().filter_map(|link| Some((VethName::from_host_end(&link.name)?, link))).collect();
-    let policies = host.policies().await?.iter().filter_map(RoutingPolicy::parse).collect_set();
+    let policies = policies::read(host).await?;
     let mut found = Ingress { policies, firewall: firewall::read_state().await, ..Ingress::default() };
     if veths.is_empty() && !links.iter().any(|link| link.name.starts_with(MESH_LINK)) {
         return Ok(found);
@@ -241,14 +233,8 @@ impl OpenIngress<'_> {
         let (host, tunnels) = (self.host, self.tunnels);
         match change {
             IngressChange::RemoveVeth(name) => host.remove_link(&name.host_end()).await,
-            IngressChange::RemovePolicy(policy) => host.remove_policy(policy.message()).await,
-            IngressChange::AddPolicy(policy) => {
-                let mut message = policy.message();
-                // Mark the rule as created by the kernel, so that systemd-networkd keeps it. That service removes the
-                // rules of other programs, for example when it starts or an interface goes down.
-                message.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
-                host.put_policy(message).await
-            }
+            IngressChange::RemovePolicy(policy) => policies::remove(host, *policy).await,
+            IngressChange::AddPolicy(policy) => policies::add(host, *policy).await,
             IngressChange::RemoveTunnel => {
                 self.links = None;
                 remove_tap(host, tunnels).await?;
@@ -420,73 +406,6 @@ impl IngressRoute {
         match node {
             Some(node) => message.gateway(node).onlink().build(),
             None => message.scope(RouteScope::Link).build(),
-        }
-    }
-}
-
-// === impl RoutingPolicy ===
-
-impl RoutingPolicy {
-    fn message(self) -> RuleMessage {
-        let mut message = RuleMessage::default();
-        message.header.family = AddressFamily::Inet;
-        let (action, priority) = match self {
-            RoutingPolicy::SkipUnmarked => (RuleAction::Goto, SKIP_PRIORITY),
-            RoutingPolicy::Marked(_) => (RuleAction::ToTable, MARKED_PRIORITY),
-            RoutingPolicy::Unreachable => (RuleAction::Unreachable, UNREACHABLE_PRIORITY),
-            RoutingPolicy::End => (RuleAction::Nop, END_PRIORITY),
-            RoutingPolicy::Gateway => (RuleAction::ToTable, GATEWAY_PRIORITY),
-            RoutingPolicy::Fallback => (RuleAction::ToTable, FALLBACK_PRIORITY),
-        };
-        message.header.action = action;
-        message.attributes.push(RuleAttribute::Priority(priority));
-        let ours = [RuleAttribute::FwMark(TO_CONTAINERS), RuleAttribute::FwMask(SWARMLITE_MARK_MASK)];
-        // Limit the `Gateway` and `Fallback` rules to UID 0, so that unprivileged processes cannot use them to reach
-        // containers. The kernel's own route lookups use UID 0 and still match.
-        let only_root = RuleAttribute::UidRange(RuleUidRange { start: 0, end: 0 });
-        let of_kernel = [only_root, RuleAttribute::Table(TO_CONTAINERS)];
-        match self {
-            RoutingPolicy::SkipUnmarked => {
-                message.header.flags = RuleFlags::Invert;
-                message.attributes.extend(ours);
-                message.attributes.push(RuleAttribute::Goto(END_PRIORITY));
-            }
-            RoutingPolicy::Unreachable => message.attributes.extend(ours),
-            RoutingPolicy::Marked(mark) => {
-                let of_one = [RuleAttribute::FwMark(mark), RuleAttribute::FwMask(u32::MAX), RuleAttribute::Table(mark)];
-                message.attributes.extend(of_one);
-            }
-            RoutingPolicy::End => {}
-            RoutingPolicy::Gateway => {
-                message.header.src_len = 32;
-                message.attributes.push(RuleAttribute::Source(GATEWAY.into()));
-                message.attributes.extend(of_kernel);
-            }
-            RoutingPolicy::Fallback => message.attributes.extend(of_kernel),
-        }
-        message
-    }
-
-    /// Parses a rule. Returns `None` if it is not Swarmlite's.
-    fn parse(message: &RuleMessage) -> Option<RoutingPolicy> {
-        let (mut priority, mut table) = (None, None);
-        for attribute in &message.attributes {
-            match attribute {
-                RuleAttribute::Priority(number) => priority = Some(*number),
-                RuleAttribute::Table(number) => table = Some(*number),
-                _ => {}
-            }
-        }
-        match (priority?, message.header.action) {
-            (SKIP_PRIORITY, RuleAction::Goto) => Some(RoutingPolicy::SkipUnmarked),
-            (MARKED_PRIORITY, RuleAction::ToTable) => {
-                table.filter(|table| table & SWARMLITE_MARK_MASK == TO_CONTAINERS).map(RoutingPolicy::Marked)
-            }
-            (UNREACHABLE_PRIORITY, RuleAction::Unreachable) => Some(RoutingPolicy::Unreachable),
-            (END_PRIORITY, RuleAction::Nop) => Some(RoutingPolicy::End),
-            (GATEWAY_PRIORITY, RuleAction::ToTable) if table == Some(TO_CONTAINERS) => Some(RoutingPolicy::Gateway),
-            (FALLBACK_PRIORITY, RuleAction::ToTable) if table == Some(TO_CONTAINERS) => Some(RoutingPolicy::Fallback),
-            _ => None,
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{keys, overlay_mtu, remote_addresses, tunnels};
 use crate::balance::peers;
 use crate::driver::{DriverNetwork, DriverState};
-use crate::ingress::{FirewallState, Ingress, IngressPeer, IngressRoute, IngressTunnel, RoutingPolicy, TO_CONTAINERS};
+use crate::ingress::{FirewallState, Ingress, IngressPeer, IngressRoute, IngressTunnel, RoutingPolicy};
 use crate::{DesiredNetworks, Mac, Uplink};
 use model::Network;
 use std::net::IpAddr;
@@ -24,15 +24,7 @@ pub(crate) fn desired_ingress(desired: &DesiredNetworks, state: &DriverState, up
     }
     if result != Ingress::default() {
         result.firewall = FirewallState::Open;
-        let own = [
-            RoutingPolicy::SkipUnmarked,
-            RoutingPolicy::Marked(TO_CONTAINERS),
-            RoutingPolicy::Unreachable,
-            RoutingPolicy::End,
-            RoutingPolicy::Gateway,
-            RoutingPolicy::Fallback,
-        ];
-        result.policies.extend(own);
+        result.policies.extend(RoutingPolicy::BASE);
     }
     result
 }

@@ -48,7 +48,7 @@ fn node_without_containers_routes_to_peers() {
     assert_eq!((found.tunnel.as_ref().unwrap().mtu, found.peers.len()), (1450, 2));
     let route = |at: &str, node: &str| (IngressRoute::to(at.parse().unwrap()), node.parse().unwrap());
     assert_eq!(found.routes, [route("10.0.0.5", NODE), route("10.0.0.6", OTHER)][1..].iter().copied().collect());
-    assert_eq!((found.policies.len(), found.containers.len()), (6, 0), "no return routes are needed");
+    assert_eq!((found.policies.len(), found.containers.len()), (10, 0), "no return routes are needed");
 }
 
 // Promise: proxy-planned
@@ -74,9 +74,9 @@ fn node_behind_nat_uses_alias_address() {
 #[test]
 fn local_container_gets_return_routes() {
     let found = desired_ingress(&desired_state(true).0, &attached_state(), UPLINK);
-    // The node always has six policies, and one route to the remote container. For the local container's replies, it
+    // The node always has ten policies, and one route to the remote container. For the local container's replies, it
     // adds one policy and one return route for each of the two peers.
-    assert_eq!((found.containers.len(), found.policies.len(), found.routes.len()), (1, 6 + 2, 1 + 2));
+    assert_eq!((found.containers.len(), found.policies.len(), found.routes.len()), (1, 10 + 2, 1 + 2));
     let container = found.containers.values().next().unwrap().as_ref().unwrap();
     assert_eq!(container.address.to_string(), "10.0.0.5");
 }
