@@ -1,11 +1,12 @@
 //! The `compress` middleware: streaming gzip and Zstandard compression of responses.
 
+use crate::headers::list_items;
 use bytes::Bytes;
 use flate2::write::GzEncoder;
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, VARY,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::{Body, Frame};
 use routes::{Compression, Encoding};
 use std::cmp::Reverse;
@@ -70,11 +71,6 @@ fn name_of(encoding: Encoding) -> Option<&'static str> {
     }
 }
 
-fn list_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    let lines = headers.get_all(name).into_iter().filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(',')).map(str::trim)
-}
-
 /// Returns the weight that `Accept-Encoding` gives to `name`, in thousandths (RFC 9110, 12.4.2).
 fn weight_of(headers: &HeaderMap, name: &str) -> Option<u16> {
     let mut items = list_items(headers, ACCEPT_ENCODING).map(|item| item.split_once(';').unwrap_or((item, "q=1")));
@@ -105,7 +101,8 @@ pub(crate) fn negotiate<B>(settings: &Compression, request: &Request<B>) -> Opti
 /// minimum size. Buffering the body to measure it would stall a streaming response.
 fn is_compressible(settings: &Compression, response: &Response<impl Body>) -> bool {
     let (headers, body) = (response.headers(), response.body());
-    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let content_type =
+        headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default();
     let content_type = content_type.to_ascii_lowercase();
     // gRPC has its own compression, and an event stream would occupy an encoder for hours.
     let is_stream = ["application/grpc", "text/event-stream"].iter().any(|prefix| content_type.starts_with(prefix));

@@ -133,6 +133,18 @@ fn list_items_reversed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl It
     parts.rev().map(|part| str::from_utf8(part).ok().map(str::trim))
 }
 
+/// Splits all lines of a header at `separator`. An item that is not UTF-8 is skipped, and does not hide the others.
+fn split_items(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<Item = &str> {
+    let lines = headers.get_all(name).into_iter();
+    let items = lines.flat_map(move |line| line.as_bytes().split(move |byte| *byte == separator));
+    items.filter_map(|item| str::from_utf8(item.trim_ascii()).ok())
+}
+
+/// Returns the items of a comma-separated header.
+pub(crate) fn list_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    split_items(headers, name, b',')
+}
+
 /// Parses an address. Some proxies append the client's port.
 fn parse_address(text: &str) -> Option<IpAddr> {
     text.parse().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()))
@@ -145,20 +157,14 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
         merge_content_lengths(headers);
         return None;
     }
-    let named: Vec<HeaderName> = headers
-        .get_all(CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        .collect();
+    let named: Vec<HeaderName> = list_items(headers, CONNECTION).filter_map(|name| name.parse().ok()).collect();
     let upgrade = named.contains(&UPGRADE).then(|| headers.get(UPGRADE).cloned()).flatten();
     // The proxy does not inspect an upgraded connection. After an upgrade to h2c (cleartext HTTP/2), the client could
     // send any path and header to the backend, bypassing the routes. Backends differ in how they parse the `Upgrade`
     // list, so drop the whole header if `h2c` appears anywhere in it.
     let mentions_h2c = |list: &HeaderValue| list.as_bytes().windows(3).any(|text| text.eq_ignore_ascii_case(b"h2c"));
     let upgrade = upgrade.filter(|list| !mentions_h2c(list));
-    let accepts_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
+    let accepts_trailers = list_items(headers, TE).any(|coding| coding.eq_ignore_ascii_case("trailers"));
     named.into_iter().for_each(|name| drop(headers.remove(name)));
     HOP_BY_HOP.iter().for_each(|name| drop(headers.remove(name)));
     headers.remove(TE);
@@ -234,9 +240,7 @@ fn is_alias_of(name: &str, known: &str) -> bool {
 
 /// Returns the value of a cookie.
 pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let values =
-        headers.get_all(COOKIE).iter().filter_map(|values| values.to_str().ok()).flat_map(|values| values.split(';'));
-    values.filter_map(|pair| pair.trim().split_once('=')).find(|(known, _)| *known == name).map(|(_, value)| value)
+    split_items(headers, COOKIE, b';').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Merges `Cookie` headers. HTTP/2 may split them (RFC 9113, 8.2.3), but HTTP/1.1 allows only one.
@@ -265,6 +269,20 @@ mod tests {
             sent.extend(headers(&[("x-remote-users", "2")]));
             remove_with_aliases(&mut sent, &[name]);
             assert_eq!(sent, headers(&[("x-remote-users", "2")]), "{name}");
+        }
+    }
+
+    #[test]
+    fn item_that_is_not_ascii_hides_no_other() {
+        for city in ["Zürich".as_bytes(), b"Z\xfcrich"] {
+            let value = |rest: &str| HeaderValue::from_bytes(&[city, rest.as_bytes()].concat()).unwrap();
+            let mut all = headers(&[("upgrade", "websocket")]);
+            all.insert(COOKIE, value("=1; tasks=2; task=3"));
+            all.insert(CONNECTION, value(", Upgrade"));
+            all.insert(TE, value(", trailers"));
+            assert_eq!(cookie(&all, "task"), Some("3"));
+            assert_eq!(strip_hop_by_hop(&mut all).unwrap(), "websocket");
+            assert_eq!(all[TE], "trailers");
         }
     }
 
