@@ -4,12 +4,14 @@ use crate::affinity::{ClientContext, authenticates_connection};
 use crate::backend_connection::{BackendSender, Http1Connection};
 use crate::backend_stream::BackendStream;
 use crate::executor::StreamExecutor;
-use crate::http2_pool::{ClientId, Http2Lease, Http2Pool, MAX_STREAMS, STREAM_WINDOW, connection_window};
+use crate::http2_pool::{CONNECTION_WINDOW, ClientId, Http2Lease, Http2Pool, STREAM_WINDOW};
+use crate::keep_alive::KeepAlive;
 use crate::outcome::OutcomeTracker;
 use crate::reachability::Reachability;
 use crate::sent_head::SentHead;
-use crate::upload::Upload;
+use crate::upload::{Upload, UploadProgress, is_repeatable};
 use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{Request, Response, StatusCode, Version};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -35,11 +37,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// at that moment is lost. A shorter timeout avoids the race. Under load, connections are still reused, because they
 /// are idle only briefly.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the rest of an upload may take after the response has ended. If the backend stops reading, the upload never
-/// completes. Without a timeout, the connection would stay blocked. A client that reads the response only after it has
-/// sent the whole body would hang too. For comparison, nginx closes the connection immediately, and Go's `ReverseProxy`
-/// waits 50 ms.
-const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an upload may stall after the response has ended. If the backend stops reading, the upload never completes.
+/// Without a timeout, the connection would stay blocked. A client that reads the response only after it has sent the
+/// whole body would hang too.
+const REJECTED_UPLOAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Replaces that timeout after a 2xx response, because the backend probably wants the rest.
+const ACCEPTED_UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_IDLE_CONNECTIONS: usize = 1024;
 /// The maximum size of a response head.
 const MAX_HEAD_BYTES: usize = 256 << 10;
@@ -67,6 +70,7 @@ pub(crate) struct Backend {
     pub(crate) missing_since: watch::Sender<Option<Instant>>,
     pub(crate) reachability: Arc<Reachability>,
     idle: Mutex<IdlePool>,
+    keep_alive: KeepAlive,
     http2_pool: Http2Pool,
 }
 
@@ -105,6 +109,8 @@ struct InFlightRequest {
     task: LoadGuard,
     sender: BackendSender,
     reuse: ConnectionReuse,
+    upload: Option<Arc<UploadProgress>>,
+    is_accepted: bool,
 }
 
 /// The body of a backend's response. It releases the connection when it ends.
@@ -112,6 +118,8 @@ pub(crate) struct BackendBody {
     body: Incoming,
     in_flight: Option<InFlightRequest>,
     outcome: Option<Box<OutcomeTracker>>,
+    /// Whether a connection reset is the regular end of the body.
+    ends_at_reset: bool,
 }
 
 /// A connection to a backend that is reserved for one request.
@@ -119,6 +127,7 @@ pub(crate) struct ReadyConnection {
     sender: BackendSender,
     /// Whether the connection is authenticated as the request's client.
     is_private: bool,
+    is_reused: bool,
 }
 
 // === impl Backend ===
@@ -138,6 +147,7 @@ impl Backend {
             missing_since: watch::Sender::new(None),
             reachability: Arc::new(Reachability::new(address)),
             idle: Mutex::default(),
+            keep_alive: KeepAlive::new(),
             http2_pool: Http2Pool::default(),
         }
     }
@@ -192,12 +202,24 @@ impl Backend {
             None => None,
         };
         let is_private = pinned.is_some() || authenticates_connection(request.headers());
-        let sender = pinned.or_else(|| match (request.version() == Version::HTTP_2, is_private) {
-            (false, _) => self.take_idle().map(BackendSender::Http1),
-            (true, false) => self.http2_pool.lease(uploader(request)).map(BackendSender::Http2),
-            (true, true) => None,
-        })?;
-        Some(ReadyConnection { sender, is_private })
+        let sender = match (pinned, request.version() == Version::HTTP_2) {
+            (Some(pinned), _) => pinned,
+            (None, false) => BackendSender::Http1(self.reuse_http1(is_repeatable(request)).await?),
+            (None, true) if is_private => return None,
+            (None, true) => BackendSender::Http2(self.http2_pool.lease(uploader(request))?),
+        };
+        Some(ReadyConnection { sender, is_private, is_reused: true })
+    }
+
+    /// Takes an idle connection, unless the request cannot be repeated and the backend may be about to close it.
+    async fn reuse_http1(&self, is_repeatable: bool) -> Option<Http1Connection> {
+        let min_idle_time = if is_repeatable { Duration::ZERO } else { self.keep_alive.min_idle_time()? };
+        let (mut connection, since) = self.take_idle()?;
+        if !min_idle_time.is_zero() && !Box::pin(connection.stays_open_until(since + min_idle_time)).await {
+            self.keep_alive.record_close();
+            return None;
+        }
+        Some(connection)
     }
 
     /// Starts the request's HTTP version on a new connection.
@@ -216,11 +238,11 @@ impl Backend {
             }
             sender => sender,
         };
-        Ok(ReadyConnection { sender, is_private })
+        Ok(ReadyConnection { sender, is_private, is_reused: false })
     }
 
-    /// Takes the newest usable idle connection of the current runtime.
-    fn take_idle(&self) -> Option<Http1Connection> {
+    /// Takes the newest usable idle connection of the current runtime, and returns since when it has been idle.
+    fn take_idle(&self) -> Option<(Http1Connection, Instant)> {
         let current_runtime = Handle::current().id();
         loop {
             let IdleConnection { since, connection, .. } = {
@@ -233,7 +255,7 @@ impl Backend {
                 return None;
             }
             if connection.was_ready() {
-                return Some(connection);
+                return Some((connection, since));
             }
         }
     }
@@ -249,7 +271,7 @@ impl Backend {
             let mut builder = http2::Builder::new(StreamExecutor(connections.clone()));
             builder.timer(TokioTimer::new()).max_header_list_size(MAX_HEAD_BYTES as u32);
             builder.initial_stream_window_size(STREAM_WINDOW);
-            builder.initial_connection_window_size(connection_window(MAX_STREAMS));
+            builder.initial_connection_window_size(CONNECTION_WINDOW);
             let (sender, mut connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
             let lease = Http2Lease::exclusive(sender);
             let stream_limit = Arc::clone(&lease.stream_limit);
@@ -288,7 +310,9 @@ impl Backend {
         if !std::mem::replace(&mut idle.reaper_running, true) {
             connection.tasks.spawn("idle connection reaper", Arc::clone(self).close_idle());
         }
-        if idle.connections.len() < MAX_IDLE_CONNECTIONS && !self.is_draining.load(Ordering::SeqCst) {
+        // If the backend closes its connections, one is enough to notice when that changes.
+        let limit = if self.keep_alive.min_idle_time().is_some() { MAX_IDLE_CONNECTIONS } else { 1 };
+        if idle.connections.len() < limit && !self.is_draining.load(Ordering::SeqCst) {
             idle.connections.push(IdleConnection { since, runtime, connection });
         }
     }
@@ -298,7 +322,15 @@ impl Backend {
         loop {
             sleep(IDLE_TIMEOUT).await;
             let mut idle = self.idle.lock();
-            idle.connections.retain(|entry| entry.since.elapsed() <= IDLE_TIMEOUT);
+            idle.connections.retain_mut(|entry| {
+                if entry.since.elapsed() <= IDLE_TIMEOUT {
+                    return true;
+                }
+                if entry.connection.is_ready() {
+                    self.keep_alive.record_open();
+                }
+                false
+            });
             if idle.connections.is_empty() {
                 idle.reaper_running = false;
                 return;
@@ -333,17 +365,32 @@ impl ReadyConnection {
             (true, Some(client)) => ConnectionReuse::OnlyClient(client.clone()),
             (true, None) => ConnectionReuse::Never,
         };
-        let upload = request.body().pending_handle();
-        let response = self.sender.send(request).await?;
+        let (pending, upload) = (request.body().pending_handle(), request.body().progress());
+        let (has_body, is_http1) = (pending.strong_count() > 0, matches!(self.sender, BackendSender::Http1(_)));
+        let sent = self.sender.send(request).await;
+        if self.is_reused && is_http1 {
+            match &sent {
+                Ok(_) => task.0.keep_alive.record_reuse(),
+                // The client's upload failed.
+                Err(error) if error.error().is_user() => {}
+                Err(_) => task.0.keep_alive.record_close(),
+            }
+        }
+        let response = sent?;
         if let BackendSender::Http1(connection) = &mut self.sender {
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 connection.spawn_driver();
-            } else if upload.strong_count() > 0 {
+            } else if pending.strong_count() > 0 {
                 connection.run_concurrently();
             }
         }
-        let in_flight = InFlightRequest { task, sender: self.sender, reuse };
-        Ok(response.map(|body| BackendBody::new(body, in_flight)))
+        let is_accepted = response.status().is_success();
+        // A response without a length ends when the backend closes. With an unread upload, that close is a reset.
+        let has_length =
+            || [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| response.headers().contains_key(name));
+        let ends_at_reset = is_http1 && has_body && !is_accepted && !has_length();
+        let in_flight = InFlightRequest { task, sender: self.sender, reuse, upload, is_accepted };
+        Ok(response.map(|body| BackendBody::new(body, in_flight, ends_at_reset)))
     }
 }
 
@@ -380,8 +427,10 @@ impl InFlightRequest {
         }
         let BackendSender::Http1(mut connection) = sender else { return };
         let (task, tasks) = (Arc::clone(task), connection.tasks.clone());
+        let upload = self.upload.unwrap_or_else(UploadProgress::begin);
+        let limit = if self.is_accepted { ACCEPTED_UPLOAD_TIMEOUT } else { REJECTED_UPLOAD_TIMEOUT };
         tasks.spawn("draining backend connection", async move {
-            if timeout(UPLOAD_DRAIN_TIMEOUT, connection.ready()).await == Ok(true) {
+            if upload.with_idle_timeout(limit, connection.ready()).await == Some(true) {
                 release(BackendSender::Http1(connection), &task);
             }
         });
@@ -391,8 +440,8 @@ impl InFlightRequest {
 // === impl BackendBody ===
 
 impl BackendBody {
-    fn new(body: Incoming, in_flight: InFlightRequest) -> BackendBody {
-        let mut response_body = BackendBody { body, in_flight: Some(in_flight), outcome: None };
+    fn new(body: Incoming, in_flight: InFlightRequest, ends_at_reset: bool) -> BackendBody {
+        let mut response_body = BackendBody { body, in_flight: Some(in_flight), outcome: None, ends_at_reset };
         response_body.finish_if_complete();
         response_body
     }
@@ -424,6 +473,9 @@ impl Body for BackendBody {
         {
             connection.poll(cx);
             frame = Pin::new(&mut self.body).poll_frame(cx);
+        }
+        if self.ends_at_reset && matches!(frame, Poll::Ready(Some(Err(_)))) {
+            (frame, self.in_flight) = (Poll::Ready(None), None);
         }
         let is_complete = self.body.is_end_stream();
         if let Some(outcome) = &mut self.outcome {

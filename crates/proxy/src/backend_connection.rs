@@ -3,14 +3,17 @@
 use crate::http2_pool::Http2Lease;
 use crate::sent_head::SentHead;
 use crate::upload::Upload;
-use http::{Request, Response};
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::{HeaderValue, Method, Request, Response};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1};
 use seams::Tasks;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 
 /// An HTTP/1.1 connection to a backend. The Tokio task that handles the request also polls the connection, which avoids
 /// waking another thread.
@@ -91,7 +94,24 @@ impl Http1Connection {
         .is_ok()
     }
 
-    async fn send(&mut self, request: Request<Upload>) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
+    /// Waits until `deadline`. Returns false if the backend closes the idle connection before then.
+    pub(crate) async fn stays_open_until(&mut self, deadline: Instant) -> bool {
+        let closed = poll_fn(|cx| {
+            self.poll(cx);
+            if self.sender.is_closed() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        timeout_at(deadline, closed).await.is_err()
+    }
+
+    async fn send(
+        &mut self,
+        mut request: Request<Upload>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
+        if request.body().is_end_stream() && matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH) {
+            // hyper sends no length for an empty body, but servers may require one for these methods (RFC 9110, 8.6).
+            request.headers_mut().remove(TRANSFER_ENCODING);
+            request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
         let mut response = pin!(self.sender.try_send_request(request));
         poll_fn(|cx| {
             self.poll(cx);

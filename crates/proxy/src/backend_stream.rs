@@ -1,6 +1,8 @@
 //! Backend connections that fail when the task's container is gone. When a node fails, its containers send no TCP
 //! reset. Without this wrapper, a connection to such a container would hang for about 15 minutes while the kernel
 //! retransmits.
+//!
+//! The wrapper also delays write errors, so that the response of a task that has closed its connection is still read.
 
 use crate::reachability::Reachability;
 use crate::sent_head::SentHead;
@@ -33,6 +35,10 @@ pub(crate) struct BackendStream {
     reachability: Arc<Reachability>,
     /// Whether the last read found no data.
     was_blocked: bool,
+    /// Whether a read has reported the end of the stream or an error.
+    is_read_closed: bool,
+    /// Whether a write has consumed the report of a reset, which the kernel gives only once.
+    was_reset: bool,
     pub(crate) sent_head: SentHead,
 }
 
@@ -46,7 +52,26 @@ impl BackendStream {
         reachability: Arc<Reachability>,
     ) -> BackendStream {
         let gone = FuturesUnordered::from_iter([wait_until_gone(missing).boxed()]);
-        BackendStream { stream, gone, reachability, was_blocked: false, sent_head: SentHead::default() }
+        BackendStream {
+            stream,
+            gone,
+            reachability,
+            was_blocked: false,
+            is_read_closed: false,
+            was_reset: false,
+            sent_head: SentHead::default(),
+        }
+    }
+
+    /// Discards a write to a connection that the task has closed, until all its data has been read. A task may reject
+    /// an upload and close at once (RFC 9112, 9.5), and hyper stops reading at the first write error.
+    fn delay_error<T>(&mut self, written: Poll<io::Result<T>>, discarded: impl FnOnce() -> T) -> Poll<io::Result<T>> {
+        let Poll::Ready(Err(error)) = &written else { return written };
+        if self.is_read_closed || !matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) {
+            return written;
+        }
+        self.was_reset |= error.kind() == io::ErrorKind::ConnectionReset;
+        Poll::Ready(Ok(discarded()))
     }
 
     fn has_ended(&mut self, cx: &mut Context<'_>) -> bool {
@@ -69,7 +94,15 @@ async fn wait_until_gone(mut missing: watch::Receiver<Option<Instant>>) {
 
 impl AsyncRead for BackendStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let space = buf.remaining();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if read.is_ready() && space > 0 && buf.remaining() == space {
+            self.is_read_closed = true;
+            if self.was_reset {
+                // A truncated response must not look complete.
+                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+            }
+        }
         // Only newly arrived data is a sign of life. A slow client may drain the socket long after the host has died.
         if std::mem::replace(&mut self.was_blocked, read.is_pending()) && matches!(read, Poll::Ready(Ok(()))) {
             self.reachability.record_answer();
@@ -84,12 +117,14 @@ impl AsyncRead for BackendStream {
 impl AsyncWrite for BackendStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.sent_head.on_write(&[IoSlice::new(bytes)]);
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.delay_error(written, || bytes.len())
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.sent_head.on_flush();
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+        self.delay_error(flushed, || ())
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -102,7 +137,8 @@ impl AsyncWrite for BackendStream {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.sent_head.on_write(pieces);
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+        self.delay_error(written, || pieces.iter().map(|piece| piece.len()).sum())
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -115,6 +151,19 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
     use tokio::time::timeout;
+
+    // Promise: proxy-early
+    #[tokio::test]
+    async fn write_fails_only_after_the_response_is_read() {
+        let (missing, (near, mut far)) = (watch::Sender::new(None), duplex(64));
+        let reachability = Arc::new(Reachability::new(([10, 0, 0, 2], 80).into()));
+        let mut stream = BackendStream::new(Box::new(near), missing.subscribe(), reachability);
+        far.write_all(b"413").await.unwrap();
+        drop(far);
+        stream.write_all(b"upload").await.unwrap();
+        assert_eq!(stream.read_to_end(&mut Vec::new()).await.unwrap(), 3);
+        assert!(stream.write_all(b"upload").await.is_err());
+    }
 
     // Promise: rollout-lost
     #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! The response body that the proxy sends to a client.
 
+use crate::client_activity::OpenRequest;
 use crate::compress::{BodyEncoder, BodyError};
 use crate::record::RequestGuards;
 use crate::response::Body;
@@ -13,11 +14,12 @@ pub(crate) struct ClientBody {
     pub(crate) body: Body,
     pub(crate) encoder: Option<Box<BodyEncoder>>,
     pub(crate) guards: RequestGuards,
+    pub(crate) open_request: Option<OpenRequest>,
 }
 
 impl From<Body> for ClientBody {
     fn from(body: Body) -> ClientBody {
-        ClientBody { body, encoder: None, guards: RequestGuards::default() }
+        ClientBody { body, encoder: None, guards: RequestGuards::default(), open_request: None }
     }
 }
 

@@ -1,16 +1,20 @@
 //! Wraps a client's connection to add two HTTP/1 features that hyper's server lacks: lenient parsing of request
-//! targets, and interim responses such as 103 Early Hints.
+//! targets, and interim responses such as 103 Early Hints. For HTTP/2, it enforces the upload budget and closes the
+//! connection in stages.
 
+use crate::client_activity::ClientActivity;
 use crate::headers::strip_hop_by_hop;
 use crate::request_scanner::{BodyFraming, RequestScanner};
+use crate::upload_budget::{Backlog, UploadBudget};
 use bytes::{Buf as _, Bytes};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Request, StatusCode, Version};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
@@ -26,6 +30,10 @@ pub(crate) struct StreamControl {
     /// Encoded interim responses that the stream has not taken yet.
     interim: Mutex<Vec<u8>>,
     interim_taken: Notify,
+    /// Whether the connection uses HTTP/2. The first request sets it.
+    is_http2: OnceLock<bool>,
+    pub(crate) activity: Arc<ClientActivity>,
+    pub(crate) backlog: Arc<Backlog>,
 }
 
 /// A client's connection, as hyper reads and writes it.
@@ -40,15 +48,26 @@ pub(crate) struct ClientStream<S> {
     scanned: Bytes,
     /// Bytes of interim responses that have been taken from the queue but not written yet.
     interim: Bytes,
+    is_write_closed: bool,
 }
 
 // === impl StreamControl ===
 
 impl StreamControl {
-    /// Passes the request's body framing to the stream. Must be called before hyper reads from the stream again.
-    pub(crate) fn begin(&self, request: &Request<Incoming>) {
-        if request.version() != Version::HTTP_2 {
+    pub(crate) fn new(budget: UploadBudget) -> StreamControl {
+        StreamControl { backlog: Arc::new(Backlog::new(budget)), ..StreamControl::default() }
+    }
+
+    pub(crate) fn is_http1(&self) -> bool {
+        self.is_http2.get() == Some(&false)
+    }
+
+    /// Informs the stream about the request's body. Must be called before hyper reads from the stream again.
+    pub(crate) fn begin(&self, request: &mut Request<Incoming>) {
+        if !*self.is_http2.get_or_init(|| request.version() == Version::HTTP_2) {
             *self.framing.lock() = Some(BodyFraming::of(request));
+        } else if !request.body().is_end_stream() {
+            request.extensions_mut().insert(Arc::new(self.backlog.meter_body()));
         }
     }
 
@@ -93,7 +112,15 @@ impl StreamControl {
 impl<S> ClientStream<S> {
     pub(crate) fn new(stream: S, control: Arc<StreamControl>) -> ClientStream<S> {
         let [unscanned, scanned, interim] = Default::default();
-        ClientStream { stream, control, scanner: RequestScanner::default(), unscanned, scanned, interim }
+        ClientStream {
+            stream,
+            control,
+            scanner: RequestScanner::default(),
+            unscanned,
+            scanned,
+            interim,
+            is_write_closed: false,
+        }
     }
 }
 
@@ -119,7 +146,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
             if this.unscanned.is_empty() {
                 // Read directly into hyper's buffer, to avoid copying bytes that need no encoding.
                 let start = buf.filled().len();
-                ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+                if this.control.is_http1() {
+                    ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+                } else {
+                    ready!(this.control.backlog.poll_capacity(cx))?;
+                    ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+                    this.control.backlog.record_read(buf.filled().len() - start);
+                }
                 let end = start + this.scanner.advance(&buf.filled()[start..]);
                 this.unscanned = Bytes::copy_from_slice(&buf.filled()[end..]);
                 buf.set_filled(end);
@@ -137,10 +170,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_write_interim(cx))?;
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
+        self.control.activity.record_write();
+        Poll::Ready(written)
     }
 
     fn poll_write_vectored(
@@ -149,7 +184,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_write_interim(cx))?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices));
+        self.control.activity.record_write();
+        Poll::Ready(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -172,8 +209,21 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
+    /// Closes the write side, and waits for an HTTP/2 client to close its own. Such a client sends window updates while
+    /// it reads. A closed socket would answer them with a reset, and drop the rest of the response.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        if !self.is_write_closed {
+            ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
+            self.is_write_closed = true;
+        }
+        while self.control.is_http2.get() == Some(&true) {
+            let mut space = [0; 1024];
+            let mut ignored = ReadBuf::new(&mut space);
+            if ready!(Pin::new(&mut self.stream).poll_read(cx, &mut ignored)).is_err() || ignored.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -189,8 +239,8 @@ mod tests {
         let (client, server) = duplex(read_size);
         let (control, parsed) = (Arc::<StreamControl>::default(), Arc::<Mutex<Vec<_>>>::default());
         let stream = TokioIo::new(ClientStream::new(server, Arc::clone(&control)));
-        let service = hyper::service::service_fn(|request| {
-            control.begin(&request);
+        let service = hyper::service::service_fn(|mut request| {
+            control.begin(&mut request);
             let parsed = Arc::clone(&parsed);
             async move {
                 let target = request.uri().to_string();

@@ -1,8 +1,8 @@
 //! Moves a request or a TCP connection to another task if its task does not answer.
 //!
 //! The proxy never gives up on a task early unless another one has accepted a connection. A connection attempt races
-//! against others once it is overdue, as in RFC 8305. A request that was already sent is repeated only if its task is
-//! [silent](crate::reachability) and HTTP allows it.
+//! against others once it is overdue, as in RFC 8305. A request that was already sent is repeated at most once, if HTTP
+//! allows it, and only if its task is [silent](crate::reachability) or has closed a pooled connection.
 
 use crate::backend::{BackendBody, ReadyConnection};
 use crate::backend_stream::BackendStream;
@@ -50,8 +50,9 @@ pub(crate) struct Attempts<'a> {
     replacement: Option<PoolMember>,
     /// The connection to that task.
     opened: Option<BackendStream>,
-    /// Whether the request has left a task that may have received it. RFC 9110, 9.2.2 advises against a second time.
-    is_repeated: bool,
+    /// Whether a task may have received the request already, in any pass. If so, the next failure is final (RFC 9110,
+    /// 9.2.2).
+    is_repeated: &'a mut bool,
 }
 
 /// The reason why a backend did not respond.
@@ -129,9 +130,14 @@ async fn open<'a>(task: &'a PoolMember, net: &dyn Net) -> (&'a PoolMember, io::R
 
 impl<'a> Failover<'a> {
     /// Begins a pass over `pool`, starting with the member at index `pinned`, if given.
-    pub(crate) fn attempts(self, pool: &'a BackendPool, pinned: Option<usize>) -> Attempts<'a> {
+    pub(crate) fn attempts(
+        self,
+        pool: &'a BackendPool,
+        pinned: Option<usize>,
+        is_repeated: &'a mut bool,
+    ) -> Attempts<'a> {
         let candidates = pool.candidates(pinned, self.session);
-        Attempts { failover: self, candidates, replacement: None, opened: None, is_repeated: false }
+        Attempts { failover: self, candidates, replacement: None, opened: None, is_repeated }
     }
 
     /// Waits until `task` is silent and another task has accepted a connection. Never resolves without a retry.
@@ -181,9 +187,11 @@ impl<'a> Attempts<'a> {
         let (failover, backend) = (self.failover, &task.backend);
         // A request that cannot be repeated is watched too, so that later requests avoid a silent task.
         let _waiting = failover.prober.watch(&backend.reachability);
+        // A retry gets a new connection, because the other pooled ones may be closed too. This also ends the loop.
+        let mut may_reuse = self.opened.is_none() && !*self.is_repeated;
         loop {
             let load = backend.track_request();
-            let reused = if self.opened.is_none() { backend.reuse(&request).await } else { None };
+            let reused = if std::mem::take(&mut may_reuse) { backend.reuse(&request).await } else { None };
             let is_new = reused.is_none();
             let connection = match reused {
                 Some(connection) => connection,
@@ -194,7 +202,7 @@ impl<'a> Attempts<'a> {
                     Err(error) => return Err(SendError::NotSent(Box::new(request), error)),
                 },
             };
-            let retry = if self.is_repeated { None } else { Retry::of(&request, connection.sent_head()) };
+            let retry = if *self.is_repeated { None } else { Retry::of(&request, connection.sent_head()) };
             let ended = {
                 // Pin the futures here, so that `select!` moves only references.
                 let sending = pin!(connection.send(request, load));
@@ -208,15 +216,20 @@ impl<'a> Attempts<'a> {
             request = match ended {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(mut error)) => match (error.take_message(), retry.and_then(|retry| Some(*retry.request()?))) {
-                    // The backend had closed the pooled connection, or closed it while the request was in transit.
-                    (Some(again), _) | (None, Some(again)) if !is_new => again,
+                    // The backend had closed the pooled connection.
+                    (Some(unsent), _) if !is_new => unsent,
+                    // It closed the connection while the request was in transit, or because of the request.
+                    (None, Some(again)) if !is_new => {
+                        *self.is_repeated = true;
+                        again
+                    }
                     (Some(unsent), _) => {
                         return Err(SendError::NotSent(Box::new(unsent), io::Error::other(error.into_error())));
                     }
                     (None, _) => return Err(SendError::ConnectionLost(error.into_error())),
                 },
                 Err((other, stream, again)) => {
-                    (self.replacement, self.opened, self.is_repeated) = (Some(other), Some(stream), true);
+                    (self.replacement, self.opened, *self.is_repeated) = (Some(other), Some(stream), true);
                     return Err(SendError::Replaced(again));
                 }
             };

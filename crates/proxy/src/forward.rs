@@ -161,31 +161,42 @@ impl Forwarder {
         context: &mut RequestContext<'_>,
     ) -> Response<ClientBody> {
         let (since, client, server_name) = (Instant::now(), context.client, context.server_name);
+        let reject = |request, response: Response<Body>| {
+            discard(request, &self.connections);
+            response.map(ClientBody::from)
+        };
         let target = match RequestTarget::parse(&request) {
             Ok(target) => target,
-            Err(error) => return text_response(StatusCode::BAD_REQUEST, error.as_str()).map(Into::into),
+            Err(error) => return reject(request, text_response(StatusCode::BAD_REQUEST, error.as_str())),
         };
         // Skip the server name check for a trusted proxy, which may use one TLS server name for all hosts (RFC 9110,
         // 7.4).
         let server_name = server_name.filter(|_| !client.is_behind_proxy);
         if server_name.is_some_and(|named| !self.shares_certificate(named, target.host())) {
             // 421 makes the client open a new connection for that host (RFC 9110, 15.5.20).
-            return text_response(StatusCode::MISDIRECTED_REQUEST, "the host does not match the TLS server name")
-                .map(Into::into);
+            let text = "the host does not match the TLS server name";
+            return reject(request, text_response(StatusCode::MISDIRECTED_REQUEST, text));
         }
         if let Some(response) = self.acme_http_response(&target).await {
             return text_response(StatusCode::OK, &response).map(Into::into);
         }
         let snapshot = Arc::clone(&self.snapshot.borrow());
+        if server_name.is_some()
+            && snapshot.table().has_tcp_routes()
+            && snapshot.find_tcp(target.host(), client.address.to_canonical()).is_some()
+        {
+            let text = "the host has a TCP route, which needs its own connection";
+            return reject(request, text_response(StatusCode::MISDIRECTED_REQUEST, text));
+        }
         let headers = MatchedHeaders { headers: request.headers(), client };
         let route_request = target.for_rules(request.method(), &headers);
         let Some(found) = snapshot.find_for(client, &route_request) else {
             if !client.with_tls && snapshot.find(true, &route_request).is_some() {
                 // Only an HTTPS route matches. Redirect, because most Traefik setups redirect all requests on port 80
                 // to HTTPS.
-                return self.redirect_to_https(&target, Redirect::Temporary).map(Into::into);
+                return reject(request, self.redirect_to_https(&target, Redirect::Temporary));
             }
-            return text_response(StatusCode::NOT_FOUND, "no service has a route for this request").map(Into::into);
+            return reject(request, text_response(StatusCode::NOT_FOUND, "no service has a route for this request"));
         };
         if !client.with_tls
             && found.route.is_indeterminate()
@@ -194,12 +205,12 @@ impl Forwarder {
             // The matching HTTP route rejects all requests because of a label error. Its rule is unsupported or is not
             // limited to named hosts, so it can match requests that are meant for another service. A working HTTPS
             // route also matches this request, so redirect to HTTPS.
-            return self.redirect_to_https(&target, Redirect::Temporary).map(Into::into);
+            return reject(request, self.redirect_to_https(&target, Redirect::Temporary));
         }
         let route_of =
             |path: &str| snapshot.find_for(client, &RouteRequest { path, ..route_request }).map(|found| found.route);
         if !target.is_unambiguous(route_of) {
-            return text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str()).map(Into::into);
+            return reject(request, text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str()));
         }
         let cors = found.route.middlewares.cors();
         let origin = cors.and_then(|_| request.headers().get(ORIGIN).cloned());
@@ -307,7 +318,7 @@ impl Forwarder {
         let limits = route.middlewares.limits;
         let progress = (!limits.is_none() || !request.body().is_end_stream()).then(UploadProgress::begin);
         let watch = progress.clone().map(|progress| (progress, limits.body_bytes));
-        let request = request.map(|body| Upload::new(body, watch, &self.connections));
+        let request = Upload::wrap(request, watch, &self.connections);
         let (record, replaces_host) = (&mut context.record, route.middlewares.replaces_host);
         record.guards.route = found.meter.map(|meter| self.metrics.begin(meter));
         let delivery = Delivery { protocol: route.protocol, session, replaces_host };
@@ -375,11 +386,12 @@ impl Forwarder {
             session: session.unwrap_or_default(),
         };
         let mut refused: Option<io::Error> = None;
+        let mut is_repeated = false;
         loop {
             let current = Arc::clone(&self.snapshot.borrow());
             let pool = backends_in(&current, &request).ok_or(ForwardError::RouteChanged)?;
             let pinned = pinned_task(&request, pool.members.iter().map(|task| task.backend.id));
-            let mut attempts = failover.attempts(pool, pinned);
+            let mut attempts = failover.attempts(pool, pinned, &mut is_repeated);
             while let Some(task) = attempts.next_task() {
                 let task: &PoolMember = &task;
                 if replaces_host {

@@ -19,16 +19,13 @@ use tokio::time::sleep;
 /// The maximum number of concurrent requests on one connection. Many servers have the same limit, so additional
 /// requests would have to wait.
 pub(crate) const MAX_STREAMS: u32 = 100;
-/// The flow control window of a stream: the maximum number of unread bytes that the proxy buffers for one request or
-/// response body.
+/// The flow control window of a stream: the maximum number of unread bytes that the proxy buffers for one response.
 pub(crate) const STREAM_WINDOW: u32 = 1 << 20;
 /// Interval between two checks for idle connections. A connection that is idle in two consecutive checks is closed.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns a connection window size that leaves capacity even if all `streams` streams are stalled.
-pub(crate) const fn connection_window(streams: u32) -> u32 {
-    (streams + 1) * STREAM_WINDOW
-}
+/// The flow control window of a connection. It leaves capacity even if all streams are stalled.
+pub(crate) const CONNECTION_WINDOW: u32 = (MAX_STREAMS + 1) * STREAM_WINDOW;
 
 /// Identifies a client by its connection to the proxy and its IP address. The address is needed because a trusted proxy
 /// can forward the requests of several clients over one connection.

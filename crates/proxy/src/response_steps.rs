@@ -82,7 +82,8 @@ impl Forwarder {
             backends_in: &|now, _| now.error_backends(&pages.backend).filter(|_| std::ptr::eq(now, snapshot)),
             session: Session::default(),
         };
-        let mut attempts = failover.attempts(snapshot.error_backends(&pages.backend)?, None);
+        let mut is_repeated = false;
+        let mut attempts = failover.attempts(snapshot.error_backends(&pages.backend)?, None, &mut is_repeated);
         while let Some(task) = attempts.next_task() {
             request = match attempts.send(&task, request).await {
                 Ok(mut page) => {

@@ -6,11 +6,10 @@
 use crate::affinity::ClientContext;
 use crate::backend::MAX_HEADERS;
 use crate::sent_head::SentHead;
-use crate::upload::Upload;
+use crate::upload::{Upload, is_repeatable};
 use futures::FutureExt as _;
 use http::header::CONNECTION;
-use http::{Method, Request, Response, Version};
-use http_body::Body as _;
+use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -50,13 +49,11 @@ fn parse(head: &[u8]) -> Option<Request<Upload>> {
 // === impl Retry ===
 
 impl Retry {
-    /// Prepares the retry of a request that is about to be sent. Returns `None` unless the request has a safe method and
-    /// no body (RFC 9110, 9.2.2).
+    /// Prepares the retry of a request that is about to be sent. Returns `None` unless it is repeatable.
     pub(crate) fn of(request: &Request<Upload>, head: Option<&SentHead>) -> Option<Retry> {
-        let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
         // hyper rewrites the version and `Connection` for a backend that has responded with HTTP/1.0.
         let head = head.filter(|_| !request.headers().contains_key(CONNECTION));
-        (is_safe && request.body().is_end_stream()).then(|| match head.filter(|head| head.record_next()) {
+        is_repeatable(request).then(|| match head.filter(|head| head.record_next()) {
             Some(head) => Retry::Recorded(head.clone(), request.extensions().get().cloned()),
             None => Retry::Copied(Box::new(copy(request))),
         })

@@ -4,6 +4,7 @@ use crate::access_log::{AccessLog, AccessLogPage, AccessLogQuery};
 use crate::affinity::{ClientContext, PinnedConnections};
 use crate::backend::MAX_HEADERS;
 use crate::basic_auth::BasicAuthenticator;
+use crate::client_activity::ClientActivity;
 use crate::client_body::ClientBody;
 use crate::client_stream::{ClientStream, StreamControl};
 use crate::config::Config;
@@ -11,7 +12,6 @@ use crate::connector::BackendConnector;
 use crate::executor::StreamExecutor;
 use crate::forward::{Forwarder, RequestContext};
 use crate::headers::{Client, ClientValues};
-use crate::http2_pool::{STREAM_WINDOW, connection_window};
 use crate::metrics::Metrics;
 use crate::outcome::SpareTimer;
 use crate::proxy_protocol;
@@ -23,6 +23,7 @@ use crate::response::empty_body;
 use crate::snapshot::RoutingSnapshot;
 use crate::tcp::TcpClient;
 use crate::tls::{self, PendingHandshake, TlsConfigs};
+use crate::upload_budget::{CONNECTION_WINDOW, UPLOAD_WINDOW, UploadBudget};
 use ca::WebServerConfigs;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -41,13 +42,14 @@ use sources::{ConnectionLimiter, ConnectionSlot};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::error::Error;
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// An error that ends a client connection.
@@ -65,6 +67,9 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a connection may go without requests before it is closed, even if it has other traffic. Browsers keep
 /// HTTP/2 connections open indefinitely.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a closing HTTP/2 connection without requests or writes waits for its client. A slow client may still be
+/// reading several megabytes from the socket buffers.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a new connection may take to send its first request during shutdown.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of a request head.
@@ -75,9 +80,6 @@ const BACKEND_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
-/// The number of stalled uploads that one HTTP/2 client can have before its other uploads must wait. This limit bounds
-/// the memory that a client can occupy.
-const MAX_STALLED_UPLOADS: u32 = 7;
 /// The host name in the self-signed certificate that is served for hosts without a certificate.
 const FALLBACK_HOST: &str = "no-certificate-yet.invalid";
 
@@ -98,6 +100,7 @@ struct ConnectionContext {
     tls: Arc<TlsConfigs>,
     /// The async tasks of client connections. Stopping them closes the listeners and lets requests in flight finish.
     clients: Tasks,
+    upload_budget: UploadBudget,
     counts: Arc<StatusCounts>,
 }
 
@@ -111,7 +114,6 @@ struct RequestHandler {
     server_name: Option<String>,
     tls_options: TlsOptions,
     slot: Arc<ConnectionSlot>,
-    requests: RequestTracker,
     counts: Arc<StatusCounts>,
     pinned: Arc<PinnedConnections>,
     stream: Arc<StreamControl>,
@@ -121,20 +123,6 @@ struct RequestHandler {
 /// The number of responses in each status class.
 #[derive(Default)]
 struct StatusCounts([AtomicU64; 5]);
-
-/// Tracks the requests of one connection.
-#[derive(Default)]
-struct RequestTracker {
-    /// The total number of requests.
-    begun: AtomicUsize,
-    /// The number of requests whose response has not started.
-    in_flight: AtomicUsize,
-    /// Notified when the first request starts.
-    started: Notify,
-}
-
-/// Counts a request as in flight until its response starts or the client disconnects.
-struct InFlightRequest<'a>(&'a RequestTracker);
 
 /// The HTTP reverse proxy.
 pub struct Proxy {
@@ -188,8 +176,13 @@ impl Proxy {
             clock,
         };
         let forwarder = Arc::new(forwarder);
-        let connections =
-            ConnectionContext { forwarder, tls, clients: Tasks::new().isolated(), counts: Arc::default() };
+        let connections = ConnectionContext {
+            forwarder,
+            tls,
+            clients: Tasks::new().isolated(),
+            upload_budget: UploadBudget::default(),
+            counts: Arc::default(),
+        };
         Ok(Proxy {
             snapshot,
             slots: ConnectionLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_SOURCE),
@@ -301,7 +294,7 @@ impl ConnectionContext {
             let header = header.inspect_err(|error| tracing::info!(balancer = %address, %error, "failed to read the PROXY protocol header; closing the connection"));
             client.address = header?.unwrap_or(address);
         }
-        let (forwarder, requests, counts) = (self.forwarder.clone(), RequestTracker::default(), self.counts.clone());
+        let (forwarder, counts) = (self.forwarder.clone(), self.counts.clone());
         let mut handler = RequestHandler {
             forwarder,
             client,
@@ -309,10 +302,9 @@ impl ConnectionContext {
             server_name: None,
             tls_options: TlsOptions::default(),
             slot,
-            requests,
             counts,
             pinned: Arc::default(),
-            stream: Arc::default(),
+            stream: Arc::new(StreamControl::new(self.upload_budget.clone())),
             spare_timer: SpareTimer::default(),
         };
         if !client.with_tls {
@@ -404,23 +396,22 @@ impl ConnectionContext {
         let mut builder = auto::Builder::new(StreamExecutor(self.clients.clone()));
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
         builder.http1().max_headers(MAX_HEADERS).max_buf_size(MAX_HEAD_BYTES).preserve_header_case(true);
-        builder.http2().timer(TokioTimer::new()).keep_alive_interval(HEADER_READ_TIMEOUT);
+        // TCP keepalive detects lost clients. An HTTP/2 ping would time out behind the data of a slow download.
         builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD_BYTES as u32);
-        // If a backend stops reading one upload, the client's other uploads must still make progress.
-        builder.http2().initial_stream_window_size(STREAM_WINDOW);
-        builder.http2().initial_connection_window_size(connection_window(MAX_STALLED_UPLOADS));
+        builder.http2().initial_stream_window_size(UPLOAD_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
         let (serving, stream) = (Arc::clone(&handler), ClientStream::new(stream, Arc::clone(&handler.stream)));
-        let service = service_fn(move |request| {
-            serving.stream.begin(&request);
+        let service = service_fn(move |mut request| {
+            serving.stream.begin(&mut request);
             Arc::clone(&serving).handle(request)
         });
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let control = &*handler.stream;
         // Polling for the stop signal takes locks that all threads share. A set polls its future only after that future
         // was woken, and not whenever the connection has traffic.
-        let mut closing = FuturesUnordered::from_iter([self.stopped_or_idle(&handler.requests)]);
+        let mut closing = FuturesUnordered::from_iter([self.stopped_or_idle(&control.activity)]);
         let is_stopped = tokio::select! {
             biased;
-            ended = &mut connection => return ended,
+            ended = drive(connection.as_mut(), control) => return ended,
             is_stopped = closing.next() => is_stopped == Some(true),
         };
         if is_stopped {
@@ -428,24 +419,41 @@ impl ConnectionContext {
             // the connection without a response.
             tokio::select! {
                 biased;
-                ended = &mut connection => return ended,
-                () = handler.requests.first() => {}
+                ended = drive(connection.as_mut(), control) => return ended,
+                () = control.activity.first_request() => {}
                 () = sleep(FIRST_REQUEST_TIMEOUT) => {}
             }
         }
         // Requests in flight finish first.
         connection.as_mut().graceful_shutdown();
-        connection.await
+        tokio::select! {
+            biased;
+            ended = drive(connection.as_mut(), control) => ended,
+            () = control.activity.silent_for(CLOSE_TIMEOUT), if !control.is_http1() => Ok(()),
+        }
     }
 
     /// Waits until a connection must close. Returns true if the proxy is stopping, and false if the connection is idle.
-    async fn stopped_or_idle(&self, requests: &RequestTracker) -> bool {
+    async fn stopped_or_idle(&self, activity: &ClientActivity) -> bool {
         tokio::select! {
             biased;
             () = self.clients.stopped() => true,
-            () = requests.idle_for(IDLE_TIMEOUT) => false,
+            () = activity.idle_for(IDLE_TIMEOUT) => false,
         }
     }
+}
+
+/// Runs a connection, and keeps its backlog up to date.
+async fn drive(
+    mut connection: Pin<&mut (dyn Future<Output = Result<(), ConnectionError>> + Send)>,
+    control: &StreamControl,
+) -> Result<(), ConnectionError> {
+    poll_fn(|cx| {
+        let polled = connection.as_mut().poll(cx);
+        control.backlog.settle();
+        polled
+    })
+    .await
 }
 
 // === impl StatusCounts ===
@@ -458,52 +466,12 @@ impl StatusCounts {
     }
 }
 
-// === impl InFlightRequest ===
-
-impl InFlightRequest<'_> {
-    fn begin(requests: &RequestTracker) -> InFlightRequest<'_> {
-        requests.in_flight.fetch_add(1, Ordering::Relaxed);
-        if requests.begun.fetch_add(1, Ordering::Relaxed) == 0 {
-            requests.started.notify_one();
-        }
-        InFlightRequest(requests)
-    }
-}
-
-impl Drop for InFlightRequest<'_> {
-    fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-// === impl RequestTracker ===
-
-impl RequestTracker {
-    /// Waits for the first request.
-    async fn first(&self) {
-        while self.begun.load(Ordering::Relaxed) == 0 {
-            self.started.notified().await;
-        }
-    }
-
-    /// Waits until no request has started for `duration` and none is in flight.
-    async fn idle_for(&self, duration: Duration) {
-        loop {
-            let before = self.begun.load(Ordering::Relaxed);
-            sleep(duration).await;
-            if self.begun.load(Ordering::Relaxed) == before && self.in_flight.load(Ordering::Relaxed) == 0 {
-                return;
-            }
-        }
-    }
-}
-
 // === impl RequestHandler ===
 
 impl RequestHandler {
     async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response<ClientBody>, Infallible> {
-        let RequestHandler { forwarder, client, tls_options, slot, requests, counts, pinned, stream, .. } = &*self;
-        let in_flight = InFlightRequest::begin(requests);
+        let RequestHandler { forwarder, client, tls_options, slot, counts, pinned, stream, .. } = &*self;
+        let open_request = stream.activity.begin_request();
         let wants_head = request.method() == Method::HEAD;
         let (is_logged, client) = {
             let snapshot = forwarder.snapshot.borrow();
@@ -526,7 +494,7 @@ impl RequestHandler {
         ClientContext::new(pinned, client).with_interim(interim).attach_to(&mut request);
         let mut response = forwarder.handle(request, &mut context).await;
         stream.interim_sent().await;
-        drop(in_flight);
+        response.body_mut().open_request = Some(open_request);
         counts.add(response.status());
         context.record.set_status(response.status().as_u16());
         response.body_mut().guards = std::mem::take(&mut context.record.guards);

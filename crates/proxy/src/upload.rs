@@ -1,8 +1,9 @@
 //! A request body that is streamed to a backend, with its size limit and progress.
 
+use crate::upload_budget::BodyMeter;
 use bytes::Bytes;
-use http::Request;
 use http::header::EXPECT;
+use http::{Method, Request};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -21,6 +22,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 pub(crate) struct Upload {
     body: Option<Incoming>,
     limits: Option<BodyLimits>,
+    /// Set if the body arrives over HTTP/2.
+    meter: Option<Arc<BodyMeter>>,
     /// Used to drain an unread body in the background. `None` if the request has no body.
     tasks: Option<Arc<Tasks>>,
 }
@@ -86,12 +89,12 @@ impl UploadProgress {
     /// Waits for `response`. Returns `None` if the timeout `limit` expires first. Each chunk of the request body
     /// restarts the timeout.
     pub(crate) async fn with_idle_timeout<T>(&self, limit: Duration, response: impl Future<Output = T>) -> Option<T> {
-        let mut response = pin!(response);
+        let (mut response, began) = (pin!(response), Instant::now());
+        let deadline = || began.max(*self.last_data_at.lock()) + limit;
         loop {
-            let until = *self.last_data_at.lock() + limit;
-            match timeout_at(until, response.as_mut()).await {
+            match timeout_at(deadline(), response.as_mut()).await {
                 Ok(response) => return Some(response),
-                Err(_) if *self.last_data_at.lock() + limit <= Instant::now() => return None,
+                Err(_) if deadline() <= Instant::now() => return None,
                 Err(_) => {}
             }
         }
@@ -101,11 +104,16 @@ impl UploadProgress {
 // === impl Upload ===
 
 impl Upload {
-    /// Wraps a body. `watch` holds the progress tracker and the route's size limit.
-    pub(crate) fn new(body: Incoming, watch: Option<(Arc<UploadProgress>, Option<u64>)>, tasks: &Tasks) -> Upload {
+    /// Wraps the body of a request. `watch` holds the progress tracker and the route's size limit.
+    pub(crate) fn wrap(
+        mut request: Request<Incoming>,
+        watch: Option<(Arc<UploadProgress>, Option<u64>)>,
+        tasks: &Tasks,
+    ) -> Request<Upload> {
         let watch = watch.map(|(progress, left)| BodyLimits { remaining_bytes: left, progress });
-        let tasks = (!body.is_end_stream()).then(|| Arc::new(tasks.clone()));
-        Upload { body: Some(body), limits: watch, tasks }
+        let tasks = (!request.body().is_end_stream()).then(|| Arc::new(tasks.clone()));
+        let meter = request.extensions_mut().remove();
+        request.map(|body| Upload { body: Some(body), limits: watch, meter, tasks })
     }
 
     pub(crate) fn progress(&self) -> Option<Arc<UploadProgress>> {
@@ -135,6 +143,11 @@ impl Drop for Upload {
     }
 }
 
+/// Returns true if the request may be sent again: it has a safe method and no body (RFC 9110, 9.2.2).
+pub(crate) fn is_repeatable(request: &Request<Upload>) -> bool {
+    matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) && request.body().is_end_stream()
+}
+
 /// Drains the body of a request that is not forwarded, because the client may already be sending it.
 pub(crate) fn discard(request: Request<Incoming>, tasks: &Tasks) {
     // A client that sent `Expect` withholds the body until it receives 100 Continue. Do not read such a body, because
@@ -159,17 +172,23 @@ impl Body for Upload {
     type Error = Box<dyn Error + Send + Sync>;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        let polled = Pin::new(body).poll_frame(cx);
+        let Upload { body: Some(body), meter, .. } = &mut *self else { return Poll::Ready(None) };
+        let polled = match meter {
+            Some(meter) => meter.poll(cx, |cx| Pin::new(body).poll_frame(cx)),
+            None => Pin::new(body).poll_frame(cx),
+        };
         if let Some(BodyLimits { progress, .. }) = &self.limits {
             progress.awaits_client.store(polled.is_pending(), Ordering::Relaxed);
             progress.is_aborted.fetch_or(matches!(polled, Poll::Ready(Some(Err(_)))), Ordering::Relaxed);
         }
         let frame = ready!(polled);
+        let bytes: usize = frame.iter().flatten().filter_map(Frame::data_ref).map(Bytes::len).sum();
+        if let Some(meter) = &self.meter {
+            meter.record_forwarded(bytes);
+        }
         if let Some(watch) = &mut self.limits {
             *watch.progress.last_data_at.lock() = Instant::now();
-            let bytes = frame.iter().flatten().filter_map(Frame::data_ref).map(|data| data.len() as u64).sum();
-            match watch.remaining_bytes.map(|left| left.checked_sub(bytes)) {
+            match watch.remaining_bytes.map(|left| left.checked_sub(bytes as u64)) {
                 Some(None) => {
                     watch.progress.is_too_large.store(true, Ordering::Relaxed);
                     return Poll::Ready(Some(Err(BodyTooLarge.into())));

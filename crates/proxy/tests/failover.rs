@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_proxy::{Config, EntryPoint, Pem, Proxy, ServiceDetails, TaskDetails};
-use tokio::io::{BufReader, copy_bidirectional, duplex};
+use tokio::io::{AsyncWriteExt as _, BufReader, copy_bidirectional, duplex};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsConnector;
@@ -211,6 +211,8 @@ async fn lost_task_is_avoided_until_it_answers() {
     let world = World::new(&[1, 2], "");
     world.net.change(0, |task| task.is_lost = true);
     world.expect(GET, 1, SECOND / 3).await;
+    // A second request shows the proxy that the task keeps its connections open.
+    world.expect(GET, 1, SECOND / 100).await;
     for _ in 0..50 {
         world.expect(POST, 1, SECOND / 100).await;
         sleep(SECOND / 5).await;
@@ -386,4 +388,20 @@ async fn tcp_connection_avoids_a_lost_host() {
     assert_eq!(send_request(&mut BufReader::new(stream), GET).await.body, "1");
     assert!(started.elapsed() <= SECOND / 3, "{:?}", started.elapsed());
     assert_eq!(world.task(0).application_attempts, 1);
+}
+
+// Promise: proxy-flow-control
+#[tokio::test(start_paused = true)]
+async fn http2_client_that_answers_no_ping_is_dropped_only_after_its_response() {
+    let world = World::new(&[1], "");
+    world.net.change(0, |task| task.response_time = 300 * SECOND);
+    let (mut client, server) = duplex(PIPE_BYTES);
+    assert!(world.clients.send(Box::new(server)).is_ok());
+    // The preface, an empty SETTINGS frame, and the HEADERS frame of `GET http://a.org/`.
+    client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    client.write_all(b"\0\0\x0a\x01\x05\0\0\0\x01\x82\x86\x84\x01\x05a.org").await.unwrap();
+    let mut received = Vec::new();
+    tokio::time::timeout(3600 * SECOND, tokio::io::copy(&mut client, &mut received)).await.unwrap().unwrap();
+    let last_data_frame = [0, 0, 1, 0, 1, 0, 0, 0, 1, b'0'];
+    assert!(received.windows(10).any(|frame| frame == last_data_frame), "{received:?}");
 }

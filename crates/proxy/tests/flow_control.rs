@@ -19,7 +19,7 @@ const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Concurrent streams that a backend allows on one connection.
 const BACKEND_STREAMS: u32 = 16;
 /// A body size that exceeds the buffers of one stream.
-const LARGE: usize = 4 << 20;
+const LARGE: usize = 8 << 20;
 
 /// Starts an HTTP/2 backend with hyper's default flow-control windows. `respond` receives each request and the index of
 /// the connection that it arrived on.
@@ -149,5 +149,5 @@ async fn client_connection_window_is_bounded() {
             }
         }
     };
-    assert_eq!(timeout(DEADLOCK_TIMEOUT, reading).await, Ok(8 << 20));
+    assert_eq!(timeout(DEADLOCK_TIMEOUT, reading).await, Ok(32 << 20));
 }

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)] // the tests use real sockets
 
 mod affinity;
+mod closing_tasks;
 mod connections;
 mod failover;
 mod flow_control;

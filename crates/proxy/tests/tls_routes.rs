@@ -113,6 +113,18 @@ async fn alpn_option_turns_off_http2_for_its_hosts() {
 }
 
 #[tokio::test]
+async fn host_of_a_tcp_route_needs_its_own_connection() {
+    let world = TestProxy::new().await;
+    for (host, option, expected) in [("a", "tls", 421), ("a", "tls.passthrough", 421), ("c", "tls", 404)] {
+        let labels =
+            format!("traefik.tcp.routers.db.rule=HostSNI(`{host}.x.org`)\ntraefik.tcp.routers.db.{option}=true");
+        let (services, certificates) = (vec![service("db", &labels, &[])], vec![Pem(certificate("*.x.org"))]);
+        world.proxy.configure(Config { services, certificates, ..Config::default() });
+        assert_eq!(status(&world, &client(&TLS13, None), "b.x.org").await, Some(expected), "{labels}");
+    }
+}
+
+#[tokio::test]
 async fn terminated_tcp_connection_survives_draining() {
     let (world, pem) = (TestProxy::new().await, certificate("db.org"));
     let task = world.spawn_backend(|request| ok_response(&request.head.join("|"))).await;

@@ -19,6 +19,8 @@ const BACKLOG: i32 = 4096;
 /// How long a connection is idle before TCP keepalive probes start. The probes detect clients that disappeared without
 /// closing the connection, such as a phone that lost its network.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+/// The interval between those probes. By default, Linux gives up after nine.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The maximum number of sockets in a handover.
 const MAX_PORTS: usize = 8;
 
@@ -36,7 +38,10 @@ pub fn open(number: u16) -> io::Result<TcpPort> {
 pub(super) fn from_fd(socket: OwnedFd) -> io::Result<TcpPort> {
     let listener = StdListener::from(socket);
     listener.set_nonblocking(true)?;
-    TcpPort::new(TcpListener::from_std(listener)?, &TcpKeepalive::new().with_time(KEEPALIVE_IDLE))
+    TcpPort::new(
+        TcpListener::from_std(listener)?,
+        &TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL),
+    )
 }
 
 /// Returns the port number.
