@@ -27,6 +27,7 @@ cargo xtask bench [OPTION…]     measure speed and size, and compare them with 
                     32 requests while a worker loses power   33 CPU time of 20 parallel stack copies
                     34 a one-line change compared with Docker Compose
                     35 unchanged and crashing deployments compared with Docker Compose
+                    36 an HTTP/2 upload at a round trip of 100 ms compared with Caddy
 --quick            run fewer rounds, in one pass
 --passes N         let the products take turns N times, each time on a new cluster (default: 3)
 --no-swarm         skip Docker Swarm

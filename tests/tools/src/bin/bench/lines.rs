@@ -237,6 +237,9 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     at_most(35, "crash-log", "first deployment, from its first crash until the log is shown", Unit::Seconds, 3.0),
     at_most(35, "crash-exit", "first deployment that crashes, until exit code 1", Unit::Seconds, 60.0),
     line(35, "crash-exit-compose", "Docker Compose with that crash, until it returns", Unit::Seconds, Target::None),
+    line(36, "upload", "HTTP/2 upload at a round trip of 100 ms", Unit::Gigabits, Target::None),
+    line(36, "upload-caddy", "upload rate: Swarmlite ÷ Caddy", Unit::Times, Target::AtLeast(Unit::Times, 2.0)),
+    at_most(36, "upload-memory", "peak memory of the proxy with 100 stalled uploads", Unit::Megabytes, 256.0),
 ];
 
 // === impl Unit ===
@@ -334,7 +337,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=35).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=36).collect::<Vec<_>>());
     }
 
     #[test]

@@ -145,6 +145,9 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     if plan.lite && plan.rows.contains(&proxies::METRICS_ROW) {
         proxies::measure_metrics(&plan.lite_rounds(), table).await;
     }
+    if plan.lite && plan.rows.contains(&proxies::upload::ROW) {
+        proxies::upload::measure(table).await;
+    }
     if plan.rows.contains(&networks::ROW) {
         networks::measure(plan, table).await;
     }

@@ -59,7 +59,7 @@ pub(crate) async fn run_handshake_server(dir: &Path) -> Outcome<()> {
     }
 }
 
-fn fixed_response(body_bytes: usize) -> Arc<[u8]> {
+pub(super) fn fixed_response(body_bytes: usize) -> Arc<[u8]> {
     let head = format!("HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: {body_bytes}\r\n\r\n");
     [head.into_bytes(), vec![b'x'; body_bytes]].concat().into()
 }

@@ -27,14 +27,20 @@ cookie: session=0123456789abcdef0123456789abcdef0123456789abcdef
 cookie: theme=dark
 priority: u=0, i"#;
 
+/// Returns the command that requests `target` from the proxy on `port`.
+pub(super) fn command(port: u16, target: &str) -> Outcome<Command> {
+    let mut command = Command::new(from_debian("nghttp2-client")?.join("h2load"));
+    command.env("LD_LIBRARY_PATH", library_path(&["libnghttp2-14", "libev4", "libjemalloc2"])?).kill_on_drop(true);
+    command.arg(format!("--connect-to=127.0.0.1:{port}")).arg(format!("https://{HOST}{target}"));
+    Ok(command)
+}
+
 /// Returns requests per second. Fails unless all responses are complete, and use the expected protocol and cipher.
 pub(super) async fn send(port: u16, requests: usize) -> Outcome<f64> {
-    let mut command = Command::new(from_debian("nghttp2-client")?.join("h2load"));
-    command.env("LD_LIBRARY_PATH", library_path(&["libnghttp2-14", "libev4", "libjemalloc2"])?);
+    let mut command = command(port, "/products/tea?page=2")?;
     command.args(CONNECTIONS.split(' ')).args(HEADERS.lines().map(|header| format!("--header={header}")));
     command.arg(format!("--requests={requests}")).arg(format!("--tls13-ciphers={CIPHER}"));
-    command.arg(format!("--connect-to=127.0.0.1:{port}")).arg(format!("https://{HOST}/products/tea?page=2"));
-    let output = command.kill_on_drop(true).output().await.map_err(to_message)?;
+    let output = command.output().await.map_err(to_message)?;
     let printed = String::from_utf8_lossy(&output.stdout);
     for expected in [
         "Application protocol: h2".to_owned(),

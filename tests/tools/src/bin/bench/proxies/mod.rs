@@ -6,6 +6,7 @@ mod client;
 mod h2load;
 mod servers;
 mod slices;
+pub(crate) mod upload;
 
 pub(crate) use backend::run_handshake_server;
 pub(crate) use servers::sbin_path;

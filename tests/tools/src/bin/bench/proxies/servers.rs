@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use swarmlite_tests::programs::{BackgroundProcess, from_debian, from_python};
+use swarmlite_tests::programs::{BackgroundProcess, from_conda_forge, from_debian, from_python};
 use swarmlite_tests::{Outcome, node, wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
+const CADDY_VERSION: &str = "2.11.2";
 const TRAEFIK_VERSION: &str = "3.7.15";
 
 /// Creates a self-signed certificate for a host, and returns it with its key as PEM.
@@ -140,6 +141,25 @@ pub(super) fn start_nginx(dir: &Path, config: &str) -> Outcome<BackgroundProcess
     nginx.args(["--pid", "--fork", "--kill-child=SIGKILL"]).arg(sbin_path(&from_debian("nginx")?, "nginx"));
     nginx.arg("-p").arg(dir).args(["-c", "nginx.conf"]);
     BackgroundProcess::start("nginx", dir, &mut nginx)
+}
+
+pub(super) fn start_caddy(dir: &Path, port: u16) -> Outcome<BackgroundProcess> {
+    let config = format!(
+        "{{
+  admin off
+  auto_https off
+}}
+https://{HOST}:{port} {{
+  bind 127.0.0.1
+  tls cert.pem key.pem
+  reverse_proxy 127.0.0.1:{BACKEND_PORT}
+}}
+"
+    );
+    std::fs::write(dir.join("Caddyfile"), config).map_err(to_message)?;
+    let mut caddy = Command::new(from_conda_forge("caddy", CADDY_VERSION)?.join("caddy"));
+    caddy.arg("run").env("XDG_CONFIG_HOME", dir).env("XDG_DATA_HOME", dir);
+    BackgroundProcess::start("caddy", dir, &mut caddy)
 }
 
 /// Downloads libraries from Debian, and returns the value of `LD_LIBRARY_PATH` for them.
