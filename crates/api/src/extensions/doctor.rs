@@ -6,7 +6,7 @@ use crate::transport::reply::{Reply, json};
 use compact::Collect;
 use convert::secrets::certificate_scope;
 use diagnostics::alerts::AlertInputs;
-use diagnostics::doctor::{self, Evidence, Finding, MissingRules, NoFacts};
+use diagnostics::doctor::{self, Evidence, Finding, MissingRules, NoFacts, TrafficRound};
 use diagnostics::why::connectivity;
 use docker_api::{DoctorFinding, DoctorHost, DoctorReport, Failure, FirewallChange, FirewallRule};
 use futures::future::join_all;
@@ -16,13 +16,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 use store::Snapshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long to wait for another check on this manager to end. This wait, two rounds of probes and the facts must fit
 /// into the minute that the CLI waits.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a node's facts. A node limits its own work to 20 s.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(25);
+/// The pause before failed test connections are repeated. Both rounds run while the nodes collect their facts.
+const TRAFFIC_PAUSE: Duration = Duration::from_secs(1);
 
 /// `POST /swarmlite/doctor`
 pub(crate) async fn examine(api: &Api) -> Result<Reply, Failure> {
@@ -48,11 +50,14 @@ pub(crate) async fn examine(api: &Api) -> Result<Reply, Failure> {
         }
         (probes, plan.requests.keys().cloned().collect())
     };
-    let hosts = join_all(asked.into_iter().map(|node| host_facts(api, node))).await.into_iter().collect_map();
     let (managers, load) = (swarm.raft().unwrap_or_default().group(), swarm.load().unwrap_or_default());
     let alerts = AlertInputs { managers, load, parse_certificate: certificate_scope };
-    let (skipped, now) = (plan.skipped, api.now());
-    let evidence = Evidence { is_leaderless, alerts, plan, probes, hosts, root_expires_at: root_expiry(&snapshot) };
+    let root_expires_at = root_expiry(&snapshot);
+    let mut evidence = Evidence { is_leaderless, alerts, plan, probes, root_expires_at, ..Evidence::default() };
+    let hosts = join_all(asked.into_iter().map(|node| host_facts(api, node)));
+    let (hosts, traffic) = tokio::join!(hosts, test_traffic(api, &evidence));
+    (evidence.hosts, evidence.traffic) = (hosts.into_iter().collect_map(), traffic?);
+    let (skipped, now) = (evidence.plan.skipped, api.now());
     let (nodes, services) = (snapshot.nodes().count() as u64, snapshot.services().count() as u64);
     let found = api.compute(move || doctor::examine(&snapshot, &evidence, now)).await?;
     let route_hosts = found.hosts.into_iter();
@@ -65,6 +70,23 @@ pub(crate) async fn examine(api: &Api) -> Result<Reply, Failure> {
         proxy_addresses: found.proxy_addresses.iter().map(ToString::to_string).collect(),
         unix_time: api.deps().env.clock.unix_now().as_secs(),
     }))
+}
+
+async fn test_traffic(api: &Api, evidence: &Evidence) -> Result<Vec<TrafficRound>, Failure> {
+    let first = traffic_round(api, evidence.clone()).await?;
+    if !first.has_failures() {
+        return Ok(vec![first]);
+    }
+    sleep(TRAFFIC_PAUSE).await;
+    Ok(vec![first, traffic_round(api, evidence.clone()).await?])
+}
+
+/// Plans from the latest state, because tasks may have stopped since the check began.
+async fn traffic_round(api: &Api, evidence: Evidence) -> Result<TrafficRound, Failure> {
+    let (snapshot, now) = (api.store()?.local(), api.now());
+    let mut round = api.compute(move || TrafficRound::new(&snapshot, &evidence, now)).await?;
+    round.responses = network_check::probe_all(api, &round.plan).await;
+    Ok(round)
 }
 
 async fn host_facts(api: &Api, node: NodeId) -> (NodeId, Result<HostFacts, NoFacts>) {

@@ -4,11 +4,14 @@ mod encryption;
 mod finding;
 mod firewall;
 mod hosts;
+mod subnets;
 mod swarm;
 #[cfg(test)]
 mod tests;
+mod traffic;
 
 pub use finding::{Finding, MissingRules, Severity};
+pub use traffic::TrafficRound;
 
 use crate::alerts::AlertInputs;
 use crate::why::connectivity::{self, ConnectivityReport, FaultKind, ProbePlan, ProbeResponse};
@@ -41,6 +44,8 @@ pub struct Evidence {
     pub plan: ProbePlan,
     /// The results of the probes.
     pub probes: BTreeMap<NodeId, ProbeResponse>,
+    /// The test connections through published ports and routes: one round, and a second one if it had failures.
+    pub traffic: Vec<TrafficRound>,
     /// The facts of each node that was asked, or the reason why there are none.
     pub hosts: BTreeMap<NodeId, Result<HostFacts, NoFacts>>,
     /// When the root CA expires, if its certificate is readable.
@@ -109,6 +114,8 @@ pub fn examine(snapshot: &Snapshot, evidence: &Evidence, now: Timestamp) -> Exam
     findings.extend(firewall::findings(&case));
     if let Some(report) = &connectivity {
         findings.extend(network_findings(&case, report));
+        findings.extend(traffic::findings(&case));
+        findings.extend(subnets::finding(&case));
         findings.extend(swarm::findings(&case));
         findings.extend(encryption::findings(&case));
     }

@@ -8,19 +8,20 @@ use model::{
 };
 use store::{Object, Store, Transaction};
 
-const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
+pub(super) const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 const DAY: Duration = Duration::from_hours(24);
 
 /// A healthy swarm whose first node is the only manager.
-struct Fixture {
-    cluster: model::Cluster,
+pub(super) struct Fixture {
+    pub(super) cluster: model::Cluster,
     nodes: Vec<Node>,
-    services: Vec<model::Service>,
-    evidence: Evidence,
+    pub(super) services: Vec<model::Service>,
+    pub(super) others: Vec<Object>,
+    pub(super) evidence: Evidence,
 }
 
 impl Fixture {
-    fn new(size: usize) -> Fixture {
+    pub(super) fn new(size: usize) -> Fixture {
         let member = |n: usize| {
             let mut node = node(&format!("h{n}"));
             node.status.addr = format!("10.0.0.{n}");
@@ -29,8 +30,13 @@ impl Fixture {
             node
         };
         let evidence = Evidence { root_expires_at: Some(NOW.plus(DAY * 1000)), ..Evidence::default() };
-        let mut fixture =
-            Fixture { cluster: cluster(), nodes: (1..=size).map(member).collect(), services: Vec::new(), evidence };
+        let mut fixture = Fixture {
+            cluster: cluster(),
+            nodes: (1..=size).map(member).collect(),
+            services: Vec::new(),
+            others: Vec::new(),
+            evidence,
+        };
         let plan = connectivity::plan_probes(&fixture.snapshot(), &BTreeSet::new(), "x");
         for (id, request) in &plan.requests {
             let peers = || request.peers.iter().map(|peer| peer.node.clone());
@@ -64,11 +70,12 @@ impl Fixture {
         fixture
     }
 
-    fn snapshot(&self) -> Snapshot {
+    pub(super) fn snapshot(&self) -> Snapshot {
         let (store, mut transaction) = (Store::new(), Transaction::new(NOW));
         let nodes = self.nodes.iter().cloned().map(Object::from);
         let services = self.services.iter().cloned().map(Object::from);
-        for object in [Object::from(self.cluster.clone())].into_iter().chain(nodes).chain(services) {
+        let others = self.others.iter().cloned();
+        for object in [Object::from(self.cluster.clone())].into_iter().chain(nodes).chain(services).chain(others) {
             _ = transaction.create(object);
         }
         store.apply(1, &transaction).expect("the objects do not exist yet");
@@ -92,9 +99,19 @@ impl Fixture {
         examine(&self.snapshot(), &self.evidence, NOW).findings
     }
 
-    fn summary(&self) -> Vec<String> {
+    pub(super) fn summary(&self) -> Vec<String> {
         let line = |f: &Finding| format!("{} {} {}", f.severity.as_str(), f.check, f.subject).trim_end().to_owned();
         self.findings().iter().map(line).collect()
+    }
+}
+
+#[test]
+fn network_near_the_address_of_a_node_is_advice() {
+    let mut fixture = Fixture::new(1);
+    fixture.others.push(model::testing::network("front").into());
+    for (address, is_near) in [("10.0.1.7", true), ("10.0.9.7", true), ("10.1.1.7", false), ("fd00::7", false)] {
+        fixture.facts(0).addresses = vec![address.parse().unwrap()];
+        assert_eq!(fixture.summary().contains(&"advice subnet-overlap h1".to_owned()), is_near, "{address}");
     }
 }
 
