@@ -6,8 +6,8 @@
 use crate::access::stack_of;
 use compact::Collect;
 use model::{
-    Cluster, ContainerSpec, CopyPhase, EndpointSpec, Feature, Grant, Node, Service, ServiceSpec, StackCopy, TaskSpec,
-    are_same_ports,
+    Cluster, ContainerSpec, CopyPhase, DataSelection, EndpointSpec, Feature, Grant, Node, Service, ServiceSpec,
+    StackCopy, TaskSpec, are_same_ports,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, Snapshot, Transaction};
@@ -149,8 +149,7 @@ fn service_changes(old: &Service, new: &Service) -> Vec<String> {
     let (a, b) = (&old.spec, &new.spec);
     // The other fields repeat labels, and a service cannot be renamed.
     let ServiceSpec { labels, task, mode, update, rollback, endpoint, .. } = b;
-    // A client may spell out a default that the stored spec omits, or send a list in another order.
-    let (old_task, new_task) = (a.task.normalized(), task.normalized());
+    let (old_task, new_task) = (as_requested(&a.task), as_requested(task));
     let mut all = Vec::new();
     all.extend((old_task.image_reference() != new_task.image_reference()).then(|| image(b)));
     let count = || b.replicas().map_or_else(|| "mode".to_owned(), |count| format!("replicas {count}"));
@@ -173,6 +172,16 @@ fn service_changes(old: &Service, new: &Service) -> Vec<String> {
         all.push(NO_CHANGE.to_owned());
     }
     all
+}
+
+/// Returns the spec without the differences that no user asked for. A client may spell out a default or reorder a list,
+/// and a request lacks the versions of secrets and configs, which the control loops select.
+fn as_requested(task: &TaskSpec) -> TaskSpec {
+    let mut task = task.normalized();
+    if let Some(container) = task.container_mut() {
+        container.data_selections_mut().for_each(|(_, selection)| *selection = DataSelection::default());
+    }
+    task
 }
 
 fn task_changes(old: &TaskSpec, new: &TaskSpec) -> Vec<String> {
@@ -400,6 +409,26 @@ mod tests {
         assert_eq!(last_of(&stacks), "|shop|2 more objects");
         stacks.push("blog");
         assert_eq!(last_of(&stacks), "||3 more objects");
+    }
+
+    // Promise: audit-log
+    #[test]
+    fn selected_data_version_is_not_a_change() {
+        let with = |path: &str, version: Option<u64>| {
+            let (path, mode) = (path.parse().unwrap(), model::FileMode::DEFAULT);
+            let reference = model::SecretReference {
+                secret_id: testing::id(7),
+                secret_name: "key".parse().unwrap(),
+                target: model::FileTarget { path, uid: 0, gid: 0, mode, is_directory: false },
+                given: DataSelection { version, ..DataSelection::default() },
+                variables: BTreeSet::new(),
+            };
+            let mut service = testing::service("web");
+            std::sync::Arc::make_mut(&mut service.spec.task).container_mut().unwrap().secrets = vec![reference];
+            service
+        };
+        assert_eq!(service_changes(&with("key", Some(3)), &with("key", None)), [NO_CHANGE]);
+        assert_eq!(service_changes(&with("key", Some(3)), &with("other", None)), ["secrets"]);
     }
 
     #[test]
