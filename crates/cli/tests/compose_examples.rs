@@ -9,7 +9,7 @@ use tokio::process::Command;
 /// The files that the examples refer to.
 const FILES: [&str; 3] = ["Dockerfile", "db-password.txt", "nginx.conf"];
 /// The variables that the examples require.
-const VARIABLES: [&str; 4] = ["EMAIL", "PREVIEW_PASSWORD", "SHOP_API_KEY", "TEST_PAYMENT_KEY"];
+const VARIABLES: [&str; 3] = ["PREVIEW_PASSWORD", "SHOP_API_KEY", "TEST_PAYMENT_KEY"];
 /// The first lines of the examples for GitHub, GitLab and Prometheus.
 const OTHER_FORMATS: [&str; 3] = ["on:", "deploy:", "scrape_configs:"];
 /// The file that a fragment is added to.

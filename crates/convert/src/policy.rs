@@ -112,10 +112,11 @@ fn acme(labels: &Labels<'_>) -> Result<Option<AcmePolicy>, Failure> {
         url if url.starts_with("https://") => Some(Some(url.to_owned())),
         name => ACME_SERVERS.iter().find(|(known, _)| *known == name).map(|(_, url)| Some((*url).to_owned())),
     })?;
-    let email = labels.parsed(ACME_EMAIL, "an email address such as ops@example.org", |text| {
+    let email = labels.parsed(ACME_EMAIL, "an email address, or an empty value for none", |text| {
         let is_email = text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'));
-        (is_email && !text.contains(char::is_whitespace)).then(|| text.to_owned())
+        (text.is_empty() || is_email && !text.contains(char::is_whitespace)).then(|| text.to_owned())
     })?;
+    let email = email.filter(|email| !email.is_empty());
     let is_root = |text: &str| ca::PemFile::parse(text.as_bytes()).is_ok_and(|file| file.certificates().is_ok());
     let root = |text: &str| is_root(text).then(|| text.to_owned());
     let root_pem = labels.parsed(ACME_CA, "a certificate in PEM format", root)?;
@@ -268,6 +269,7 @@ mod tests {
             (ACME_SERVER, "off"),
         ]);
         assert_eq!(closed, Ok(ClusterPolicy::default()));
+        assert_eq!(read(&[(ACME_SERVER, "letsencrypt"), (ACME_EMAIL, "")]), read(&[(ACME_SERVER, "letsencrypt")]));
         let encrypts_all = |value| read(&[(POLICY_ENCRYPTION, value)]).map(|policy| policy.encrypts_all);
         assert_eq!(["all", "per-network"].map(encrypts_all), [Ok(true), Ok(false)]);
         let any = read(&[(POLICY_DEVICES, "*")]).map(|p| p.host.devices);

@@ -62,11 +62,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("swarm join-token", "Replace the manager token, so that the old one stops working", "--rotate manager"),
     example("swarm join-token create", "Let one worker join within the next hour", "--ttl 1h --uses 1 worker"),
     example("swarm update", "Serve HTTP routes on the managers", "--route-nodes managers"),
-    example(
-        "swarm update",
-        "Get TLS certificates for routes from Let's Encrypt",
-        "--acme-server letsencrypt --acme-email ops@example.org",
-    ),
+    example("swarm update", "Get TLS certificates for routes from Let's Encrypt", "--acme-server letsencrypt"),
     example("swarm update", "Require an unlock key whenever a manager restarts", "--autolock"),
     example(
         "swarm update",

@@ -61,7 +61,7 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
     put("trust.yml", TRUST_OVERRIDE)?;
     put("everywhere.yml", GLOBAL_OVERRIDE)?;
     let directory = format!("https://{acme_address}:14000/dir");
-    let cli = Cli::swarmlite().with_env("EMAIL", "ops@example.org").with_env("ACME", &directory);
+    let cli = Cli::swarmlite().with_env("ACME", &directory);
     cli.ok(&cluster.nodes[0], &["network", "create", "--driver", "overlay", "public"]).await?;
     for (name, stack) in [("traefik.yml", "proxy"), ("shop.yml", "shop"), ("portainer.yml", "portainer")] {
         log_step(&format!("swarmlite stack deploy --wait -c {name} {stack}"));
