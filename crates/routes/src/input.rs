@@ -1,6 +1,7 @@
 //! The values from which [`read`](crate::read) builds routes. Managers derive them from the swarm's state, and proxies
 //! receive them through [`wire`](crate::wire). Traefik labels can contain credentials, so these types have no `Debug`.
 
+use crate::copy_hosts::CopyHosts;
 use crate::forward_auth::Resolutions;
 use crate::parsed::Labels;
 use crate::values::parse_bool;
@@ -25,6 +26,8 @@ pub struct RouteInput {
     pub middlewares: Vec<String>,
     /// Whether to serve a router even if its rule does not specify a host.
     pub allows_any_host: bool,
+    /// The hosts that are reserved for stack copies.
+    pub copy_hosts: CopyHosts,
     /// The secrets that `basicauth.usersfile` can name. Maps each name to the secret's ID, or to the error in its data.
     pub users_files: BTreeMap<String, Result<String, String>>,
 }

@@ -57,6 +57,9 @@ pub fn read_with_users(input: &RouteInput, data: Option<&BTreeMap<&str, &str>>) 
     if let Some(first) = parsed.first_mut().filter(|_| !file.is_empty()) {
         first.default_tls = swarm.settings.tls.default_options().ok();
     }
+    if let Some(first) = parsed.first_mut().filter(|_| !input.copy_hosts.stacks.is_empty()) {
+        first.copy_hosts = Some(input.copy_hosts.clone());
+    }
     parsed
 }
 

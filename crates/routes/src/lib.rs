@@ -9,6 +9,7 @@
 mod bound_hosts;
 mod compress;
 mod cookie;
+mod copy_hosts;
 mod cors;
 mod document;
 mod dynamic_config;
@@ -50,6 +51,7 @@ pub mod wire;
 pub use bound_hosts::{RuleSyntax, bound_hosts};
 pub use compress::{Compression, Encoding};
 pub use cookie::Cookie;
+pub use copy_hosts::CopyHosts;
 pub use cors::Cors;
 pub use document::flatten_config;
 pub use dynamic_config::parse_dynamic_config;

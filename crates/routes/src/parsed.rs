@@ -22,6 +22,8 @@ pub struct ParsedLabels {
     /// The TLS options for hosts without a route. They apply to the whole swarm. [`crate::read`] returns one result per
     /// service, and sets this field only in the first result.
     pub default_tls: Option<TlsOptions>,
+    /// The hosts that are reserved for stack copies. Only the first result has them too.
+    pub copy_hosts: Option<crate::copy_hosts::CopyHosts>,
     /// The invalid or unsupported labels.
     pub errors: Vec<LabelError>,
 }

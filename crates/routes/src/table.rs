@@ -4,6 +4,7 @@
 //! its labels is invalid or unsupported. It is inactive if the proxy cannot reach the service's tasks. Closed routes
 //! and inactive routes are both called blocked: they still match requests, but reject them.
 
+use crate::copy_hosts::CopyHosts;
 use crate::parsed::ParsedLabels;
 use crate::{Host, MiddlewareStep, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
 use compact::Sort;
@@ -29,6 +30,7 @@ pub struct RouteTable {
     /// For each host or wildcard on port 443, the index of the route that supplies the TLS options.
     tls_hosts: BTreeMap<String, usize>,
     default_tls: TlsOptions,
+    copy_hosts: CopyHosts,
 }
 
 /// A route that duplicates a route of another service.
@@ -67,6 +69,7 @@ impl RouteTable {
             table.routes.extend(parsed.routes.into_iter().map(|route| (at, route)));
             table.tcp_routes.extend(parsed.tcp_routes.into_iter().map(|route| (at, route)));
             table.default_tls = parsed.default_tls.unwrap_or(table.default_tls);
+            table.copy_hosts = parsed.copy_hosts.unwrap_or(table.copy_hosts);
         }
         // Traefik does not define the order of routers with equal priority, so this table puts the stricter one first.
         table.tcp_routes.sort_compact_by_key(|(_, route)| {
@@ -146,7 +149,9 @@ impl RouteTable {
             let is_on_port = if with_tls { route.entry_points.https } else { route.entry_points.http };
             // If the rule cannot be evaluated for this request, assume a match only if the route blocks or restricts
             // access.
-            is_on_port && route.rule.evaluate(request).unwrap_or_else(|| route.is_blocked() || route.strictness() > 0)
+            is_on_port
+                && route.rule.evaluate(request).unwrap_or_else(|| route.is_blocked() || route.strictness() > 0)
+                && self.copy_hosts.admits_route(request.host, route)
         };
         let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
         let mut found = routes.next()?;
@@ -209,7 +214,8 @@ impl RouteTable {
             return None;
         }
         let request = RouteRequest { client: Some(client), ..RouteRequest::new(&host, "/", "") };
-        let (service, route) = self.tcp_routes.iter().find(|(_, route)| route.rule.matches(&request))?;
+        let is_match = |rule: &Rule| rule.matches(&request) && self.copy_hosts.admits(&host, rule);
+        let (service, route) = self.tcp_routes.iter().find(|(_, route)| is_match(&route.rule))?;
         let mut http_routes = self.candidates(&host).iter().filter_map(|at| self.routes.get(*at));
         let yields = route.rule == Rule::All(Vec::new()) && http_routes.any(|(_, route)| route.entry_points.https);
         (!yields).then_some((*service, route))

@@ -2,6 +2,7 @@
 //! send it to proxy processes, and a proxy hands it to its successor. Any of them may run an earlier release, so the
 //! names and formats here never change. The values of the whole swarm travel in the labels of the first service.
 
+use crate::copy_hosts::CopyHosts;
 use crate::forward_auth::{Resolution, Resolutions};
 use crate::input::{RouteInput, ServiceInput};
 use crate::parsed::Labels;
@@ -21,6 +22,8 @@ const BACKEND: &str = "swarmlite.route.backend.";
 const AUTHENTICATOR: &str = "swarmlite.route.authenticator.";
 const FILE: &str = "swarmlite.route.file.";
 const ANY_HOST: &str = labels::ROUTE_ANY_HOST;
+const COPIES: &str = "swarmlite.route.copies";
+const COPY_DOMAIN: &str = "swarmlite.route.copy-domain";
 const USERS_FILE: &str = "swarmlite.route.users-file.";
 const USERS_FILE_ERROR: &str = "swarmlite.route.users-file-error.";
 /// The default middlewares. This label is present, possibly empty, exactly when the services' labels have `GUARDED`.
@@ -39,6 +42,11 @@ pub fn encode(input: &RouteInput) -> Vec<Labels> {
         first.extend(with_prefix(&encode_resolutions(&input.authenticators), FILE));
         first.extend(is_guarded.then(|| (MIDDLEWARES.to_owned(), input.middlewares.join(","))));
         first.extend(input.allows_any_host.then(|| (ANY_HOST.to_owned(), String::new())));
+        let CopyHosts { domain, stacks } = &input.copy_hosts;
+        if !stacks.is_empty() {
+            first.insert(COPIES.to_owned(), Vec::from_iter(stacks.iter().map(String::as_str)).join(","));
+            first.insert(COPY_DOMAIN.to_owned(), domain.clone());
+        }
         first.extend(input.users_files.iter().map(|(name, file)| match file {
             Ok(id) => (format!("{USERS_FILE}{name}"), id.clone()),
             Err(error) => (format!("{USERS_FILE_ERROR}{name}"), error.clone()),
@@ -62,6 +70,10 @@ pub fn decode<'a>(services: impl IntoIterator<Item = &'a Labels>) -> RouteInput 
         authenticators,
         middlewares: split_list(middlewares.map_or("", String::as_str)).map(str::to_owned).collect(),
         allows_any_host: first.contains_key(ANY_HOST),
+        copy_hosts: CopyHosts {
+            domain: first.get(COPY_DOMAIN).cloned().unwrap_or_default(),
+            stacks: split_list(first.get(COPIES).map_or("", String::as_str)).map(str::to_owned).collect_set(),
+        },
         users_files: ids.chain(errors).collect_map(),
     }
 }

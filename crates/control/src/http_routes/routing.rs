@@ -6,7 +6,7 @@ use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::plural::pluralize;
 use crate::traffic_ports::{http_port, is_port_label};
 use compact::{Collect, Sort};
-use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
+use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec, StackCopy};
 use routes::{
     Host, Labels, Override, ParsedLabels, Resolution, Resolutions, RouteInput, RouteSettings, RouteTable, ServiceInput,
 };
@@ -30,11 +30,16 @@ pub fn route_input(snapshot: &Snapshot) -> (Vec<&Arc<Service>>, RouteInput) {
     (services, apply_settings(snapshot, &policy.routes.traefik, inputs))
 }
 
-/// Adds the swarm's route settings and users files to the inputs from [`service_inputs`].
+/// Adds the swarm's route settings, users files and stack copies to the inputs from [`service_inputs`].
 pub fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: Vec<ServiceInput>) -> RouteInput {
     let mut input = RouteInput::new(settings, services);
     if input.services.is_empty() {
         return input;
+    }
+    if let Some(cluster) = snapshot.cluster().filter(|cluster| !StackCopy::domain(cluster).is_empty()) {
+        let copies = cluster.stack_copies.iter().filter(|(_, copy)| !copy.is_drill).map(|(stack, _)| stack);
+        input.copy_hosts.stacks = copies.chain(&cluster.expired_copies).cloned().collect_set();
+        input.copy_hosts.domain = StackCopy::domain(cluster).to_ascii_lowercase();
     }
     input.authenticators = resolutions(AuthenticatorResolver::new(snapshot).of_file(&settings.file));
     for secret in snapshot.objects_of(Kind::Secret).filter(is_users_file).filter_map(|object| object.dependency()) {

@@ -22,8 +22,8 @@ struct Renames<'a> {
     defined: BTreeSet<(String, String)>,
     networks: &'a Names,
     secrets: &'a Names,
-    /// Whether routers keep the priority that the length of their original rule gave them. The priority of a
-    /// `swarmlite.route` always follows its new host, so they do not if the stack has such a route.
+    /// Whether a router's priority is the length of its original rule plus one ([`raised_priority`]). That of a
+    /// `swarmlite.route` always follows its new host, so this is false if the stack has such a route.
     keeps_priorities: bool,
 }
 
@@ -115,6 +115,16 @@ fn default_port(spec: &ServiceSpec) -> Option<u16> {
     if targets.contains(&80) { Some(80) } else { targets.first().copied() }
 }
 
+/// Returns the next higher priority. A rule of the original that names no host also matches the copy's hosts, and
+/// Traefik does not define which of two equal priorities wins. The value 0 selects the default, so it is skipped.
+fn raised_priority(value: &str) -> Option<String> {
+    match value.parse::<i64>().ok()? {
+        0 => None,
+        -1 => Some("1".to_owned()),
+        priority => Some(priority.saturating_add(1).to_string()),
+    }
+}
+
 fn add_if_absent(labels: &mut Labels, label: String, value: String) {
     if !labels.keys().any(|other| other.eq_ignore_ascii_case(&label)) {
         labels.insert(label, value);
@@ -184,7 +194,7 @@ impl Renames<'_> {
                 continue;
             }
             if (section, option) == ("routers", "rule") && self.keeps_priorities {
-                defaults.push((format!("{object}.priority"), value.len().to_string()));
+                defaults.push((format!("{object}.priority"), (value.len() + 1).to_string()));
             }
             // The option keeps its case, because it may end with the name of a header.
             spec.labels.insert(format!("{object}.{}", &label[label.len() - option.len()..]), new_value);
@@ -201,6 +211,8 @@ impl Renames<'_> {
         }
         let renamed = match traefik_object(label) {
             Some(("routers", _, "service")) if value != "noop@internal" => return self.reference("services", value),
+            Some(("routers", _, "priority")) => raised_priority(value),
+            None if label.ends_with(".frontend.priority") => raised_priority(value),
             Some((_, _, "errors.service")) => self.reference("services", value),
             Some((_, _, "middlewares" | "chain.middlewares")) => {
                 // The middlewares of other stacks stay, because they may be what restricts access.

@@ -211,6 +211,23 @@ fn scheduled_jobs_are_omitted_unless_requested() {
     assert_eq!(spec(&stack, "pr_mail").labels["swarmlite.cron.schedule"], "@daily");
 }
 
+#[test]
+fn files_that_only_an_omitted_job_mounts_are_not_sent() {
+    let text = "services:
+  mail:
+    image: shop
+    configs: [both, declared, own]
+    deploy: {mode: replicated-job, labels: {swarmlite.cron.schedule: '@daily'}}
+  web: {image: shop, configs: [both]}
+configs: {both: {content: a}, declared: {content: b}, own: {content: c}}";
+    let (mut stack, _) = try_copy(text, Settings { cron: true, ..PR }).unwrap();
+    for config in stack.configs.iter_mut().filter(|config| config.name != "pr_declared") {
+        config.labels.insert(labels::RELATIVE_MOUNT.into(), "./file".into());
+    }
+    rewrite(&mut stack, PR).unwrap();
+    assert_eq!(Vec::from_iter(stack.configs.iter().map(|config| config.name.as_str())), ["pr_both", "pr_declared"]);
+}
+
 // Promise: copy-rewrite
 #[test]
 fn ports_and_backups_are_removed_and_routes_keep_their_port() {
@@ -278,7 +295,7 @@ fn rules_match_only_the_hosts_of_the_copy() {
         ("Host(`a.test`) || Path(`/x`)", "Host(`pr.p.test`) && (Host(`pr.p.test`) || Path(`/x`))"),
     ] {
         let stack = copy(&with_labels(&format!("traefik.http.routers.a.rule={rule}")));
-        let priority = format!("traefik.http.routers.pr_a.priority={}", rule.len());
+        let priority = format!("traefik.http.routers.pr_a.priority={}", rule.len() + 1);
         assert_eq!(labels(&stack), [priority, format!("traefik.http.routers.pr_a.rule={expected}")]);
     }
     for (rule, expected) in [
@@ -323,11 +340,11 @@ fn traefik_objects_get_their_own_names() {
             "traefik.http.middlewares.pr_head.headers.customRequestHeaders.X-Shop=1",
             "traefik.http.middlewares.pr_users.basicauth.usersfile=/run/secrets/pr_users",
             "traefik.http.routers.pr_shop.middlewares=pr_all@swarm,sso,all@file",
-            "traefik.http.routers.pr_shop.priority=5",
+            "traefik.http.routers.pr_shop.priority=6",
             "traefik.http.routers.pr_shop.rule=Host(`pr.p.test`)",
             "traefik.http.routers.pr_shop.service=pr_shop",
             "traefik.http.routers.pr_shop.tls=true",
-            "traefik.http.routers.pr_www.priority=21",
+            "traefik.http.routers.pr_www.priority=22",
             "traefik.http.routers.pr_www.rule=Host(`pr-www.p.test`)",
             "traefik.http.services.pr_shop.loadbalancer.server.port=80",
         ]
