@@ -102,7 +102,7 @@ async fn copy_starts_with_a_fresh_backup_and_leaves_nothing() {
     let mut swarm = shop(1, &["rows", "wal"]).await;
     let home = swarm.running_on("shop_db").unwrap();
     prepare(&swarm, &request("shop")).await;
-    create(&swarm, spec("pr_db", 1, &["data", "wal", "scratch"])).await;
+    create(&swarm, spec("pr_db", 1, &["wal", "rows", "scratch"])).await;
     create(&swarm, spec("pr_web", 3, &["cache"])).await;
     until(&swarm, || has_status(&swarm, "waits until stack copy pr is deployed")).await;
     assert!(start(&swarm, false).await.unwrap_err().to_string().contains("add --fresh"));
@@ -112,7 +112,7 @@ async fn copy_starts_with_a_fresh_backup_and_leaves_nothing() {
     swarm.change_leader();
     until(&swarm, || running(&swarm, "pr_db") == 1 && running(&swarm, "pr_web") == 3).await;
     let (copy, place) = (record(&swarm).unwrap(), swarm.running_on("pr_db").unwrap());
-    for (own, from) in [("pr_data", "shop_rows"), ("pr_wal", "shop_wal")] {
+    for (own, from) in [("pr_rows", "shop_rows"), ("pr_wal", "shop_wal")] {
         let state = swarm.state();
         let (_, backup, data) = state.backups.iter().find(|backup| backup.0 == name(from)).unwrap();
         assert_eq!(copy.volumes[&name(own)].data, CopiedData::Ready(Some(backup.clone())));

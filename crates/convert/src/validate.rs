@@ -9,7 +9,7 @@ use crate::rejection::{ChangeError, propose_failure};
 use crate::{lookup, registry_auth, secrets};
 use compact::Collect;
 use control::change::service::{AuthFrom, ServiceUpdate};
-use control::change::{image, network, secret, service};
+use control::change::{displacement, image, network, secret, service};
 use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, StackChanges, ValidationError};
 use features::stack_copies::{self, CopyError};
 use ipnet::IpNet;
@@ -212,10 +212,18 @@ impl<'a> DryRun<'a> {
         }
         let sent = services.iter().map(|spec| spec.name.clone()).collect_set();
         let rolled_back = rolled_back_services.into_iter().collect_set();
+        let restores = deployment.as_ref().is_some_and(|deployment| deployment.restores.is_some());
         for spec in services {
             let (login, is_rollback) =
                 (logins.get(&spec.name).map_or("", |login| &login.0), rolled_back.contains(&spec.name));
-            self.check("service", spec.name.clone(), |run| run.put_service(spec, login, is_rollback, skip_canaries));
+            let name = spec.name.clone();
+            self.check("service", name.clone(), |run| {
+                run.put_service(spec, login, is_rollback, skip_canaries)?;
+                match lookup::service_exact(&run.store.snapshot(), &name).filter(|_| !restores && !is_rollback) {
+                    Some(new) => Ok(displacement::check(run.store.base(), &new.spec)?),
+                    None => Ok(()),
+                }
+            });
         }
         for (name, login) in logins.iter().filter(|(name, _)| !sent.contains(*name)) {
             self.check("service", name.clone(), |run| run.renew_login(name, &login.0));
@@ -237,6 +245,11 @@ impl<'a> DryRun<'a> {
         deployment.iter().for_each(|deployment| self.set_start_rules(deployment));
         deployment.iter().for_each(|deployment| self.follow_compose(deployment));
         let version = recorded.and_then(|(deployment, version)| self.hand_over(deployment, version));
+        let stack = deployment.as_ref().map_or(&copy_name, |deployment| &deployment.stack);
+        // Without a deployment or a copy, nothing has checked that the user may see this stack.
+        if deployment.is_some() || copy.is_some() {
+            self.notes.extend(stack_copies::uncopied_volume_notes(&self.store.snapshot(), stack));
+        }
         if let Some(copy) = copy.filter(|_| self.errors.is_empty()) {
             self.check(ValidationError::STACK_COPY, copy_name.clone(), |run| run.start_copy(&copy_name, copy.fresh));
         }

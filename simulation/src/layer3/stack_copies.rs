@@ -68,9 +68,11 @@ impl CopyUser {
     /// Deploys the database, and a service whose replicas have an unpinned volume. Returns true if all steps succeeded.
     async fn deploy(&self, stack: &str) -> bool {
         let ttl = self.rand.between(2, 6) * 1_000_000_000;
+        // A renamed volume must start empty, although it has the original's path.
+        let volume = if stack.ends_with('4') { "renamed" } else { "data" };
         let steps = [
             (format!("{PATH}/{stack}/prepare"), json!({ "DataFrom": STACK, "TTL": ttl })),
-            ("/v1.44/services/create".to_owned(), service(stack, SERVICES[0], "data", 1)),
+            ("/v1.44/services/create".to_owned(), service(stack, SERVICES[0], volume, 1)),
             ("/v1.44/services/create".to_owned(), service(stack, "web", "cache", 2)),
             (format!("{PATH}/{stack}/start"), json!({ "Fresh": self.rand.chance(200) })),
         ];
@@ -99,7 +101,7 @@ fn service(stack: &str, name: &str, volume: &str, replicas: u64) -> Value {
     let mount = json!({
         "Type": "volume",
         "Source": format!("{stack}_{volume}"),
-        "Target": format!("/{volume}"),
+        "Target": "/data",
         "VolumeOptions": { "Labels": { label: stack } },
     });
     json!({
@@ -113,15 +115,26 @@ fn service(stack: &str, name: &str, volume: &str, replicas: u64) -> Value {
 // === impl CopyChecker ===
 
 impl CopyChecker {
-    /// Checks that no service, task or volume record outlives the record of its copy.
-    // Promise: copy-expiry
+    /// Checks that no service, task or volume record outlives the record of its copy, and that each volume gets the
+    /// data of the one with its name.
+    // Promise: copy-expiry, copy-data
     pub(super) fn step(&mut self, state: &Snapshot) -> Vec<Violation> {
         self.seen.extend(state.cluster().into_iter().flat_map(|cluster| cluster.stack_copies.keys().cloned()));
         let services = state.services().map(|service| ("service", service.spec.name.as_str()));
         let tasks = state.tasks().map(|task| ("a task of service", task.service_name.as_str()));
         let volumes = state.volumes().map(|volume| ("the record of volume", volume.id.as_str()));
         let left = services.chain(tasks).chain(volumes).filter(|(_, name)| self.is_of_removed_copy(state, name));
-        left.map(|(kind, name)| Violation::new("copy-expiry", format!("{kind} {name} outlives its copy"))).collect()
+        let mut violations: Vec<Violation> = left
+            .map(|(kind, name)| Violation::new("copy-expiry", format!("{kind} {name} outlives its copy")))
+            .collect();
+        let copies = state.cluster().into_iter().flat_map(|cluster| &cluster.stack_copies);
+        for (stack, copy) in copies.filter(|(_, copy)| !copy.is_drill) {
+            for (name, volume) in &copy.volumes {
+                let other = volume.from.as_ref().filter(|from| name.as_str() != format!("{stack}_{from}"));
+                violations.extend(other.map(|from| Violation::new("copy-data", format!("{name} is a copy of {from}"))));
+            }
+        }
+        violations
     }
 
     /// Returns the copies that remain, and the volumes that removed copies have left on hosts. A copy may wait for a

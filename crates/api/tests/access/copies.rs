@@ -57,7 +57,7 @@ async fn copying_data_needs_a_permission_for_the_source() {
 
     assert_eq!(team.grant("ci", json!({"DataFrom": [OTHER]})).await["DataFrom"], json!([OTHER]));
     assert_eq!(post(&ci, COPY, "prepare", from_other).await.ok(200).json()["Phase"], "deploying");
-    ci.post("/services/create", &member("web", own_volume("shop-pr-1_files"))).await.ok(201);
+    ci.post("/services/create", &member("web", own_volume("shop-pr-1_data"))).await.ok(201);
     assert!(post(&ci, COPY, "start", json!({})).await.ok(409).message().contains("add --fresh"));
     assert_denied(post(&ci, COPY, "start", json!({"Fresh": true})).await, OTHER, &format!("--stack {OTHER}"));
     record_backup(&team, &format!("{OTHER}_data")).await;
@@ -143,9 +143,9 @@ async fn limited_user_copies_no_volume_of_a_third_stack() {
     record_backup(&team, &foreign).await;
     team.root().create("shop_report", volume(&foreign)).await.ok(201);
     post(&ci, COPY, "prepare", json!({"DataFrom": "shop"})).await.ok(200);
-    ci.post("/services/create", &member("report", own_volume("shop-pr-1_files"))).await.ok(201);
+    ci.post("/services/create", &member("report", own_volume(&format!("{COPY}_{foreign}")))).await.ok(201);
     let message = post(&ci, COPY, "start", json!({})).await.ok(403).message();
-    assert!(message.contains("does not belong to stack shop") && !message.contains(OTHER), "{message}");
+    assert!(message.contains("does not belong to stack shop"), "{message}");
 
     // The check of the transaction does not depend on the request that built it.
     let transaction =
@@ -162,9 +162,9 @@ async fn validation_finds_the_denials_of_later_steps_and_audits_them_under_the_c
     let (ci, foreign) = (team.user("ci"), format!("{OTHER}_data"));
     record_backup(&team, &foreign).await;
     team.root().create("shop_report", volume(&foreign)).await.ok(201);
-    let services = [member("report", own_volume("shop-pr-1_files"))];
+    let services = [member("report", own_volume(&format!("{COPY}_{foreign}")))];
     let errors = ci.validate(json!({"CopyName": COPY, "Copy": {"DataFrom": "shop"}, "Services": services})).await;
-    assert!(errors.contains("does not belong to stack shop") && !errors.contains(OTHER), "{errors}");
+    assert!(errors.contains("does not belong to stack shop"), "{errors}");
 
     let of_other = |fresh: bool| json!({"CopyName": COPY, "Copy": {"DataFrom": OTHER, "Fresh": fresh}});
     assert_denied(ci.post("/swarmlite/validate", &of_other(false)).await, OTHER, "--data-from");

@@ -72,7 +72,7 @@ pub fn is_in_stack(labels: &BTreeMap<String, String>, stack: &str) -> bool {
 }
 
 /// Returns the local volume that a mount of the service names in a slot.
-pub fn resolve_mount(service: &Service, mount: &Mount, slot: u64) -> Option<LocalMount> {
+fn resolve_mount(service: &Service, mount: &Mount, slot: u64) -> Option<LocalMount> {
     let mut probe = service.clone();
     Arc::make_mut(&mut probe.spec.task).container_mut()?.mounts = vec![mount.clone()];
     probe.local_mounts(slot).next()

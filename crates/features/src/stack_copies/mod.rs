@@ -17,6 +17,7 @@ mod timer;
 mod tracking;
 
 pub use fill::stopped_services;
+pub use mounts::uncopied_volume_notes;
 pub use pass::{Inputs, SearchScope, Step};
 pub use removal::record_sweep;
 pub use request::{CopyError, CopyRequest, is_expired, prepare, remove, start};

@@ -1,8 +1,8 @@
 //! Finds the volumes that the services of a copy mount, and the volumes of the source that correspond to them.
 
 use compact::Collect;
-use control::change::stack_copy::{is_in_stack, resolve_mount};
-use model::{Mount, Service, StackCopies, StackCopy, VolumeName};
+use control::change::stack_copy::is_in_stack;
+use model::{Service, StackCopies, StackCopy, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -43,10 +43,6 @@ fn slots(service: &Service) -> RangeInclusive<u64> {
     1..=replicas.unwrap_or(1).clamp(1, VOLUMES_MAX as u64 + 1)
 }
 
-fn mounts(service: &Service) -> impl Iterator<Item = &Mount> {
-    service.spec.task.container().into_iter().flat_map(|container| &container.mounts).filter(|m| m.is_local_volume())
-}
-
 /// Returns a name without the prefix `STACK_`.
 fn short_name<'a>(stack: &str, name: &'a str) -> &'a str {
     name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
@@ -56,43 +52,59 @@ fn short_name<'a>(stack: &str, name: &'a str) -> &'a str {
 /// not pinned has none, because each node has other data. The search ends once there are too many volumes.
 pub(super) fn origins(snapshot: &Snapshot, stack: &str, source: &str) -> BTreeMap<VolumeName, Option<VolumeName>> {
     let originals = services(snapshot, source);
-    let is_recorded = |name: &VolumeName| !source.is_empty() && snapshot.volume(name).is_some();
     let mut found: BTreeMap<VolumeName, Option<VolumeName>> = BTreeMap::new();
-    let mut unpinned = BTreeSet::new();
     for service in services(snapshot, stack) {
-        let short = short_name(stack, service.spec.name.as_str());
-        let original = originals.iter().find(|other| short_name(source, other.spec.name.as_str()) == short);
-        for mount in mounts(service) {
-            let counterpart = |slot: u64| {
-                let original = original?;
-                let same_target = mounts(original).find(|other| other.target == mount.target)?;
-                resolve_mount(original, same_target, slot).map(|volume| volume.name)
-            };
-            for slot in slots(service) {
-                let own = resolve_mount(service, mount, slot);
-                let Some(own) = own.filter(|own| StackCopy::is_own_name(stack, own.name.as_str())) else { continue };
-                if !own.is_pinned_in(&service.spec.mode) {
-                    unpinned.insert(own.name.clone());
+        for slot in slots(service) {
+            let mounted = originals.iter().flat_map(|original| original.local_mounts(slot));
+            let mounted: BTreeSet<VolumeName> = mounted.map(|mount| mount.name).collect_set();
+            for own in service.local_mounts(slot).filter(|own| StackCopy::is_own_name(stack, own.name.as_str())) {
+                let is_copied = !source.is_empty() && own.is_pinned_in(&service.spec.mode);
+                let from = original_name(stack, source, own.name.as_str(), &mounted);
+                let origin = found.entry(own.name).or_insert(from.filter(|from| snapshot.volume(from).is_some()));
+                if !is_copied {
+                    *origin = None;
                 }
-                let origin = found.entry(own.name).or_default();
-                if origin.is_none() {
-                    *origin = counterpart(slot).filter(is_recorded);
+                if found.len() > VOLUMES_MAX {
+                    return found;
                 }
             }
-            if found.len() > VOLUMES_MAX {
-                return found;
-            }
-        }
-    }
-    for (name, origin) in &mut found {
-        if unpinned.contains(name) {
-            *origin = None;
-        } else if origin.is_none() {
-            let same_suffix = format!("{source}_{}", short_name(stack, name.as_str()));
-            *origin = same_suffix.parse::<VolumeName>().ok().filter(is_recorded);
         }
     }
     found
+}
+
+/// Returns the name that the copy's volume `own` has in the stack `source`, whose services mount the volumes `mounted`.
+/// As in a deployment, only the name decides, and not the service or the path.
+fn original_name(stack: &str, source: &str, own: &str, mounted: &BTreeSet<VolumeName>) -> Option<VolumeName> {
+    let short = short_name(stack, own);
+    // A copy puts its prefix before a fixed name, which may contain the stack's name through a variable or a template.
+    let substituted =
+        short.match_indices(stack).map(|(at, _)| format!("{}{source}{}", &short[..at], &short[at + stack.len()..]));
+    let names = [format!("{source}_{short}"), short.to_owned()].into_iter().chain(substituted);
+    let names: Vec<VolumeName> = names.filter_map(|name| name.parse().ok()).collect();
+    let unused = || names.iter().find(|name| StackCopy::is_own_name(source, name.as_str()));
+    names.iter().find(|name| mounted.contains(*name)).or_else(unused).cloned()
+}
+
+/// Returns a note for each kept anonymous volume of the source that the copy `stack` lacks. It names only the copy's
+/// services, because a limited user may not see the others.
+pub fn uncopied_volume_notes(snapshot: &Snapshot, stack: &str) -> Vec<String> {
+    let copy = snapshot.cluster().and_then(|cluster| cluster.stack_copies.get(stack));
+    let Some(source) = copy.map(|copy| &copy.source).filter(|source| !source.is_empty()) else { return Vec::new() };
+    let (originals, mut notes) = (services(snapshot, source), Vec::new());
+    for service in services(snapshot, stack) {
+        let name = service.spec.name.as_str();
+        let original =
+            originals.iter().find(|other| short_name(source, other.spec.name.as_str()) == short_name(stack, name));
+        let paths = original.into_iter().flat_map(|original| original.kept_volumes()).map(|(path, _)| path);
+        notes.extend(paths.filter(|path| service.spec.task.allows_anonymous_volume(path)).map(|path| {
+            format!(
+                "service {name} gets no data of stack {source} at {path}, because anonymous volumes are not copied: to \
+                 include that data, move it to a named volume in stack {source}"
+            )
+        }));
+    }
+    notes
 }
 
 /// Returns the pinned volumes that are linked to `name` through the tasks of a stack, including `name` itself.
@@ -109,4 +121,62 @@ pub(super) fn linked(snapshot: &Snapshot, stack: &str, name: &VolumeName) -> BTr
         group.extend(tasks.swap_remove(at));
     }
     group
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::{Mode, Mount, STACK_LABEL, Timestamp, Volume, testing};
+    use store::{Store, Transaction};
+
+    /// Returns a swarm in which `shop_db` mounts `original` at /data, and `pr_db` mounts `own` at `path`.
+    fn state(original: &str, own: &str, path: &str) -> Snapshot {
+        let (store, mut tx, mut cluster) = (Store::new(), Transaction::new(Timestamp(1)), testing::cluster());
+        cluster.stack_copies.insert("pr".into(), StackCopy { source: "shop".into(), ..StackCopy::default() });
+        tx.create(cluster);
+        let anonymous = "f".repeat(64);
+        for name in [original, "shop_unused", "foreign", anonymous.as_str()] {
+            tx.create(Volume::new(name.parse().unwrap()));
+        }
+        for (stack, source, target) in [("shop", original, "/data"), ("pr", own, path)] {
+            let mut service = testing::service(&format!("{stack}_db"));
+            service.spec.mode = Mode::Replicated { replicas: 1 };
+            service.spec.labels.insert(STACK_LABEL.into(), stack.into());
+            let mount = Mount { source: source.into(), target: target.into(), ..Mount::default() };
+            Arc::make_mut(&mut service.spec.task).container_mut().unwrap().mounts = vec![mount];
+            if stack == "shop" {
+                service.progress.data.kept_volumes.insert("/kept".into(), anonymous.parse().unwrap());
+            }
+            tx.create(service);
+        }
+        store.apply(1, &tx).unwrap();
+        store.snapshot()
+    }
+
+    // Promise: copy-data
+    #[test]
+    fn volumes_are_matched_by_name_at_any_path() {
+        for (original, own, expected) in [
+            ("shop_rows", "pr_rows", Some("shop_rows")),
+            ("shop_rows", "pr_shop_rows", Some("shop_rows")),
+            ("orders", "pr_orders", Some("orders")),
+            ("shop-products", "pr_pr-products", Some("shop-products")),
+            ("rows-shop_db", "pr_rows-pr_db", Some("rows-shop_db")),
+            ("shop_rows", "pr_unused", Some("shop_unused")),
+            ("shop_rows", "pr_renamed", None),
+            ("shop_rows", "pr_foreign", None),
+        ] {
+            for path in ["/data", "/moved"] {
+                let (_, from) = origins(&state(original, own, path), "pr", "shop").pop_first().unwrap();
+                assert_eq!(from.as_ref().map(|from| from.as_str()), expected, "{own} at {path}");
+            }
+        }
+    }
+
+    #[test]
+    fn kept_anonymous_volume_is_reported() {
+        let notes = |path: &str| uncopied_volume_notes(&state("shop_rows", "pr_rows", path), "pr").concat();
+        assert!(notes("/data").starts_with("service pr_db gets no data of stack shop at /kept"));
+        assert_eq!(notes("/kept"), "");
+    }
 }
