@@ -80,20 +80,6 @@ pub(crate) fn unused_records(snapshot: &Snapshot) -> Vec<ChallengeRecord> {
     acme.dns_records.iter().filter(|record| !used.contains(&(&record.name, &record.value))).cloned().collect()
 }
 
-/// Makes all failed orders due, except those that wait for a rate limit. Returns `None` if there are none.
-pub(crate) fn retry_failed(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
-    let before = snapshot.cluster()?;
-    let mut cluster = Cluster::clone(before);
-    for order in cluster.acme.orders.values_mut().filter(|order| !order.is_limited) {
-        (order.try_at, order.failures) = (order.try_at.min(now), 0);
-    }
-    (cluster.acme != before.acme).then(|| {
-        let mut tx = Transaction::new(now);
-        tx.update(cluster);
-        tx
-    })
-}
-
 /// Returns the work that is due now, given the existing certificates.
 pub(crate) fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> DueWork {
     let Some((cluster, policy)) = acme_policy(snapshot) else { return DueWork::default() };

@@ -18,14 +18,14 @@ mod renewal;
 mod renewal_info;
 mod retry_after;
 pub mod route_dns;
+mod settings;
 
 pub use dns::message::DnsResponse;
 pub use retry_after::parse as parse_retry_after;
 
-use certificates::{Certificate, DueWork, due, prune, retry_failed};
+use certificates::{Certificate, DueWork, due, prune};
 use cleanup::RecordCleanup;
 use compact::Collect;
-use control::acme_settings::AcmeSettings;
 use control::certificate_use::ordered_from;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -34,6 +34,7 @@ use model::{DependencyId, DependencySpec, PayloadId, Timestamp};
 use order::OrderDriver;
 use renewal::RenewalInfo;
 use seams::Env;
+use settings::OrderSettings;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{Kind, Snapshot, StoreClient};
@@ -54,26 +55,31 @@ type CertificateCache = BTreeMap<PayloadId, Certificate>;
 pub fn run<'a>(store: &'a dyn StoreClient, seams: &'a Env) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
-        let (mut cleanup, mut settings) = (RecordCleanup::default(), settings_version(&store.local()));
+        let (mut cleanup, mut settings) = (RecordCleanup::default(), OrderSettings::of(&store.local()));
         loop {
             let began = Instant::now();
             while changes.try_next().is_some() {}
             let now = Timestamp::from_unix(seams.clock.unix_now());
             // New settings or credentials may fix the orders that failed.
-            let latest = settings_version(&store.local());
+            let latest = OrderSettings::of(&store.local());
+            let has_new_email = latest.email() != settings.email();
             if latest != settings {
-                let is_done = match retry_failed(&store.local(), now) {
-                    Some(change) => store.propose(change).await.is_ok(),
-                    None => true,
-                };
-                if is_done {
-                    (settings, cleanup) = (latest, RecordCleanup::default());
+                let change = latest.retry_failed(&settings, &store.local(), now);
+                if let Some(change) = change
+                    && store.propose(change).await.is_err()
+                {
+                    tokio::time::sleep(PASS_INTERVAL).await;
+                    continue;
                 }
+                (settings, cleanup) = (latest, RecordCleanup::default());
             }
             let state = store.local();
             cache = certificates(&state, cache);
             let existing: Vec<_> = cache.values().cloned().collect();
             let orders = OrderDriver { store, seams, existing: &existing, dns_lock: Default::default() };
+            if has_new_email {
+                orders.update_contact().await;
+            }
             let DueWork { hosts, renewal_queries, next } = due(&state, &existing, now);
             // A renewal query asks the CA when to renew a certificate. The response may show that a stored order is
             // still needed, so do not prune the orders while a query is pending.
@@ -84,8 +90,8 @@ pub fn run<'a>(store: &'a dyn StoreClient, seams: &'a Env) -> BoxFuture<'a, ()> 
             }
             // Remove unused DNS-01 challenge records. No order is running now, so no order can start to use a record
             // during its removal.
-            let idle_max = cleanup.run(&orders, now).await.unwrap_or(IDLE_INTERVAL_MAX);
-            let mut interval = PASS_INTERVAL;
+            let Some(cleanup_delay) = settings.while_current(store, cleanup.run(&orders, now)).await else { continue };
+            let idle_max = cleanup_delay.unwrap_or(IDLE_INTERVAL_MAX);
             if hosts.is_empty() && !renewal_queries.is_empty() {
                 for response in orders.fetch_renewal_info(renewal_queries).await {
                     let known = cache.values_mut().filter_map(|one| one.renewal.as_mut());
@@ -97,22 +103,15 @@ pub fn run<'a>(store: &'a dyn StoreClient, seams: &'a Env) -> BoxFuture<'a, ()> 
                 let _either = timeout_at(began + delay, changes.next_non_task_change()).await;
             } else if store.current().await.is_err() || !orders.ensure_account(&hosts).await {
                 // Do not start an order that could not be persisted.
-                interval = WRITE_RETRY_DELAY;
+                settings.while_current(store, tokio::time::sleep_until(began + WRITE_RETRY_DELAY)).await;
             } else {
-                futures::stream::iter(&hosts).for_each_concurrent(None, |host| orders.drive(host)).await;
+                // With wrong settings, an order can wait for its DNS record for up to an hour.
+                let drive = futures::stream::iter(&hosts).for_each_concurrent(None, |host| orders.drive(host));
+                settings.while_current(store, drive).await;
             }
-            tokio::time::sleep_until(began + interval).await;
+            tokio::time::sleep_until(began + PASS_INTERVAL).await;
         }
     })
-}
-
-/// Returns a value for detecting changes to the settings for DNS-01 and external account binding (EAB). The value also
-/// changes when a secret named in those settings gets new data.
-fn settings_version(state: &Snapshot) -> (AcmeSettings, Vec<PayloadId>) {
-    let settings = AcmeSettings::of(state);
-    let secrets = settings.secrets().filter_map(|(name, _)| state.named(Kind::Secret, name)?.dependency());
-    let versions = secrets.map(|secret| secret.payload_id()).collect();
-    (settings, versions)
 }
 
 /// Returns the swarm's certificates, reusing the entries of `cached`.

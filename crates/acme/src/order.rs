@@ -328,6 +328,21 @@ impl OrderDriver<'_> {
         Ok(account)
     }
 
+    /// Sends the current contact address to the ACME server, if the account exists. Orders do not depend on the result.
+    pub(crate) async fn update_contact(&self) {
+        let known = self.store.local().cluster().and_then(|cluster| cluster.acme.account.clone());
+        let has_account = |policy: &AcmePolicy| known.is_some_and(|known| known.directory == policy.directory);
+        let Some(policy) = self.policy().ok().filter(has_account) else { return };
+        let contact = policy.email.as_ref().map(|email| format!("mailto:{email}"));
+        let result = match self.account(&policy, &RetryAfter::default()).await {
+            Ok(account) => account.update_contacts(contact.as_deref().as_slice()).await.map_err(OrderError::from),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result {
+            tracing::warn!("the ACME account keeps its contact address until --acme-email changes again: {error}");
+        }
+    }
+
     /// Opens an order and stores its challenge response. For HTTP-01 and TLS-ALPN-01, the nodes' HTTP proxies serve the
     /// response. For DNS-01, the leader publishes it as a TXT record.
     async fn begin(

@@ -3,11 +3,14 @@
 //! Each name has its own loop, so that a slow or failing name does not delay the others. A provider cannot reject the
 //! delayed request of a former leader. The loops therefore read the records again, often at first and then less often.
 
+mod handover;
 #[cfg(test)]
 mod tests;
 
+pub use handover::{failing_provider, reaches_provider, wait_for_successors};
+
 use crate::dns::{AddressChange, DnsClient, Pacer};
-use crate::settings_version;
+use crate::settings::DnsSettings;
 use control::InjectedBugs;
 use control::acme_settings::AcmeSettings;
 use features::route_dns::{self, RecordChange, RecordPlan};
@@ -136,9 +139,9 @@ impl<'a> Driver<'a> {
     }
 
     /// Returns the settings that the loops depend on, or `None` if DNS failover is off.
-    fn settings(&self) -> Option<(RouteDnsPolicy, (AcmeSettings, Vec<model::PayloadId>))> {
+    fn settings(&self) -> Option<(RouteDnsPolicy, DnsSettings)> {
         let state = self.store.local();
-        Some((state.cluster()?.spec.policy.route_dns.clone()?, settings_version(&state)))
+        Some((state.cluster()?.spec.policy.route_dns.clone()?, DnsSettings::of(&state)))
     }
 
     /// Keeps the selection of nodes up to date. If DNS failover is off, returns once the state is cleaned up.

@@ -258,6 +258,15 @@ async fn run_with_outage(supports_ari: bool, days: u32, outage: Option<Outage>) 
 }
 
 async fn run_with_store(supports_ari: bool, days: u32, outage: Option<Outage>) -> (FakeAcmeServer, LocalStore) {
+    run_during(supports_ari, outage, async |_: &LocalStore| sleep(DAY * days).await).await
+}
+
+/// Runs the ACME client until `steps` returns.
+async fn run_during(
+    supports_ari: bool,
+    outage: Option<Outage>,
+    steps: impl AsyncFnOnce(&LocalStore),
+) -> (FakeAcmeServer, LocalStore) {
     let time = VirtualClock(Instant::now());
     let (server, root_pem) = FakeAcmeServer::new(time.clone(), supports_ari);
     server.0.state.lock().unwrap().outage = outage;
@@ -277,7 +286,7 @@ async fn run_with_store(supports_ari: bool, days: u32, outage: Option<Outage>) -
     tokio::select! {
         biased;
         () = swarmlite_acme::run(&store, &seams) => {}
-        () = sleep(DAY * days) => {}
+        () = steps(&store) => {}
     }
     (server, store)
 }
@@ -317,6 +326,39 @@ async fn server_that_offers_only_dns_triggers_the_fallback() {
     let (_, store) = run_with_store(false, 1, Some(pending)).await;
     let orders = format!("{:?}", store.local().cluster().unwrap().acme.orders);
     assert!(orders.contains("TLS-ALPN-01 challenge; DNS-01 also failed: a DNS-01 challenge is required"), "{orders}");
+}
+
+// Promise: certificate-failed, certificate-retry-after
+#[tokio::test(start_paused = true)]
+async fn corrected_setting_is_tried_at_once_unless_the_same_request_must_wait() {
+    type Edit = fn(&mut model::ClusterSpec);
+    let email: Edit = |spec| spec.policy.acme.as_mut().unwrap().email = Some("ops@a.org".into());
+    let server: Edit = |spec| spec.policy.acme.as_mut().unwrap().directory.push_str("/other");
+    let root: Edit = |spec| spec.policy.acme.as_mut().unwrap().root_pem.as_mut().unwrap().push('\n');
+    let resolvers: Edit = |spec| drop(spec.labels.insert(control::acme_settings::RESOLVERS_LABEL.into(), "::1".into()));
+    let unrelated: Edit = |spec| drop(spec.labels.insert("team".into(), "shop".into()));
+    let body = r#"{"type": "urn:ietf:params:acme:error:malformed", "detail": "no"}"#;
+    let rejected = Outage { path: "/account", responses: 1, status: 400, retry_after: None, body };
+    let limited = Outage { status: 429, retry_after: Some("40000"), ..rejected };
+    for (outage, expected) in [
+        (rejected, [true, true, true, true, false]),
+        (limited, [true, true, false, false, false]),
+        (Outage { path: "/new-order", ..limited }, [false, true, false, false, false]),
+    ] {
+        for (at, edit) in [email, server, root, resolvers, unrelated].into_iter().enumerate() {
+            let correct = async |store: &LocalStore| {
+                sleep(Duration::from_secs(3)).await;
+                let mut cluster = model::Cluster::clone(store.local().cluster().unwrap());
+                edit(&mut cluster.spec);
+                let mut tx = Transaction::new(Timestamp(1));
+                tx.update(cluster);
+                store.propose(tx).await.unwrap();
+                sleep(Duration::from_secs(3)).await;
+            };
+            let (server, _) = run_during(false, Some(outage), correct).await;
+            assert_eq!(server.0.state.lock().unwrap().orders.len(), usize::from(expected[at]), "edit {at}: {outage:?}");
+        }
+    }
 }
 
 // Promise: certificate-retry-after
