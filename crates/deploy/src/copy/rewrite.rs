@@ -5,7 +5,9 @@ mod route_labels;
 mod tests;
 
 use docker_api::{Mount, ServiceSpec};
-use labels::{BACKUP_PREFIX, CRON_SCHEDULE, DEPENDS_ON, DEVICES, InCopy, Object, SECRET_ENV, VOLUME_ON_NODE_LOSS};
+use labels::{
+    BACKUP_PREFIX, CRON_SCHEDULE, DEPENDS_ON, DEVICES, InCopy, Object, RELATIVE_MOUNT, SECRET_ENV, VOLUME_ON_NODE_LOSS,
+};
 use model::{StackCopy, familiar_name};
 use stack::{IMAGE_LABEL, STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,7 +191,8 @@ impl Rewriter<'_> {
         names.insert(std::mem::replace(name, new.clone()), new);
     }
 
-    /// Leaves out the scheduled jobs. Without only its schedule, a job would run at once.
+    /// Leaves out the scheduled jobs, and the files that only they mount. Without only its schedule, a job would run
+    /// at once.
     fn omit_scheduled_jobs(&mut self, stack: &mut Stack) {
         let is_scheduled = |service: &StackService| service.spec.labels.contains_key(CRON_SCHEDULE);
         let (jobs, others): (Vec<_>, Vec<_>) = take(&mut stack.services).into_iter().partition(is_scheduled);
@@ -206,6 +209,9 @@ impl Rewriter<'_> {
                 edit_list(&mut service.spec.labels, DEPENDS_ON, keep);
             }
         }
+        let containers = || stack.services.iter().flat_map(|service| &service.spec.task_template.container_spec);
+        let is_mounted = |name: &str| containers().flat_map(|c| &c.configs).any(|used| used.config_name == name);
+        stack.configs.retain(|config| !config.labels.contains_key(RELATIVE_MOUNT) || is_mounted(&config.name));
     }
 
     /// Names each built image after its service, because a push replaces the image that has the same name. Returns the
