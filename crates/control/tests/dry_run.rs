@@ -76,6 +76,20 @@ fn actual_placement(world: &World) -> Vec<(String, BTreeMap<String, u64>)> {
 }
 
 #[test]
+fn scaling_a_stopped_service_has_no_steps() {
+    let mut world = world(2);
+    let id = world.create_service("web", 2, image("v1"));
+    world.settle();
+    crate::stop::stop(&mut world, &[&id]);
+    world.settle();
+    for replicas in [0, 1, 3] {
+        let report = plan(&world, &[change(&world, &id, |s| s.mode = Mode::Replicated { replicas })]);
+        assert_eq!(report.objects, [format!("service web: replicas 2 -> {replicas}")]);
+        assert!(report.steps.is_empty(), "{:?}", steps(&report));
+    }
+}
+
+#[test]
 fn scale_up_creates_tasks_without_degradation() {
     let mut world = world(2);
     let id = world.create_service("web", 2, image("v1"));

@@ -145,6 +145,12 @@ impl Recorder {
         if self.predecessors.contains_key(&before.id) {
             return;
         }
+        let service = after.service(&before.service_id).or_else(|| self.base.service(&before.service_id));
+        let is_stopped = service.is_some_and(|service| service.is_stopped());
+        // Such a task only holds a place, so neither its creation nor its end is a step.
+        if is_stopped && before.is_held_back() {
+            return;
+        }
         let from = before.node_id.clone();
         // A standby is a replacement task that was assigned to a node in advance. Its assignment was already recorded
         // as a restart or move, so the old task needs no separate stop step.
@@ -154,10 +160,8 @@ impl Recorder {
         if task.is_none_or(|t| t.desired == TaskState::Remove) {
             let reason = reasons::removed(&self.base, after, before, &self.names);
             self.task_step(at, StepAction::Remove, before, (from, None), reason);
-        } else if after.service(&before.service_id).is_some_and(|service| service.is_stopped()) {
-            if !before.is_held_back() {
-                self.task_step(at, StepAction::Stop, before, (from, None), "the service is stopped".into());
-            }
+        } else if is_stopped {
+            self.task_step(at, StepAction::Stop, before, (from, None), "the service is stopped".into());
         } else if !is_replaced && agents.is_on_ready_node(before) && !before.status.state.is_terminal() {
             let reason = reasons::stopped(after, before, &self.names);
             self.task_step(at, StepAction::Stop, before, (from, None), reason);
