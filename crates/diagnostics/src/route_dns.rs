@@ -135,9 +135,7 @@ fn fault_problem(snapshot: &Snapshot, name: &str, fault: &ProxyFault) -> Option<
             let names = services.iter().filter_map(|id| snapshot.service(id)).map(|own| own.spec.name.to_string());
             let names: Vec<String> = names.collect();
             let names = if names.is_empty() { "a removed service".into() } else { join_list(&names, "or", NAMED_MAX) };
-            format!(
-                "the proxy on {name} reaches no task of {names}, unlike other proxies; run `swarmlite network check`"
-            )
+            format!("the proxy on {name} reaches no task of {names}, unlike other nodes; run `swarmlite network check`")
         }
         ProxyFault::Unverified(_) => return None,
     };

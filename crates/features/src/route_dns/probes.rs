@@ -58,8 +58,7 @@ pub fn probed_proxies(snapshot: &Snapshot) -> ProbedProxies {
 pub fn plan_probes(snapshot: &Snapshot, proxies: ProbedProxies) -> ProbeRound {
     let has_certificate = !proxies.is_empty() && snapshot.secrets().any(|secret| secret.spec.is_certificate());
     let mut round = ProbeRound { proxies, has_certificate, ..ProbeRound::default() };
-    // The result of a single proxy could not be compared.
-    if round.proxies.len() > 1 {
+    if !round.proxies.is_empty() {
         round.choose_tasks(snapshot);
     }
     let tasks: BTreeSet<IpAddr> = round.hosts.values().flatten().copied().collect_set();
@@ -75,6 +74,10 @@ pub fn plan_probes(snapshot: &Snapshot, proxies: ProbedProxies) -> ProbeRound {
     for id in helpers.take((OBSERVERS + 1).saturating_sub(round.proxies.len())) {
         let proxies = web_ports(round.proxies.values().flatten());
         round.requests.insert(id.clone(), ProxyProbe { proxies, ..ProxyProbe::default() });
+    }
+    // A task's own node shows that the task answers, even if no proxy reaches it.
+    for (id, own) in round.hosts.iter().filter(|(id, _)| !round.proxies.contains_key(*id)) {
+        round.requests.entry(id.clone()).or_default().tasks.clone_from(own);
     }
     round.requests.retain(|id, request| is_ready(id) && *request != ProxyProbe::default());
     round

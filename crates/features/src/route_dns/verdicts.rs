@@ -43,6 +43,8 @@ struct Evidence<'a> {
     ports: BTreeMap<SocketAddr, PortResults<'a>>,
     /// For each proxy that reported, the services of which it reaches a task.
     served: BTreeMap<&'a NodeId, BTreeSet<&'a ServiceId>>,
+    /// The services of which any node reaches a task.
+    working: BTreeSet<&'a ServiceId>,
 }
 
 #[derive(Default)]
@@ -106,6 +108,7 @@ impl ProbeJudge {
 impl<'a> Evidence<'a> {
     fn new(round: &'a ProbeRound, reports: &'a ProbeReports, state: &'a RouteDnsState) -> Evidence<'a> {
         let (mut ports, mut served) = (BTreeMap::<SocketAddr, PortResults<'a>>::new(), BTreeMap::new());
+        let mut working = BTreeSet::new();
         for (id, request) in &round.requests {
             let Some(report) = reports.get(id) else { continue };
             for port in &request.proxies {
@@ -117,10 +120,14 @@ impl<'a> Evidence<'a> {
             if !request.tasks.is_empty() {
                 let answers = |host| round.hosts.get(host).is_some_and(|tasks| !tasks.is_disjoint(&report.tasks));
                 let services = round.services.iter().filter(|(_, hosts)| hosts.iter().any(answers));
-                served.insert(id, services.map(|(service, _)| service).collect_set());
+                let services: BTreeSet<&ServiceId> = services.map(|(service, _)| service).collect_set();
+                working.extend(services.iter().copied());
+                if round.proxies.contains_key(id) {
+                    served.insert(id, services);
+                }
             }
         }
-        Evidence { round, reports, state, ports, served }
+        Evidence { round, reports, state, ports, served, working }
     }
 
     /// Returns the gravest fault of each proxy that has one.
@@ -146,10 +153,9 @@ impl<'a> Evidence<'a> {
         let gets_visitors = |id: &NodeId| !faults.get(id).is_some_and(ProxyFault::is_address_lost) && !self.is_lost(id);
         let rivals: BTreeSet<_> =
             self.served.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect_set();
-        let working: BTreeSet<&ServiceId> = self.served.values().flatten().copied().collect_set();
         for (id, own) in &self.served {
             let services: BTreeSet<_> =
-                working.difference(own).take(SERVICES_MAX).map(|id| (*id).clone()).collect_set();
+                self.working.difference(own).take(SERVICES_MAX).map(|id| (*id).clone()).collect_set();
             if !services.is_empty() {
                 let is_outdone = rivals.iter().any(|rival| self.outdoes(rival, own));
                 let fault = ProxyFault::MissesTasks { services, is_outdone };

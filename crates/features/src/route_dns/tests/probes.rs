@@ -295,6 +295,25 @@ fn failover_continues_if_every_node_loses_one_of_its_addresses() {
     assert!(lab.run(1).iter().all(|address| owner(*address) == 2));
 }
 
+// Promise: dns-probes
+#[test]
+fn task_that_only_its_own_node_reaches_raises_an_alert_and_excludes_no_proxy() {
+    for proxies in 1..=2 {
+        let host = proxies + 1;
+        let mut lab = Lab::new(host, &[&[1], &[host]]);
+        let others = vec![format!("node.hostname!=h{host}").parse().unwrap()];
+        lab.swarm.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(others));
+        let all = v4(&Vec::from_iter(1..=proxies));
+        lab.dead_host = Some(host);
+        assert_eq!((lab.run(CONFIRMATIONS), lab.effects()), (all.clone(), Vec::new()));
+        (lab.dead_host, lab.cut_off) = (None, Some(host));
+        let alerts = Vec::from_iter((1..=proxies).map(|number| (number, FaultEffect::Alert)));
+        assert_eq!((lab.run(CONFIRMATIONS), lab.effects()), (all.clone(), alerts));
+        lab.cut_off = None;
+        assert_eq!((lab.run(CONFIRMATIONS), lab.effects()), (all, Vec::new()));
+    }
+}
+
 #[test]
 fn only_tasks_are_probed_without_dns_failover() {
     let mut lab = Lab::probed(2, &[&[1]]);
@@ -316,7 +335,7 @@ fn round_is_bounded_and_waits_for_the_upgrade_of_the_managers() {
     let lab = Lab::new(100, &[&all, &all, &all]);
     (1..=100).for_each(|n| lab.swarm.set_label(n, &format!("192.0.2.{n},198.51.100.{n},203.0.113.{n},2001:db8::{n}")));
     let round = plan_probes(&lab.swarm.snapshot(), probed_proxies(&lab.swarm.snapshot()));
-    assert_eq!(round.requests.len(), 32);
+    assert_eq!((round.proxies.len(), round.requests.len()), (32, 48));
     assert!(round.requests.values().all(|own| own.proxies.len() + own.tasks.len() <= ProxyProbe::TARGETS_MAX));
     lab.make_manager(1, 4);
     assert!(probed_proxies(&lab.swarm.snapshot()).is_empty());
