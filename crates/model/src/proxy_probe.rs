@@ -15,6 +15,9 @@ pub struct ProxyProbe {
     pub tasks: BTreeSet<IpAddr>,
     /// The node's own public addresses, which it looks for on its interfaces.
     pub own: BTreeSet<IpAddr>,
+    /// The host and port of the DNS provider. If present, the node only tries to connect to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider: Option<(String, u16)>,
 }
 
 /// The response to a [`ProxyProbe`]. It is never stored.
@@ -27,6 +30,9 @@ pub struct ProxyProbeReport {
     pub tasks: BTreeSet<IpAddr>,
     /// The node's public addresses that one of its interfaces has, each with whether the link works.
     pub links: BTreeMap<IpAddr, bool>,
+    /// Whether the DNS provider accepted a connection. Releases up to 0.4.0 do not try.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reaches_provider: bool,
 }
 
 /// The earlier probe results of a public address. They distinguish an outage from an address that was never reachable.
@@ -46,7 +52,7 @@ pub enum ProxyFault {
     LinkDown(IpAddr),
     /// Nodes whose own public connection works cannot reach this port.
     Unreachable(SocketAddr),
-    /// The proxy reaches no task of some services, although another node does.
+    /// The proxy reaches no task of some services, although another proxy does.
     MissesTasks {
         /// The services. The set may be incomplete.
         services: BTreeSet<ServiceId>,

@@ -1,6 +1,7 @@
 //! The work that a manager does only as the leader: the control loops, failure detection, Raft membership, volume
 //! operations, and the background jobs in [`leader_tasks`].
 
+mod dns_handover;
 pub(crate) mod leader_tasks;
 mod proxy_probes;
 pub(crate) mod task_runner;
@@ -135,6 +136,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             restart_on_panic("certificates", || acme::run(&*store, env)),
             restart_on_panic("proxy probes", || leader.control.run(probes())),
             restart_on_panic("DNS failover", || leader.control.run(dns())),
+            restart_on_panic("DNS handover", || dns_handover::run(&*store, &leader.raft, &leader.calls, &*env.net)),
         )
     };
     let act_unless_outdated = async {

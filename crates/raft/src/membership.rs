@@ -105,7 +105,20 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// Fails if no voter is eligible, or the successor does not take over within `limit`.
     pub async fn transfer_leadership(&self, limit: Duration) -> Result<u64, MembershipError> {
-        let view = self.leader_view()?;
+        self.transfer_leadership_among(&self.view().voters, limit).await
+    }
+
+    /// Like [`Raft::transfer_leadership`], but chooses one of the `candidates`.
+    ///
+    /// # Errors
+    /// Fails if no candidate is eligible, or the successor does not take over within `limit`.
+    pub async fn transfer_leadership_among(
+        &self,
+        candidates: &BTreeSet<u64>,
+        limit: Duration,
+    ) -> Result<u64, MembershipError> {
+        let mut view = self.leader_view()?;
+        view.voters.retain(|id| candidates.contains(id));
         let Some(to) = successor(&view, self.config.unreachable_after) else {
             return Err(MembershipError::NoSuccessor);
         };

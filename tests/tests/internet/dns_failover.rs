@@ -28,6 +28,8 @@ const KEY: &str = "c2VjcmV0LWZvci10ZXN0cy1zZWNyZXQtZm9yLXRlc3Rz";
 const DROP_VISITORS: &str = "add table inet visitors; \
     add chain inet visitors input { type filter hook input priority -10; }; \
     add rule inet visitors input tcp dport 80 drop";
+const DROP_PROVIDER: &str = "add chain inet visitors output { type filter hook output priority -10; }; \
+    add rule inet visitors output meta l4proto { tcp, udp } th dport 53 drop";
 const KNOT_CONFIG: &str = "server:
   rundir: DIRECTORY
   listen: ADDRESS@53
@@ -76,9 +78,9 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let follower = (cluster.leader().await? + 1) % MANAGERS.len();
     lose_and_regain(cluster, follower, "a follower").await?;
 
-    log_step("the leader's firewall drops visitors, and then accepts them again");
+    log_step("the leader's firewall drops visitors and requests to the DNS provider, and then accepts them again");
     let leader = cluster.leader().await?;
-    nft(cluster, leader, DROP_VISITORS).await?;
+    nft(cluster, leader, &format!("{DROP_VISITORS}; {DROP_PROVIDER}")).await?;
     wait_for_records(cluster, &[(leader + 1) % MANAGERS.len(), (leader + 2) % MANAGERS.len()]).await?;
     let is_listed = |list: &str| list.contains("the other nodes cannot reach");
     Cli::swarmlite().until(&cluster.nodes[leader], &["alert", "ls"], "the alert is listed", is_listed).await?;

@@ -65,7 +65,9 @@ pub fn plan_probes(snapshot: &Snapshot, proxies: ProbedProxies) -> ProbeRound {
     for (index, (id, own)) in round.proxies.iter().enumerate() {
         let neighbors = round.proxies.values().cycle().skip(index + 1).take(OBSERVERS);
         let proxies = web_ports(neighbors.flatten().filter(|address| !own.contains(*address)));
-        round.requests.insert(id.clone(), ProxyProbe { proxies, tasks: tasks.clone(), own: own.clone() });
+        round
+            .requests
+            .insert(id.clone(), ProxyProbe { proxies, tasks: tasks.clone(), own: own.clone(), provider: None });
     }
     let is_ready = |id: &NodeId| snapshot.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
     // Other managers help a few proxies to tell which of them is at fault.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
 /// The pause before a round that confirms a change, or that covers other proxies or addresses.
 const SHORT_PAUSE: Duration = Duration::from_millis(2500);
-/// How long to wait for a node's report. The node waits 2 s for its probes.
+/// How long to wait for a node's report. The node waits up to 4 s for its probes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Probes the proxies until the future is dropped. `store` must accept proposals only in the leader's current term.
@@ -47,7 +47,11 @@ pub(crate) async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, call
 }
 
 /// Returns a node's report. A node of an earlier release, or with the embedded engine, has none.
-async fn ask(calls: &Relay<ExecCalls>, node: &NodeId, request: &ProxyProbe) -> Option<(NodeId, ProxyProbeReport)> {
+pub(super) async fn ask(
+    calls: &Relay<ExecCalls>,
+    node: &NodeId,
+    request: &ProxyProbe,
+) -> Option<(NodeId, ProxyProbeReport)> {
     let report = timeout(REPORT_TIMEOUT, agent_calls::call(calls, node, request)).await.ok()?.ok()?;
     Some((node.clone(), report))
 }

@@ -24,6 +24,10 @@ pub(crate) async fn run(
     ingress: &dyn Net,
     interfaces: &dyn Interfaces,
 ) -> ProxyProbeReport {
+    if let Some(provider) = &request.provider {
+        let reaches_provider = acme::route_dns::reaches_provider(net, provider).await;
+        return ProxyProbeReport { reaches_provider, ..ProxyProbeReport::default() };
+    }
     let (proxies, tasks) = tokio::join!(
         answering(&request.proxies, |proxy| knock(net, proxy)),
         answering(&request.tasks, |task| ping(ingress, task))
@@ -32,7 +36,8 @@ pub(crate) async fn run(
     let down = if !proxies.is_empty() || request.own.is_empty() { BTreeSet::new() } else { without_carrier() };
     let local = interfaces.addresses().into_iter().map(|(_, address)| address);
     let own = local.filter(|address| request.own.contains(address));
-    ProxyProbeReport { proxies, tasks, links: own.map(|address| (address, !down.contains(&address))).collect_map() }
+    let links = own.map(|address| (address, !down.contains(&address))).collect_map();
+    ProxyProbeReport { proxies, tasks, links, reaches_provider: false }
 }
 
 async fn answering<T: Copy + Ord, F>(targets: &BTreeSet<T>, probe: impl Fn(T) -> F) -> BTreeSet<T>
@@ -122,8 +127,13 @@ mod tests {
     async fn proxy_must_react_but_a_task_may_refuse() {
         let (net, port) = (FakeNet::default(), |number| SocketAddr::new(host(number), 80));
         let (proxies, tasks) = ((1..=5).map(port).collect(), (3..=5).map(host).collect());
-        let report = run(&ProxyProbe { proxies, tasks, own: [host(8), host(9)].into() }, &net, &net, &net).await;
-        let links = [(host(8), true)].into();
-        assert_eq!(report, ProxyProbeReport { proxies: [port(1)].into(), tasks: [host(3)].into(), links });
+        let request = ProxyProbe { proxies, tasks, own: [host(8), host(9)].into(), provider: None };
+        let report = run(&request, &net, &net, &net).await;
+        let (proxies, tasks, links) = ([port(1)].into(), [host(3)].into(), [(host(8), true)].into());
+        assert_eq!(report, ProxyProbeReport { proxies, tasks, links, reaches_provider: false });
+        for number in 1..=5 {
+            let request = ProxyProbe { provider: Some((host(number).to_string(), 53)), ..ProxyProbe::default() };
+            assert_eq!(run(&request, &net, &net, &net).await.reaches_provider, number <= 2);
+        }
     }
 }

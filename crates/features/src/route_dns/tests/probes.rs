@@ -76,6 +76,7 @@ impl Lab {
         let answers = |task: &IpAddr| is_open(owner(*task)) && self.dead_host != Some(owner(*task));
         ProxyProbeReport {
             proxies: request.proxies.iter().copied().filter(|to| (self.connects)(from, *to)).collect(),
+            reaches_provider: false,
             tasks: request.tasks.iter().copied().filter(answers).collect(),
             links: request.own.iter().filter_map(|address| Some((*address, (self.link)(*address)?))).collect(),
         }
