@@ -52,7 +52,7 @@ pub enum ProxyFault {
     LinkDown(IpAddr),
     /// Nodes whose own public connection works cannot reach this port.
     Unreachable(SocketAddr),
-    /// The proxy reaches no task of some services, although another proxy does.
+    /// The proxy reaches no task of some services, although another node does.
     MissesTasks {
         /// The services. The set may be incomplete.
         services: BTreeSet<ServiceId>,
