@@ -4,6 +4,7 @@
 
 mod addresses;
 mod isolation;
+mod neighbors;
 mod repair;
 mod test_client;
 

@@ -256,6 +256,7 @@ impl Fabric for LinuxFabric {
 
     async fn wait_for_external_change(&self) {
         let _settings = AbortOnDrop(self.tasks.spawn("interface sysctl watcher", sysctl::maintain()));
+        let _policies = AbortOnDrop(self.tasks.spawn("routing rule watcher", ingress::policies::keep_in_front()));
         self.table_keeper
             .get_or_init(|| self.tasks.spawn("nftables table keeper", self.published.clone().keep_tables()));
         // Run the watcher in a separate task, because the caller stops polling this future while it updates the rules.
