@@ -65,13 +65,17 @@ fn global_task_runs_on_a_full_node() {
 }
 
 #[test]
-fn logs_are_rotated_unless_logging_is_configured() {
-    let driver = || Some(LogDriver { name: "json-file".into(), ..LogDriver::default() });
+fn json_logs_are_rotated_unless_they_have_a_size_limit() {
+    let driver = |name: &str, option: Option<&str>| {
+        Some(LogDriver { name: name.into(), options: option.map(|key| (key.into(), "1".into())).into_iter().collect() })
+    };
     for (is_new_swarm, of_swarm, of_service, rotates) in [
         (true, None, None, true),
         (false, None, None, false),
-        (true, driver(), None, false),
-        (true, None, driver(), false),
+        (true, driver("json-file", None), None, true),
+        (true, driver("syslog", None), driver("json-file", None), true),
+        (true, None, driver("json-file", Some("max-size")), false),
+        (true, None, driver("syslog", None), false),
     ] {
         let mut world = World::with_nodes(1);
         world.change_cluster(|c| (c.spec.limits_disk_use, c.spec.task_log_driver) = (is_new_swarm, of_swarm.clone()));

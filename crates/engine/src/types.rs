@@ -25,8 +25,7 @@ pub struct NewContainer {
     pub memory_reservation_bytes: i64,
     /// The log driver; the engine's default when `None`.
     pub log_driver: Option<LogDriver>,
-    /// Whether to enable log rotation, overriding `log_driver`. This flag is ignored if the engine has a custom logging
-    /// configuration.
+    /// Whether to rotate a `json-file` log whose size neither `log_driver` nor the engine limits.
     pub rotates_logs: bool,
     /// Whether standard input ends with the input of the first attached client.
     pub stdin_once: bool,

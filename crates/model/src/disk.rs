@@ -10,7 +10,7 @@ use std::time::Duration;
 pub struct DiskPolicy {
     /// Whether and when nodes remove unused images.
     pub image_cleanup: Option<ImageCleanup>,
-    /// Whether to rotate container logs. Applies only if logging is not configured elsewhere.
+    /// Whether to rotate container logs. Applies only to `json-file` logs without a size limit.
     pub log_rotation: Option<bool>,
 }
 
@@ -37,7 +37,7 @@ impl ClusterSpec {
         }
     }
 
-    /// Returns true if container logs are rotated when nothing else configures logging.
+    /// Returns true if container logs are rotated when nothing else limits their size.
     pub fn rotates_logs(&self) -> bool {
         self.policy.disk.log_rotation.unwrap_or(self.limits_disk_use)
     }
@@ -56,6 +56,18 @@ impl Node {
     pub fn status_message(&self) -> &str {
         let shows_disk = self.status.state == NodeState::Ready && self.is_disk_full();
         if shows_disk { Node::DISK_FULL_MESSAGE } else { &self.status.message }
+    }
+}
+
+// === impl LogDriver ===
+
+impl crate::LogDriver {
+    /// The name of Docker's default log driver, which has no size limit of its own.
+    pub const JSON_FILE: &str = "json-file";
+
+    /// Returns true if the log grows without a limit, unless the engine's defaults prevent that.
+    pub fn may_be_unlimited(&self) -> bool {
+        (self.name.is_empty() || self.name == Self::JSON_FILE) && !self.options.contains_key("max-size")
     }
 }
 

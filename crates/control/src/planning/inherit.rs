@@ -1,7 +1,7 @@
 //! The settings that a task inherits from its service and the cluster, in addition to the task spec.
 
 use crate::traffic_ports::{self, Entrance};
-use model::{ContainerSpec, Inherited, PortCheck, Service, ServiceSpec, Task};
+use model::{ContainerSpec, Feature, Inherited, LogDriver, PortCheck, Service, ServiceSpec, Task};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -13,8 +13,11 @@ pub(crate) fn inherited(snapshot: &Snapshot, service: &Service) -> Option<Arc<In
     let log_driver = cluster.and_then(|c| c.task_log_driver.clone()).filter(|_| spec.task.log_driver.is_none());
     let docker_socket = cluster.map(|c| c.policy.host.docker_socket).unwrap_or_default();
     let configured = spec.task.log_driver.as_ref().or(log_driver.as_ref());
-    let is_configured = configured.is_some_and(|driver| !driver.name.is_empty() || !driver.options.is_empty());
-    let rotates_logs = !is_configured && cluster.is_some_and(model::ClusterSpec::rotates_logs);
+    // A node of release 0.4.0 or earlier would replace the options with those of the rotation.
+    let may_rotate = |driver: &LogDriver| {
+        driver.may_be_unlimited() && (driver.options.is_empty() || snapshot.supports(Feature::RotationWithOptions))
+    };
+    let rotates_logs = configured.is_none_or(may_rotate) && cluster.is_some_and(model::ClusterSpec::rotates_logs);
     let inherited = Inherited {
         log_driver,
         service_labels: labels(spec),

@@ -95,9 +95,9 @@ pub struct DockerEngine {
     /// See [`crate::Networks::mapped_hosts_dir`].
     mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
     pulls: Arc<pull::RecentPulls>,
-    /// Whether the engine has a custom log driver or log options. `None` if that is not known for this connection.
-    configures_logging: Arc<Mutex<Option<bool>>>,
-    /// The lock of the container creation that determines `configures_logging`.
+    /// The results of probing the engine's log options on this connection.
+    missing_rotation: Arc<Mutex<log_rotation::MissingOptions>>,
+    /// The lock of the container creation that adds to `missing_rotation`.
     logging_probe: Arc<tokio::sync::Mutex<()>>,
     /// The directories whose free space is measured. `None` if they are not known for this connection.
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
@@ -169,7 +169,7 @@ impl DockerEngine {
             root: Arc::default(),
             mapped_hosts_dir: Arc::default(),
             pulls: Arc::default(),
-            configures_logging: Arc::default(),
+            missing_rotation: Arc::default(),
             logging_probe: Arc::default(),
             data_dirs: Arc::default(),
         })
@@ -201,7 +201,7 @@ impl DockerEngine {
         // bollard omits the version from its paths, which would select the engine's newest API.
         let client = client.with_request_modifier(move |request| versioned(request, version));
         // The engine may have restarted with another configuration.
-        *self.configures_logging.lock() = None;
+        self.missing_rotation.lock().clear();
         *self.data_dirs.lock() = None;
         *self.client.lock() = Some(client.clone());
         Ok(client)
