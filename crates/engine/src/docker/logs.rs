@@ -42,11 +42,10 @@ pub(super) fn stream(
     options: LogOptions,
 ) -> Result<BoxStream<'static, Result<LogChunk, EngineError>>, EngineError> {
     let id = path_segment(container.id.as_deref().unwrap_or_default())?;
-    if options.follow
-        && matches!(endpoint, Endpoint::Unix(_))
-        && let Some(log) = RotatedLog::of(container)
+    if matches!(endpoint, Endpoint::Unix(_))
+        && let Some(log) = RotatedLog::of(container, options.follow)
     {
-        return log.follow(options, Box::pin(until_stopped(endpoint, format!("/v{version}/containers/{id}/wait"))));
+        return log.stream(options, Box::pin(until_stopped(endpoint, format!("/v{version}/containers/{id}/wait"))));
     }
     let tty = container.config.as_ref().and_then(|config| config.tty).unwrap_or_default();
     Ok(request(endpoint, version, id, tty, options))
