@@ -40,7 +40,7 @@ pub struct Command {
     pub tty: bool,
     /// Whether it reads the client's input.
     pub has_input: bool,
-    /// Whether it also mounts the data that other tasks write to.
+    /// Whether it may write to the data that other tasks write to.
     pub shares_volumes: bool,
 }
 
@@ -53,7 +53,7 @@ pub enum CommandError {
     Rejected(Rejection),
 }
 
-/// Returns the transaction that creates the job with this ID, and a note for each mount that the job lacks.
+/// Returns the transaction that creates the job with this ID, and notes on mounts that differ from the service's.
 ///
 /// # Errors
 /// Fails if the service runs no container, or if the swarm would reject the job.
@@ -72,7 +72,8 @@ pub fn create(
         |reason: String| CommandError::Unsuitable(format!("cannot run a command of service {}: {reason}", spec.name));
     let mut container = first_replica(source, spec).map_err(unsuitable)?;
     command.apply(&mut container);
-    let notes = if command.shares_volumes { Vec::new() } else { omit_written_data(state, &mut container) };
+    let mut notes = if command.shares_volumes { Vec::new() } else { protect_written_data(state, &mut container) };
+    notes.extend(describe_anonymous_volumes(state, source, &spec.task));
     let mut task = isolated(&spec.task, container);
     let home = data_node(state, source, &task);
     let constraint = home.as_ref().and_then(|node| format!("node.id=={node}").parse::<model::Constraint>().ok());
@@ -152,11 +153,24 @@ fn written_sources(service: &Service) -> impl Iterator<Item = String> {
 pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
     let written = written_sources(service).collect_set();
     let jobs = state.services().filter(|job| job.progress.one_off.as_ref().is_some_and(|job| !job.task.shares_volumes));
-    jobs.filter_map(|job| job.spec.task.container()).flat_map(|own| &own.mounts).any(|m| written.contains(&m.source))
+    jobs.flat_map(|job| job.spec.task.mounts()).any(|mount| !mount.read_only && written.contains(&mount.source))
 }
 
-/// Removes the mounts of data that a task writes to, or may at any moment, and describes each.
-fn omit_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<String> {
+/// Describes the service's anonymous volumes, for which the command gets new ones.
+fn describe_anonymous_volumes(state: &Snapshot, source: &Service, spec: &TaskSpec) -> Vec<String> {
+    let of_tasks = state.tasks_of_service(&source.id).flat_map(|task| task.anonymous_volumes());
+    let paths = of_tasks.chain(source.kept_volumes()).map(|(path, _)| path).collect_set();
+    let describe = |path| {
+        format!(
+            "{path} has none of the service's data, because each container has its own anonymous volume there; to \
+             reach that data, use `swarmlite service exec`"
+        )
+    };
+    paths.into_iter().filter(|path| spec.allows_anonymous_volume(path)).map(describe).collect()
+}
+
+/// Makes the mounts read-only whose data a task writes to, or may at any moment, and describes each.
+fn protect_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<String> {
     let runs = |service: &Service| {
         let mut live = state.tasks_of_service(&service.id).filter(|task| !task.status.state.is_terminal());
         match Inactivity::of(state, service) {
@@ -166,13 +180,19 @@ fn omit_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<Str
         }
     };
     let written = state.services().filter(|s| runs(s)).flat_map(|service| written_sources(service)).collect_set();
-    let describe = |Mount { source, target, .. }: Mount| {
+    let protect = |Mount { source, target, read_only, .. }: &mut Mount| {
+        *read_only = true;
         format!(
-            "{source} is not mounted at {target}, because a task or another command writes to it, so what this \
-             command writes there is discarded; stop that writer first, or add --shared-volumes"
+            "{source} is read-only at {target}, because a task or another command writes to it; to write there, stop \
+             that writer first, or add --shared-volumes"
         )
     };
-    container.mounts.extract_if(.., |mount| written.contains(&mount.source)).map(describe).collect()
+    container
+        .mounts
+        .iter_mut()
+        .filter(|mount| !mount.read_only && written.contains(&mount.source))
+        .map(protect)
+        .collect()
 }
 
 /// Returns the node on which the service's first replica has the data that the task mounts.
