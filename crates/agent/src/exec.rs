@@ -12,7 +12,7 @@ mod transfers;
 use crate::calls::{self, AgentRequest, HostFactsRequest};
 use crate::requests::{RequestContext, RequestLimiter};
 use crate::{AgentContext, names, volumes};
-use engine::{ContainerState, EngineError, ExecIo, ExecStart, ExecState};
+use engine::{ContainerPhase, ContainerState, EngineError, ExecIo, ExecStart, ExecState, exec_output};
 use futures::{StreamExt as _, TryStreamExt as _};
 use model::{
     HostFacts, ImageAccess, ImageQuery, NodeTls, ProbeReport, ProbeRequest, RegistryAnswer, VolumeCall, VolumeFailure,
@@ -211,9 +211,15 @@ async fn execute(
             Body::End(proto::End {})
         }
         Some(What::Attach(request)) => {
-            let io = engine.attach_streams(&own_container(node, &request.container_id).await?.id).await?;
+            let id = own_container(node, &request.container_id).await?.id;
+            let io = engine.attach_streams(&id).await?;
             let _disconnected = messages.send(message(Body::Started(proto::Started {}))).await;
-            forward_io(io, from_manager, messages).await?;
+            let runs = || container_runs(&node.context, &id);
+            forward_io(io, || async { runs().await.unwrap_or(false) }, from_manager, messages).await?;
+            // The streams also end if the engine stops, and the container can outlive that.
+            if !wait_for_exit(runs).await? {
+                return Err(call_error(502, "the container engine closed the streams of the running command"));
+            }
             Body::End(proto::End {})
         }
         Some(What::ResizeContainer(request)) => {
@@ -228,8 +234,9 @@ async fn execute(
             let io = engine.exec_start(&request.exec_id, start).await?;
             let _disconnected = messages.send(message(Body::Started(proto::Started {}))).await;
             if let Some(io) = io {
-                forward_io(io, from_manager, messages).await?;
-                wait_for_exit(&node.context, &request.exec_id).await;
+                let runs = || exec_runs(&node.context, &request.exec_id);
+                forward_io(io, || async { runs().await.unwrap_or(false) }, from_manager, messages).await?;
+                wait_for_exit(runs).await?;
             }
             Body::End(proto::End {})
         }
@@ -330,26 +337,30 @@ async fn own_exec(node: &RequestContext, id: &str) -> Result<ExecState, CallErro
     Ok(state)
 }
 
-/// Forwards input and output until the output ends or the manager disconnects.
-async fn forward_io(
+async fn container_runs(context: &AgentContext, id: &str) -> Result<bool, EngineError> {
+    Ok(context.engine.inspect(id).await?.is_some_and(|container| container.phase == ContainerPhase::Running))
+}
+
+async fn exec_runs(context: &AgentContext, id: &str) -> Result<bool, EngineError> {
+    Ok(context.engine.exec_inspect(id).await?.is_some_and(|exec| exec.running))
+}
+
+/// Forwards input and output until the output ends. Fails if the manager disconnects first.
+async fn forward_io<F: Future<Output = bool>>(
     mut io: ExecIo,
+    is_running: impl Fn() -> F,
     from_manager: &mut Streaming<proto::ManagerMessage>,
     messages: &MessageSender,
 ) -> Result<(), CallError> {
     let last = Mutex::new(Instant::now());
     let touch = || *last.lock() = Instant::now();
-    let outputs = async {
-        while let Some(chunk) = io.output.next().await {
-            let chunk = chunk.map_err(|e| {
-                call_error(500, &format!("failed to read the command's output on the task's node: {e}"))
-            })?;
-            touch();
-            if messages.send(message(Body::Output(chunk.into()))).await.is_err() {
-                return Ok(());
-            }
-        }
-        Ok(())
+    let wrap = |chunk: bytes::Bytes| {
+        touch();
+        message(Body::Output(chunk.into()))
     };
+    let outputs = exec_output::forward(io.output, messages, wrap, is_running);
+    let unreadable = |e| call_error(500, &format!("failed to read the command's output on the task's node: {e}"));
+    let disconnected = || call_error(503, "the task's node lost its connection to the manager");
     let inputs = async {
         let mut input_open = true;
         while let Ok(Some(from_manager)) = from_manager.message().await {
@@ -368,23 +379,28 @@ async fn forward_io(
     };
     tokio::select! {
         biased;
-        ended = outputs => ended,
-        () = inputs => Ok(()),
+        ended = outputs => ended.map_err(unreadable),
+        () = inputs => Err(disconnected()),
         // Detects a disconnect even if the command neither reads nor writes.
-        () = messages.closed() => Ok(()),
+        () = messages.closed() => Err(disconnected()),
         () = idle(&last, IDLE_TIMEOUT) => Err(call_error(408, &format!("the exec session was closed after {} h of inactivity", IDLE_TIMEOUT.as_secs() / 3600))),
     }
 }
 
 /// Waits briefly for the engine to record a command's exit, because clients request the exit code as soon as the output
-/// ends. Gives up on a command that keeps running after closing its output or being detached.
-async fn wait_for_exit(context: &AgentContext, exec: &str) {
+/// ends. Returns false if the command keeps running, as it does after a user has detached from it.
+async fn wait_for_exit<F>(runs: impl Fn() -> F) -> Result<bool, EngineError>
+where
+    F: Future<Output = Result<bool, EngineError>>,
+{
     let deadline = Instant::now() + EXIT_WAIT_TIMEOUT;
-    while Instant::now() < deadline
-        && context.engine.exec_inspect(exec).await.is_ok_and(|s| s.is_some_and(|s| s.running))
-    {
+    while runs().await? {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
         tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
+    Ok(true)
 }
 
 async fn idle(last: &Mutex<Instant>, timeout: Duration) {

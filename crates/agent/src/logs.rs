@@ -66,7 +66,13 @@ impl Source {
     async fn open(&self, context: &AgentContext, options: LogOptions) -> Result<LogStream, EngineError> {
         match options.tail {
             Some(tail) if !options.follow => lines::tail(|options| self.fetch(context, options), options, tail).await,
-            _ => self.fetch(context, options).await,
+            _ if options.follow => self.fetch(context, options).await,
+            // Fail now if the container is gone, while its saved log can still take its place.
+            _ => {
+                let mut output = self.fetch(context, options).await?.fuse();
+                let first = output.try_next().await?;
+                Ok(futures::stream::iter(first.map(Ok)).chain(output).boxed())
+            }
         }
     }
 
@@ -174,7 +180,8 @@ async fn read_logs(
         }
         // The container was removed. Its saved log would repeat the lines that were already sent.
         if was_opened {
-            return Ok(());
+            let reason = "its container was removed while the log was read; try again";
+            return if options.follow { Ok(()) } else { Err(reason.into()) };
         }
     }
     let source = match saved::read(context, &id).await.map_err(|e| format!("its saved log is unreadable: {e}"))? {

@@ -321,7 +321,7 @@ async fn events_are_merged_until_engine_restarts() {
     world.service("web", 1).await;
     assert_eq!(events.next().await.as_deref(), Some("service create"));
     engine.restarts.notify_waiters();
-    assert_eq!(events.next().await, None, "the stream ends, so that the client reconnects");
+    assert!(matches!(events.0.frame().await, Some(Err(_))), "the stream fails, so that the client reconnects");
     engine.tasks.stop();
 }
 

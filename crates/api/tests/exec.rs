@@ -322,6 +322,30 @@ async fn local_engine_takes_precedence() {
 }
 
 #[tokio::test]
+async fn only_complete_output_is_confirmed() {
+    for is_complete in [true, false] {
+        let world = manager().await;
+        world.service("web", 2).await;
+        let (container, _) = container(&world, 1, 2).await;
+        let exec = create(&world, &container, &attached(&["cat"])).await;
+        let mut io = world.connect();
+        let head = format!(
+            "POST /exec/{exec}/start HTTP/1.1\r\nHost: d\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\
+             X-Swarmlite-Confirm-End: 1\r\n\r\n"
+        );
+        io.write_all(head.as_bytes()).await.expect("sent");
+        let mut output = vec![io.read_u8().await.expect("a head")];
+        if is_complete {
+            io.shutdown().await.expect("closed");
+        } else {
+            world.tasks.stop();
+        }
+        io.read_to_end(&mut output).await.expect("read to the end");
+        assert_eq!(output.ends_with(docker_api::stdcopy::END), is_complete);
+    }
+}
+
+#[tokio::test]
 async fn client_disconnect_releases_the_tunnel() {
     let world = manager().await;
     world.service("web", 2).await;

@@ -6,6 +6,11 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 /// The maximum frame length. Longer frames are treated as corrupt; Docker's own frames are far smaller.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 const HEADER_BYTES: usize = 8;
+/// With this header, a client asks for the output of a command in frames even if it has a terminal, and for [`END`]
+/// after the last one. A daemon that agrees repeats the header. Docker and releases up to 0.4.0 ignore it.
+pub const CONFIRM_END_HEADER: &str = "x-swarmlite-confirm-end";
+/// The frame that confirms that the output is complete: an error without a message.
+pub const END: &[u8] = &[Stream::SystemErr as u8, 0, 0, 0, 0, 0, 0, 0];
 
 /// The stream that a frame belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +100,25 @@ impl Decoder {
         }
         self.0.advance(HEADER_BYTES);
         Ok(Some(Frame { stream, data: self.0.split_to(len).freeze() }))
+    }
+
+    /// Removes and returns the buffered bytes, except for an incomplete last frame. Bytes that are not frames pass.
+    pub fn take_whole_frames(&mut self) -> Bytes {
+        let mut end = 0;
+        while end < self.0.len() {
+            let rest = &self.0[end..];
+            let length = match *rest {
+                // The highest byte of the length is zero below `FRAME_BYTES_MAX`.
+                [0..=3, 0, 0, 0, 0, a, b, c, ..] => HEADER_BYTES + u32::from_be_bytes([0, a, b, c]) as usize,
+                [0..=3, ..] => rest.len().max(HEADER_BYTES),
+                _ => rest.len(),
+            };
+            if length > rest.len() {
+                break;
+            }
+            end += length;
+        }
+        self.0.split_to(end).freeze()
     }
 
     /// Returns the number of buffered bytes.

@@ -14,6 +14,7 @@ mod docker;
 pub mod embedded;
 mod error;
 mod exec;
+pub mod exec_output;
 mod files;
 mod host;
 mod images;

@@ -121,6 +121,10 @@ fn tunnel(input: mpsc::Sender<pb::ManagerMessage>, output: Output) -> ExecTunnel
             Ok(Body::Output(bytes)) => Some((Ok(Bytes::from(bytes)), Some(output))),
             Ok(Body::End(_)) => None,
             Ok(_) => Some((Err(ExecError::from(CallError::Invalid)), None)),
+            Err(CallError::Broken(reason)) => {
+                tracing::debug!("a stream from a task's node broke: {reason}");
+                Some((Err(ExecError::from(CallError::Lost)), None))
+            }
             Err(e) => Some((Err(ExecError::from(e)), None)),
         }
     });

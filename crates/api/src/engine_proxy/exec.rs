@@ -5,7 +5,11 @@
 //! Managers therefore need no state to route later requests.
 
 mod id;
+mod local;
+mod sessions;
 pub(super) mod tunnel;
+
+pub(crate) use sessions::Sessions;
 
 use crate::Api;
 use crate::engine_proxy::attachable::SHORT_ID_LEN;
@@ -92,7 +96,7 @@ pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Res
 
 /// `POST /exec/{id}/start`
 pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
-    let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
+    let Ok(id) = id.parse::<ExecId>() else { return local::start(api, request, id).await };
     authorize_exec(api, &id).await?;
     let upgrade = is_upgrade(&request.headers).then(|| request.extensions.remove::<OnUpgrade>()).flatten();
     let sized = request.path.version.is_none_or(|v| v >= CONSOLE_SIZE_SINCE);
@@ -104,11 +108,12 @@ pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<R
         ExecResponse::Started(tunnel) => tunnel,
         _ => return Err(unexpected_response()),
     };
+    api.0.exec_sessions.record(&id.to_string(), None);
     let Some(tunnel) = tunnel else { return Ok(empty()) };
-    let permit = request.stream_permit.take();
+    let relay = tunnel::Relay::new(api, &mut request, Some(id.to_string()), sent.tty);
     let mut reply = match upgrade {
-        Some(client) => tunnel::hijacked(api, client, tunnel, sent.tty, permit),
-        None => tunnel::output_only(api, tunnel, sent.tty, permit),
+        Some(client) => relay.hijacked(client, tunnel, tunnel::switching_protocols()),
+        None => relay.output_only(tunnel),
     };
     let content_type = if sized && !sent.tty {
         "application/vnd.docker.multiplexed-stream"
@@ -120,7 +125,11 @@ pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<R
 }
 
 /// `GET /exec/{id}/json`
-pub(crate) async fn inspect_exec(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+pub(crate) async fn inspect_exec(api: &Api, request: Request, id: &str) -> Result<Reply, Failure> {
+    api.0.exec_sessions.check(id, inspect_exec_anywhere(api, request, id).await?).await
+}
+
+async fn inspect_exec_anywhere(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
     let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
     authorize_exec(api, &id).await?;
     let call = ExecCall::InspectExec { exec: id.exec.clone() };

@@ -61,7 +61,7 @@ pub(crate) async fn attach(api: &Api, mut request: Request, id: &str) -> Result<
     let attached = attached.map_err(|error| with_upgrade_advice(api, &node, "run one-off commands", error))?;
     let ExecResponse::Started(Some(streams)) = attached else { return Err(unexpected_response()) };
     api.change(|state, now| Ok(one_off::renew(unattached(job(state, id)?)?, true, now))).await?;
-    Ok(tunnel::hijacked(api, client, streams, tty, request.stream_permit.take()))
+    Ok(tunnel::Relay::new(api, &mut request, None, tty).hijacked(client, streams, tunnel::switching_protocols()))
 }
 
 /// `POST /swarmlite/runs/{id}/renew`

@@ -74,6 +74,22 @@ impl Api {
 
     /// Like [`Api::proxy`], but also for a limited user. The caller must remove other stacks from the response.
     pub(crate) async fn proxy_for_anyone(&self, request: &mut Request) -> Result<Reply, Failure> {
+        let (reply, upgrades) = self.forward_to_engine(request).await?;
+        let permit = request.stream_permit.take();
+        let Some((client_side, engine_side)) = upgrades else { return Ok(with_permit(reply, permit)) };
+        self.deps().tasks.spawn("engine upgrade", async move {
+            splice(client_side, engine_side).await;
+            drop(permit);
+        });
+        Ok(reply)
+    }
+
+    /// Forwards a request without checking the client's rights. After an upgrade, also returns the connections of the
+    /// client and the engine.
+    pub(super) async fn forward_to_engine(
+        &self,
+        request: &mut Request,
+    ) -> Result<(Reply, Option<(OnUpgrade, OnUpgrade)>), Failure> {
         let mut sent = http::Request::new(std::mem::replace(&mut request.body, full("")));
         *sent.method_mut() = request.method.clone();
         *sent.version_mut() = request.http_version;
@@ -83,19 +99,14 @@ impl Api {
         *sent.uri_mut() = self.engine_uri(request).await?;
         remove_hop_by_hop_headers(sent.headers_mut(), client_side.is_some());
         let mut response = self.send_to_engine(sent).await?;
-        let permit = request.stream_permit.take();
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(client_side) = client_side
         {
             let engine_side = hyper::upgrade::on(&mut response);
-            self.deps().tasks.spawn("engine upgrade", async move {
-                splice(client_side, engine_side).await;
-                drop(permit);
-            });
-            return Ok(response.map(|_| full("")));
+            return Ok((response.map(|_| full("")), Some((client_side, engine_side))));
         }
         remove_hop_by_hop_headers(response.headers_mut(), false);
-        Ok(with_permit(response.map(|b| b.map_err(io::Error::other).boxed()), permit))
+        Ok((response.map(|b| b.map_err(io::Error::other).boxed()), None))
     }
 
     /// Builds the URI for the engine, with the client's API version clamped to the engine's supported range.

@@ -4,7 +4,7 @@
 
 use crate::Api;
 use crate::handlers::logs::tail;
-use crate::transport::reply::{Reply, lines};
+use crate::transport::reply::{Reply, confirmed};
 use crate::transport::request::{Request, unix_ns};
 use bytes::Bytes;
 use convert::lookup;
@@ -103,14 +103,15 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
             }
         }
     };
+    let (reply, completion) = confirmed(body);
     api.deps().tasks.spawn("access log request", async move {
         tokio::select! {
             biased;
             () = out.closed() => {}
-            () = merge => {}
+            () = merge => completion.confirm(),
         }
     });
-    Ok(lines(body))
+    Ok(reply)
 }
 
 /// Returns the nodes whose logs to read.

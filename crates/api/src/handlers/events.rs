@@ -83,14 +83,17 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
     let swarm = api.0.event_history.reader(store.map(|s| s.local().index()), since, api.grant().cloned());
     let subscription = EventSubscription { filters, swarm, engine, since, until, now };
     let (lines, body) = mpsc::channel(BACKLOG);
+    let (reply, completion) = crate::transport::reply::confirmed(body);
     api.deps().tasks.spawn("events", async move {
         tokio::select! {
             biased;
             () = lines.closed() => {}
-            _client_is_gone = subscription.run(&lines) => {}
+            is_complete = subscription.run(&lines) => if is_complete == Ok(true) {
+                completion.confirm();
+            },
         }
     });
-    Ok(crate::transport::reply::lines(body))
+    Ok(reply)
 }
 
 /// Parses `since` and `until`. As in Docker, `until` alone replays from the beginning.
@@ -125,7 +128,8 @@ async fn sleep_until(left: Option<Duration>) {
 impl EventSubscription {
     /// Sends the requested past events, then live ones. If the engine closes its event stream, this stream ends too.
     /// The client then reconnects instead of silently missing local events.
-    async fn run(mut self, lines: &LineSender) -> Result<(), mpsc::error::SendError<Bytes>> {
+    /// Returns whether all events up to the time `until` were sent.
+    async fn run(mut self, lines: &LineSender) -> Result<bool, mpsc::error::SendError<Bytes>> {
         if let Some(since) = self.since {
             let until = self.until.map_or(self.now, |until| until.min(self.now));
             let mut past = match &mut self.engine {
@@ -143,7 +147,13 @@ impl EventSubscription {
                 lines.send(line.text).await?;
             }
         }
+        if self.engine.as_ref().is_some_and(|engine| engine.is_replay_cut) {
+            return Ok(false);
+        }
         let left = self.until.map(|until| Timestamp(until).since(Timestamp(self.now)));
+        if left == Some(Duration::ZERO) {
+            return Ok(true);
+        }
         let EventSubscription { filters, mut swarm, engine, since, now, .. } = self;
         let swarm_events = async {
             loop {
@@ -163,9 +173,10 @@ impl EventSubscription {
         };
         tokio::select! {
             biased;
-            () = sleep_until(left) => Ok(()),
+            // With a full backlog, live events are still waiting for a slow client.
+            () = sleep_until(left) => Ok(lines.capacity() > 0),
             client_is_gone = swarm_events => client_is_gone,
-            ended = engine_events => ended,
+            ended = engine_events => ended.map(|()| false),
         }
     }
 }

@@ -7,7 +7,7 @@ mod removed;
 mod tail_buffer;
 
 use crate::Api;
-use crate::transport::reply::{Reply, empty};
+use crate::transport::reply::{Reply, confirmed};
 use crate::transport::request::{ApiVersion, Request, unix_ns};
 use bytes::Bytes;
 use collector::{LogCollector, LogSelection, LogSource};
@@ -18,13 +18,10 @@ use docker_api::logs::FILTERED_HEADER;
 use engine::LogFilter;
 use format::LogFormat;
 use http::{HeaderValue, header};
-use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody};
 use model::{STACK_LABEL, ServiceId, TaskSpec};
 use std::collections::BTreeSet;
 use store::Snapshot;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 /// The number of chunks buffered for a slow client before backpressure reaches the nodes.
 const BACKLOG: usize = 64;
@@ -76,8 +73,8 @@ pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>
     let is_filtered = filter.is_active();
     let selection = LogSelection { source, options, filter, has_removed };
     let collector = LogCollector::new(api.clone(), selection, format, out);
-    api.deps().tasks.spawn("log request", collector.run(store, snapshot, changes));
-    let mut reply = empty();
+    let (mut reply, completion) = confirmed(body);
+    api.deps().tasks.spawn("log request", collector.run(store, snapshot, changes, completion));
     let multiplexed = !tty && request.path.version.is_none_or(|v| v >= MULTIPLEXED_SINCE);
     let content_type =
         if multiplexed { "application/vnd.docker.multiplexed-stream" } else { "application/vnd.docker.raw-stream" };
@@ -85,8 +82,6 @@ pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>
     if is_filtered {
         reply.headers_mut().insert(FILTERED_HEADER, HeaderValue::from_static("1"));
     }
-    let frames = futures::StreamExt::map(ReceiverStream::new(body), |b| Ok(Frame::data(b)));
-    *reply.body_mut() = StreamBody::new(frames).boxed();
     Ok(reply)
 }
 

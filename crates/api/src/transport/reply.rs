@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use serde::Serialize;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The error type of a body.
@@ -83,6 +83,31 @@ pub(crate) fn lines(lines: mpsc::Receiver<Bytes>) -> Reply {
     let mut reply = Response::new(StreamBody::new(frames).boxed());
     reply.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     reply
+}
+
+/// The means to declare a streamed response complete.
+pub(crate) struct Completion(oneshot::Sender<()>);
+
+impl Completion {
+    /// Lets the response end normally.
+    pub(crate) fn confirm(self) {
+        let _the_client_is_gone = self.0.send(());
+    }
+}
+
+/// Like [`lines`], but aborts the response after its last chunk unless its completion was confirmed. A channel also
+/// closes if its sender fails or the daemon stops, which a client must not take for the end.
+pub(crate) fn confirmed(chunks: mpsc::Receiver<Bytes>) -> (Reply, Completion) {
+    use futures::StreamExt;
+    let (completion, is_complete) = oneshot::channel();
+    let failure = futures::stream::once(async {
+        is_complete.await.err()?;
+        // Let the connection write its buffer, which an error discards.
+        tokio::task::yield_now().await;
+        Some(Err(BodyError::other("the stream is incomplete")))
+    });
+    let frames = |body| http_body_util::BodyStream::new(body).chain(failure.filter_map(std::future::ready));
+    (lines(chunks).map(|body| Body::new(StreamBody::new(frames(body)))), Completion(completion))
 }
 
 /// Creates a 301 redirect.

@@ -13,7 +13,7 @@ use rpc::proto::logs::{
 use std::convert::Infallible;
 use std::future::ready;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -67,22 +67,21 @@ impl Relay<TaskLogs> {
         task: TaskId,
         node: NodeId,
         options: LogOptions,
-    ) -> ReceiverStream<Result<Vec<LogLine>, RelayError>> {
+    ) -> stream::BoxStream<'static, Result<Vec<LogLine>, RelayError>> {
         let (lines, reader) = mpsc::channel(BATCH_BUFFER);
         let relay = self.clone();
+        let (report, outcome) = oneshot::channel();
+        let reason = "the manager that you are connected to is stopping".to_owned();
+        let stopped = RelayError::Incomplete { task: task.clone(), reason };
         self.tasks.spawn("task output", async move {
-            let read = async {
-                if let Err(error) = relay.read(&task, &node, options, &lines).await {
-                    let _receiver_dropped = lines.send(Err(error)).await;
-                }
-            };
             tokio::select! {
                 biased;
                 () = lines.closed() => {}
-                () = read => {}
+                result = relay.read(&task, &node, options, &lines) => drop(report.send(result)),
             }
         });
-        ReceiverStream::new(reader)
+        let failure = stream::once(async move { outcome.await.unwrap_or(Err(stopped)).err().map(Err) });
+        ReceiverStream::new(reader).chain(failure.filter_map(ready)).boxed()
     }
 
     async fn read(

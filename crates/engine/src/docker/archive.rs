@@ -74,7 +74,8 @@ impl DockerEngine {
                 container.reject_tmpfs(path, container.state.phase == ContainerPhase::Running)?;
             }
             let body = RequestBody::new(Empty::new());
-            let (headers, content) = self.send_archive_request(method, id, &[("path", path)], body).await?;
+            let (headers, content) = self.send_archive_request(method.clone(), id, &[("path", path)], body).await?;
+            let content = if method == Method::GET { require_end_marker(content) } else { content };
             let stat = headers.get(STAT_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
             Ok(Archive { stat: stat.to_owned(), content, stall_timeout: LOCKED_STALL_TIMEOUT })
         };
@@ -189,6 +190,23 @@ async fn feed<T>(
 }
 
 // === Copies through the engine ===
+
+/// Fails unless an archive ends with two empty blocks. The engine cannot report an error once it has begun to send.
+fn require_end_marker(content: BodyStream) -> BodyStream {
+    stream::try_unfold((content, 0), |(mut content, zeros)| async move {
+        let Some(chunk) = content.next().await.transpose()? else {
+            let message = "the Docker Engine sent an incomplete archive; its log has the reason";
+            return if zeros < 2 * size_of::<tar::Header>() {
+                Err(EngineError::Failed(message.into()))
+            } else {
+                Ok(None)
+            };
+        };
+        let zeros = chunk.iter().rev().position(|byte| *byte != 0).unwrap_or(zeros + chunk.len());
+        Ok(Some((chunk, (content, zeros))))
+    })
+    .boxed()
+}
 
 fn tmpfs_targets(container: &ContainerInspectResponse) -> Vec<PathBuf> {
     let mounts = container.mounts.iter().flatten().filter(|mount| mount.typ.as_deref() == Some("tmpfs"));

@@ -2,7 +2,7 @@
 
 use super::raw::{RawResponse, response_error};
 use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
-use crate::exec::EXEC_CHUNK_BYTES;
+use crate::exec_output;
 use crate::{
     Archive, Engine as _, EngineError, ExecIo, ExecStart, ExecState, Execs, ExtractOptions, NewExec, TerminalSize,
 };
@@ -10,12 +10,12 @@ use async_trait::async_trait;
 use bollard::ClientVersion;
 use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::{ResizeContainerTTYOptionsBuilder, ResizeExecOptionsBuilder};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use http::{Method, Request, header};
 use seams::BoxStream as Tunnel;
 use std::io;
-use tokio::io::{AsyncReadExt as _, ReadHalf};
+use tokio::io::ReadHalf;
 
 /// Size limit for an error response.
 const MAX_ERROR_BYTES: usize = 64 << 10;
@@ -159,16 +159,7 @@ pub(super) fn path_segment(id: &str) -> Result<&str, EngineError> {
 /// Streams the output of an upgraded connection, starting with the bytes that were read with the response.
 fn output_stream(output: ReadHalf<Tunnel>, first: Bytes) -> BoxStream<'static, io::Result<Bytes>> {
     let first = stream::iter((!first.is_empty()).then_some(Ok(first)));
-    let rest = stream::unfold(Some(output), |output| async move {
-        let mut output = output?;
-        let mut chunk = BytesMut::with_capacity(EXEC_CHUNK_BYTES);
-        match output.read_buf(&mut chunk).await {
-            Ok(0) => None,
-            Ok(_) => Some((Ok(chunk.freeze()), Some(output))),
-            Err(e) => Some((Err(e), None)),
-        }
-    });
-    first.chain(rest).boxed()
+    first.chain(exec_output::chunks(output)).boxed()
 }
 
 fn state(response: ExecInspectResponse) -> ExecState {

@@ -110,10 +110,10 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path) -> Outcome<()> {
 
     check_users_file(cluster, dir.path()).await?;
 
-    log_step("route logs prints one warning for an unavailable node");
+    log_step("route logs prints one warning for an unavailable node, and fails");
     cluster.nodes[1].kill()?;
     let logs = cli.run(&cluster.nodes[0], &["route", "logs", "--since", "1h"]).await?;
-    if logs.code != 0 || !logs.stdout.contains("GET hidden.test / 404") || logs.stderr.matches("WARNING").count() != 1 {
+    if logs.code != 1 || !logs.stdout.contains("GET hidden.test / 404") || logs.stderr.matches("WARNING").count() != 1 {
         return Err(logs.report("the manager's entries and one warning"));
     }
     cluster.restart(1).await?;

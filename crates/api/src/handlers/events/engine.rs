@@ -34,6 +34,8 @@ pub(super) struct EngineEvents {
     replayed: BTreeSet<Bytes>,
     /// Whether the engine did not answer the request for past events. The live stream then includes them.
     has_missed_past: bool,
+    /// Whether the engine's response with the past events broke off.
+    pub(super) is_replay_cut: bool,
     is_for_viewer: bool,
 }
 
@@ -41,6 +43,8 @@ pub(super) struct EngineEvents {
 struct LineReader {
     body: Incoming,
     partial: BytesMut,
+    /// Whether the body has ended normally.
+    is_complete: bool,
     is_for_viewer: bool,
 }
 
@@ -66,13 +70,14 @@ impl EngineEvents {
             filters,
             replayed: BTreeSet::new(),
             has_missed_past: false,
+            is_replay_cut: false,
             is_for_viewer,
         }
     }
 
     /// Returns the events in the given time range.
     pub(super) async fn past(&mut self, since: u64, until: u64) -> Vec<EventLine> {
-        let (mut lines, mut is_answered) = (Vec::new(), false);
+        let (mut lines, mut is_answered, mut is_broken) = (Vec::new(), false, false);
         let read = async {
             let mut body = loop {
                 let open = async { Ok(self.open(since, Some(until)).await) };
@@ -83,10 +88,11 @@ impl EngineEvents {
                     Err(SubscribeError::Unreachable | SubscribeError::Rejected) => return,
                 }
             };
-            is_answered = true;
+            (is_answered, is_broken) = (true, true);
             while let Some(text) = body.next().await {
                 lines.push(EventLine { at_unix_ns: time_of(&text), text });
             }
+            is_broken = !body.is_complete;
         };
         if tokio::time::timeout(REPLAY_TIMEOUT, read).await.is_err() {
             tracing::warn!(
@@ -94,7 +100,7 @@ impl EngineEvents {
                  stream may omit some of them"
             );
         }
-        self.has_missed_past = !is_answered;
+        (self.has_missed_past, self.is_replay_cut) = (!is_answered, is_broken);
         let late = lines.iter().filter(|line| line.at_unix_ns >= until.saturating_sub(OVERLAP_NS));
         self.replayed = late.map(|line| line.text.clone()).collect_set();
         lines
@@ -138,9 +144,12 @@ impl EngineEvents {
         let request = http::Request::get(url).body(crate::transport::reply::full(""));
         let request = request.map_err(|_| SubscribeError::Rejected)?;
         match self.api.send_to_engine(request).await {
-            Ok(reply) if reply.status().is_success() => {
-                Ok(LineReader { body: reply.into_body(), partial: BytesMut::new(), is_for_viewer: self.is_for_viewer })
-            }
+            Ok(reply) if reply.status().is_success() => Ok(LineReader {
+                body: reply.into_body(),
+                partial: BytesMut::new(),
+                is_complete: false,
+                is_for_viewer: self.is_for_viewer,
+            }),
             Ok(reply) if reply.status().is_server_error() => {
                 tracing::debug!(status = %reply.status(), "the engine failed to open its event stream; retrying");
                 Err(SubscribeError::Failed)
@@ -200,7 +209,9 @@ impl LineReader {
                 tracing::warn!("an engine event is too large; a client's event stream is cut short at that event");
                 return None;
             }
-            let frame = self.body.frame().await?.ok()?;
+            let frame = self.body.frame().await;
+            self.is_complete = frame.is_none();
+            let frame = frame?.ok()?;
             self.partial.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
         }
     }

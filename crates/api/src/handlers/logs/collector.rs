@@ -5,6 +5,7 @@ use super::removed;
 use super::tail_buffer::{self, TailBuffer, TaskCursor};
 use crate::Api;
 use crate::swarm::{LogError, LogLine, LogRequest};
+use crate::transport::reply::Completion;
 use bytes::Bytes;
 use compact::Collect;
 use engine::{LogFilter, LogOptions};
@@ -110,7 +111,13 @@ impl LogCollector {
     }
 
     /// Reads all logs. With `follow`, continues until no more output is possible or the client disconnects.
-    pub(super) async fn run(mut self, store: Arc<dyn StoreClient>, snapshot: Snapshot, changes: Changes) {
+    pub(super) async fn run(
+        mut self,
+        store: Arc<dyn StoreClient>,
+        snapshot: Snapshot,
+        changes: Changes,
+        completion: Completion,
+    ) {
         let shared = self.shared.clone();
         let work = async {
             let removed = self.find_removed(&snapshot).await;
@@ -129,10 +136,18 @@ impl LogCollector {
                     () = shared.until_passed() => true,
                 };
                 if has_ended {
+                    if shared.out.capacity() == 0 {
+                        shared.record_missing("the client had not read all lines at the time `until`".into());
+                    }
                     self.readers.stop();
                 }
             }
-            self.finish().await;
+            // The output of a terminal has no frame for an error, so only an aborted response makes the client fail.
+            let is_reported = self.finish().await || !shared.format.tty;
+            // A stopping daemon cancels the readers.
+            if is_reported && !shared.api.deps().tasks.is_stopped() {
+                completion.confirm();
+            }
         };
         tokio::select! {
             biased;
@@ -290,7 +305,10 @@ impl LogCollector {
                     self.opened.retain(|id| snapshot.task(id).is_some());
                     self.open_all(store, &snapshot, options);
                 }
-                Event::Closed => return self.reading.clear(),
+                Event::Closed => {
+                    self.shared.record_missing("the node that you are connected to is no longer a manager".into());
+                    return self.reading.clear();
+                }
             }
         }
     }
@@ -303,17 +321,19 @@ impl LogCollector {
         }
     }
 
-    /// Waits for all readers, then reports any missing logs.
-    async fn finish(&mut self) {
+    /// Waits for all readers, then reports any missing logs. Returns whether none are missing.
+    async fn finish(&mut self) -> bool {
         while self.reading.next().await.is_some() {}
         // This is not an error, because no later request could retrieve them.
         let nodes = std::mem::take(&mut *self.shared.removed_nodes.lock());
         self.shared.warn_about(&nodes, "the logs of some tasks are gone", "left the swarm").await;
         let missing = std::mem::take(&mut *self.shared.missing.lock());
-        if !missing.is_empty() {
-            let text = incomplete(&missing.into_iter().collect::<Vec<_>>().join(", "));
-            let _client_is_gone = self.shared.out.send(self.shared.format.error(&text)).await;
+        if missing.is_empty() {
+            return true;
         }
+        let text = incomplete(&missing.into_iter().collect::<Vec<_>>().join(", "));
+        let _client_is_gone = self.shared.out.send(self.shared.format.error(&text)).await;
+        false
     }
 }
 

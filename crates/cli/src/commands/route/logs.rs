@@ -52,12 +52,13 @@ pub(super) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
         ("node", args.node.unwrap_or_default()),
     ];
     let mut stream = ctx.client.stream(PATH, &query).await?;
-    let mut buffer = Vec::new();
+    let (mut buffer, mut has_gap) = (Vec::new(), false);
     while let Some(bytes) = stream.next().await? {
         buffer.extend_from_slice(&bytes);
         let complete = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         for line in buffer[..complete].split_inclusive(|byte| *byte == b'\n') {
             let message: AccessLogMessage = decode(PATH, line)?;
+            has_gap |= message.entry.is_none();
             match (message.entry, &template) {
                 (None, _) => ctx.note(format_args!("WARNING: {}", printable(&message.warning))),
                 (Some(entry), Some(template)) => ctx.line(template.render(&json!(escaped(entry)))?)?,
@@ -71,7 +72,13 @@ pub(super) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
         }
     }
     // With `--follow`, the end of the stream is an error, so that a log collector running this command notices it.
-    if args.follow { Err(CliError::text("the daemon closed the access log stream unexpectedly")) } else { Ok(()) }
+    if args.follow {
+        Err(CliError::text("the daemon closed the access log stream unexpectedly"))
+    } else if has_gap {
+        Err(CliError::Silent(1))
+    } else {
+        Ok(())
+    }
 }
 
 fn escaped(entry: AccessLogRecord) -> AccessLogRecord {

@@ -89,7 +89,7 @@ pub(crate) async fn run(ctx: &Context, args: ExecArgs) -> Result<(), CliError> {
         ctx.client.post(&format!("{path}/start"), &[], &start).await?;
         return Ok(());
     }
-    attach(ctx, &path, "start", &start, args.interactive).await?;
+    attach(ctx, &path, "start", &start, args.interactive).await?.map_err(CliError::Text)?;
     match exit_code(ctx, &path).await? {
         0 => Ok(()),
         code => Err(CliError::Silent(u8::try_from(code).unwrap_or(1))),
@@ -174,49 +174,48 @@ fn container_of(task: &Task) -> Option<&str> {
 }
 
 /// Forwards stdin and the command's output until the command exits. `verb` is the endpoint below `path` that opens the
-/// streams.
+/// streams. The inner error describes streams that broke on their way, and so say nothing about the command.
 pub(super) async fn attach(
     ctx: &Context,
     path: &str,
     verb: &str,
     start: &ExecStartRequest,
     interactive: bool,
-) -> Result<(), CliError> {
+) -> Result<Result<(), String>, CliError> {
     let terminal_error = |e: std::io::Error| CliError::text(format!("failed to set up the local terminal: {e}"));
     // Subscribe before entering raw mode, so that no resize is missed.
     let mut resized = signal(SignalKind::window_change()).map_err(terminal_error)?;
-    let stream = ctx.client.hijack(&format!("{path}/{verb}"), start).await?;
+    let (stream, confirms_end) = ctx.client.hijack_command(&format!("{path}/{verb}"), start).await?;
     let raw = if start.tty && interactive { Some(RawModeGuard::begin().map_err(terminal_error)?) } else { None };
-    let (mut from, mut to) = tokio::io::split(stream);
+    let (from, mut to) = tokio::io::split(stream);
     let input = async {
         if interactive {
-            // Ignore errors, because the command may exit before it has read all input.
-            let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to).await;
+            let (mut stdin, mut chunk) = (tokio::io::stdin(), vec![0; CHUNK_BYTES]);
+            loop {
+                let n = match stdin.read(&mut chunk).await {
+                    Ok(n) => n,
+                    Err(e) => return CliError::text(format!("cannot read the command's input: {e}")),
+                };
+                // The command may exit before it has read all input. The output reveals any other failure.
+                if n == 0 || to.write_all(&chunk[..n]).await.is_err() || to.flush().await.is_err() {
+                    break;
+                }
+            }
             let _ = to.shutdown().await;
         }
-        std::future::pending::<()>().await;
+        std::future::pending().await
     };
     let sizes = async {
         while start.tty && resized.recv().await.is_some() {
             send_size(ctx, path).await;
         }
-        std::future::pending::<()>().await;
-    };
-    let output = async {
-        let (mut decoder, mut chunk) = (Decoder::new(), vec![0; CHUNK_BYTES]);
-        loop {
-            let n = from.read(&mut chunk).await.map_err(|e| CliError::text(format!("connection lost: {e}")))?;
-            if n == 0 {
-                return Ok(());
-            }
-            print(start.tty, &mut decoder, &chunk[..n]).await?;
-        }
+        std::future::pending().await
     };
     let result = tokio::select! {
         biased;
-        result = output => result,
-        () = input => Ok(()),
-        () = sizes => Ok(()),
+        error = input => Err(error),
+        result = print_output(from, start.tty, confirms_end) => result,
+        never = sizes => never,
     };
     drop(raw);
     result
@@ -231,19 +230,31 @@ pub(super) async fn send_size(ctx: &Context, path: &str) {
     }
 }
 
-/// Prints output: unchanged with a TTY, otherwise demultiplexed into stdout and stderr.
-async fn print(tty: bool, decoder: &mut Decoder, bytes: &[u8]) -> Result<(), CliError> {
-    if tty {
-        return write(tokio::io::stdout(), bytes).await;
-    }
-    decoder.feed(bytes);
-    while let Some(frame) = decoder.next_frame().map_err(|e| CliError::text(e.to_string()))? {
-        match frame.stream {
-            From::Stderr | From::SystemErr => write(tokio::io::stderr(), &frame.data).await?,
-            _ => write(tokio::io::stdout(), &frame.data).await?,
+/// Prints the output until it ends. The inner error describes a broken stream.
+async fn print_output(
+    mut from: impl tokio::io::AsyncRead + Unpin,
+    tty: bool,
+    confirms_end: bool,
+) -> Result<Result<(), String>, CliError> {
+    let lost = "the command's input and output may be incomplete: the connection to the daemon was lost";
+    let (mut decoder, mut chunk) = (Decoder::new(), vec![0; CHUNK_BYTES]);
+    loop {
+        match from.read(&mut chunk).await {
+            Err(e) => return Ok(Err(format!("{lost}: {e}"))),
+            Ok(0) if confirms_end || decoder.pending() > 0 => return Ok(Err(lost.to_owned())),
+            Ok(0) => return Ok(Ok(())),
+            Ok(n) if tty && !confirms_end => write(tokio::io::stdout(), &chunk[..n]).await?,
+            Ok(n) => decoder.feed(&chunk[..n]),
+        }
+        while let Some(frame) = decoder.next_frame().map_err(|e| CliError::text(e.to_string()))? {
+            match frame.stream {
+                From::SystemErr if frame.data.is_empty() => return Ok(Ok(())),
+                From::SystemErr => return Ok(Err(String::from_utf8_lossy(&frame.data).trim_end().to_owned())),
+                From::Stderr => write(tokio::io::stderr(), &frame.data).await?,
+                From::Stdin | From::Stdout => write(tokio::io::stdout(), &frame.data).await?,
+            }
         }
     }
-    Ok(())
 }
 
 /// Writes without blocking the thread, so that a one-off command keeps its lease while the reader of its output pauses.
@@ -283,6 +294,21 @@ mod tests {
         assert_eq!(first_running(&tasks, Some("1")).as_deref(), Some("c1a"));
         assert_eq!(first_running(&tasks[..1], None).as_deref(), Some("c1a"));
         assert_eq!(first_running(&tasks, None).as_deref(), Some("c2a"));
+    }
+
+    #[tokio::test]
+    async fn closed_connection_is_the_end_only_if_the_daemon_cannot_confirm_it() {
+        use docker_api::stdcopy::{END, encode};
+        let error = encode(From::SystemErr, b"lost");
+        for (sent, confirms_end, is_complete) in [
+            (END, true, true),
+            (&END[..0], true, false),
+            (&END[..0], false, true),
+            (&error[..], false, false),
+            (&error[..9], false, false),
+        ] {
+            assert_eq!(print_output(sent, false, confirms_end).await.unwrap().is_ok(), is_complete, "{sent:?}");
+        }
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(crate) struct RunArgs {
     /// Accepted as in `docker compose run`; the container is always removed
     #[arg(long = "rm", hide = true)]
     _remove: bool,
-    /// Also mount the volumes that running tasks write to (two writers can corrupt a database)
+    /// Allow writes to the volumes that running tasks write to (two writers can corrupt a database)
     #[arg(long)]
     shared_volumes: bool,
     /// Allocate a pseudo-TTY
@@ -185,14 +185,22 @@ impl Job<'_> {
             let has_exited = task.status.container_status.as_ref().is_some_and(|container| container.exit_code != 0);
             (has_ended(&task) && task.status.state != "complete" && !has_exited).then_some(task)
         };
-        tokio::select! {
+        let relayed = tokio::select! {
             biased;
             relayed = exec::attach(self.ctx, &path, "attach", &start, request.open_stdin) => relayed?,
             Some(task) = start_failure => return outcome(&task),
+        };
+        if let Err(reason) = &relayed {
+            self.ctx.note(reason);
+            if request.open_stdin {
+                return Err(CliError::text("the command is stopped; check its effects before you run it again"));
+            }
         }
+        // A command without input, such as a migration, gets this time to finish even if its output is lost.
         let lost =
             |_| CliError::text("the connection to the command ended while it was running, so the command is stopped");
-        outcome(&timeout(EXIT_TIMEOUT, self.wait_for(|_| false)).await.map_err(lost)??)
+        outcome(&timeout(EXIT_TIMEOUT, self.wait_for(|_| false)).await.map_err(lost)??)?;
+        relayed.map_err(|_| CliError::text("the command exited with 0, but do not rely on its output"))
     }
 
     /// Returns the job's task once it is accepted or has ended. Prints the reasons for a wait.
