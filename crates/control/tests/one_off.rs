@@ -44,8 +44,8 @@ fn command_runs_only_while_it_has_a_client() {
 
 // Promise: service-run
 #[test]
-fn command_only_reads_a_written_volume_unless_it_is_shared() {
-    for (is_stopped, shares, is_read_only) in [(false, false, true), (false, true, false), (true, false, false)] {
+fn command_mounts_a_written_volume_only_on_request() {
+    for (is_stopped, shares, mounts) in [(false, false, 0), (false, true, 1), (true, false, 1)] {
         let (mut world, db, _) = database();
         if is_stopped {
             stop(&mut world, &[&db]);
@@ -53,9 +53,8 @@ fn command_only_reads_a_written_volume_unless_it_is_shared() {
         }
         let (job, notes) = create(&mut world, &db, shares);
         attach(&mut world, &job);
-        assert_eq!(world.running(&job)[0].spec.mounts()[0].read_only, is_read_only);
-        assert_eq!(notes.len(), usize::from(is_read_only));
-        assert_eq!(hosts(&world, &job), "a");
+        assert_eq!((world.running(&job)[0].spec.container().unwrap().mounts.len(), notes.len()), (mounts, 1 - mounts));
+        assert_eq!(hosts(&world, &job) == "a", mounts == 1);
         assert_eq!(one_off::has_data_of(&world.snapshot(), &world.service(&db)), is_stopped);
     }
 }

@@ -40,7 +40,7 @@ pub struct Command {
     pub tty: bool,
     /// Whether it reads the client's input.
     pub has_input: bool,
-    /// Whether it may write to the data that other tasks write to.
+    /// Whether it keeps the writable mounts of data that other tasks write to.
     pub shares_volumes: bool,
 }
 
@@ -72,7 +72,7 @@ pub fn create(
         |reason: String| CommandError::Unsuitable(format!("cannot run a command of service {}: {reason}", spec.name));
     let mut container = first_replica(source, spec).map_err(unsuitable)?;
     command.apply(&mut container);
-    let mut notes = if command.shares_volumes { Vec::new() } else { protect_written_data(state, &mut container) };
+    let mut notes = if command.shares_volumes { Vec::new() } else { omit_written_data(state, &mut container) };
     notes.extend(describe_anonymous_volumes(state, source, &spec.task));
     let mut task = isolated(&spec.task, container);
     let home = data_node(state, source, &task);
@@ -153,7 +153,7 @@ fn written_sources(service: &Service) -> impl Iterator<Item = String> {
 pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
     let written = written_sources(service).collect_set();
     let jobs = state.services().filter(|job| job.progress.one_off.as_ref().is_some_and(|job| !job.task.shares_volumes));
-    jobs.flat_map(|job| job.spec.task.mounts()).any(|mount| !mount.read_only && written.contains(&mount.source))
+    jobs.flat_map(|job| job.spec.task.mounts()).any(|mount| written.contains(&mount.source))
 }
 
 /// Describes the service's anonymous volumes, for which the command gets new ones.
@@ -169,8 +169,9 @@ fn describe_anonymous_volumes(state: &Snapshot, source: &Service, spec: &TaskSpe
     paths.into_iter().filter(|path| spec.allows_anonymous_volume(path)).map(describe).collect()
 }
 
-/// Makes the mounts read-only whose data a task writes to, or may at any moment, and describes each.
-fn protect_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<String> {
+/// Removes the writable mounts of data that a task writes to, or may at any moment, and describes each. Making them
+/// read-only would fail a migration whose entrypoint changes their owner, or that writes a log there.
+fn omit_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<String> {
     let runs = |service: &Service| {
         let mut live = state.tasks_of_service(&service.id).filter(|task| !task.status.state.is_terminal());
         match Inactivity::of(state, service) {
@@ -180,19 +181,13 @@ fn protect_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<
         }
     };
     let written = state.services().filter(|s| runs(s)).flat_map(|service| written_sources(service)).collect_set();
-    let protect = |Mount { source, target, read_only, .. }: &mut Mount| {
-        *read_only = true;
+    let describe = |Mount { source, target, .. }: Mount| {
         format!(
-            "{source} is read-only at {target}, because a task or another command writes to it; to write there, stop \
-             that writer first, or add --shared-volumes"
+            "{source} is not mounted at {target}, because a task or another command writes to it, so what this \
+             command writes there is discarded; stop that writer first, or add --shared-volumes"
         )
     };
-    container
-        .mounts
-        .iter_mut()
-        .filter(|mount| !mount.read_only && written.contains(&mount.source))
-        .map(protect)
-        .collect()
+    container.mounts.extract_if(.., |mount| !mount.read_only && written.contains(&mount.source)).map(describe).collect()
 }
 
 /// Returns the node on which the service's first replica has the data that the task mounts.

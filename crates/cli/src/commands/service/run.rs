@@ -45,7 +45,7 @@ pub(crate) struct RunArgs {
     /// Accepted as in `docker compose run`; the container is always removed
     #[arg(long = "rm", hide = true)]
     _remove: bool,
-    /// Allow writes to the volumes that running tasks write to (two writers can corrupt a database)
+    /// Also mount the volumes that running tasks write to (two writers can corrupt a database)
     #[arg(long)]
     shared_volumes: bool,
     /// Allocate a pseudo-TTY
