@@ -462,6 +462,11 @@ impl BackendBody {
     }
 }
 
+fn is_reset(error: &hyper::Error) -> bool {
+    let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::ConnectionReset)
+}
+
 impl Body for BackendBody {
     type Data = Bytes;
     type Error = hyper::Error;
@@ -474,7 +479,7 @@ impl Body for BackendBody {
             connection.poll(cx);
             frame = Pin::new(&mut self.body).poll_frame(cx);
         }
-        if self.ends_at_reset && matches!(frame, Poll::Ready(Some(Err(_)))) {
+        if self.ends_at_reset && matches!(&frame, Poll::Ready(Some(Err(error))) if is_reset(error)) {
             (frame, self.in_flight) = (Poll::Ready(None), None);
         }
         let is_complete = self.body.is_end_stream();

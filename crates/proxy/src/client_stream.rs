@@ -19,6 +19,9 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 
+/// How much an HTTP/2 client may send on a connection that the proxy has closed. It covers an upload in transit.
+const MAX_IGNORED_BYTES: usize = 2 * crate::upload_budget::UPLOAD_WINDOW as usize;
+
 /// The size limit of the interim response queue. While the queue is full, new interim responses are dropped.
 const INTERIM_BYTES_MAX: usize = 64 << 10;
 
@@ -49,6 +52,8 @@ pub(crate) struct ClientStream<S> {
     /// Bytes of interim responses that have been taken from the queue but not written yet.
     interim: Bytes,
     is_write_closed: bool,
+    /// The input that was read after that.
+    ignored_bytes: usize,
 }
 
 // === impl StreamControl ===
@@ -120,6 +125,7 @@ impl<S> ClientStream<S> {
             scanned,
             interim,
             is_write_closed: false,
+            ignored_bytes: 0,
         }
     }
 }
@@ -216,12 +222,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
             ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
             self.is_write_closed = true;
         }
-        while self.control.is_http2.get() == Some(&true) {
+        while self.control.is_http2.get() == Some(&true) && self.ignored_bytes < MAX_IGNORED_BYTES {
             let mut space = [0; 1024];
             let mut ignored = ReadBuf::new(&mut space);
             if ready!(Pin::new(&mut self.stream).poll_read(cx, &mut ignored)).is_err() || ignored.filled().is_empty() {
                 break;
             }
+            self.ignored_bytes += ignored.filled().len();
         }
         Poll::Ready(Ok(()))
     }
