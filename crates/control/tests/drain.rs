@@ -147,3 +147,29 @@ fn task_that_writes_data_never_runs_twice() {
     spec.container_mut().unwrap().mounts.push(mount);
     assert_eq!(Case::new(1, UpdateOrder::StartFirst, spec).drain(), (0, 1));
 }
+
+#[test]
+fn waiting_update_keeps_a_replica_of_the_old_version() {
+    for order in ORDERS {
+        let mut case = Case::new(2, order, image("v1"));
+        case.world.change_service(&case.id, |spec| spec.task = Arc::new(with_reservation(image("v2"), 0, 1 << 50)));
+        case.world.run();
+        assert_eq!(case.drain().0, 1, "{order:?}");
+        assert_eq!((case.serving().len(), case.staying()), (2, 0), "{order:?}");
+    }
+}
+
+#[test]
+fn failed_replacements_use_no_restart_attempt() {
+    let policy = RestartPolicy { max_attempts: Some(1), ..RestartPolicy::default() };
+    let mut case = Case::new(1, UpdateOrder::StartFirst, with_policy(image("reject"), policy));
+    case.drain();
+    case.world.run_for(Duration::from_secs(45));
+    case.world.all_images_succeed = true;
+    case.world.run_for(Duration::from_secs(15));
+    assert_eq!(case.staying(), 0);
+    let moved = case.serving()[0].id.clone();
+    case.world.set_status(&moved, TaskState::Failed);
+    case.world.settle();
+    assert_eq!(case.serving().len(), 1);
+}

@@ -54,7 +54,7 @@ fn drain_stops_tasks_before_replacements_run() {
     let node = old.node_id.clone().unwrap();
     world.set_availability(&node, Availability::Drain);
     world.control();
-    let new = world.active(&id).into_iter().find(|t| t.slot == old.slot).unwrap();
+    let new = world.active(&id).into_iter().find(|t| t.slot == old.slot && t.id != old.id).unwrap();
     assert_eq!((new.desired, new.run_after), (TaskState::Ready, None));
     assert_ne!(new.node_id.as_ref(), Some(&node));
     world.settle();

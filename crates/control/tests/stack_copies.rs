@@ -76,14 +76,18 @@ fn nodes_with(swarm: &Swarm, prefix: &str) -> Vec<NodeId> {
     state.data.keys().filter(|(_, volume)| volume.as_str().starts_with(prefix)).map(|(node, _)| node.clone()).collect()
 }
 
-async fn until(swarm: &Swarm, condition: impl Fn() -> bool) {
-    for _ in 0..8000 {
-        if condition() {
-            return;
+#[track_caller]
+fn until(swarm: &Swarm, condition: impl Fn() -> bool) -> impl Future<Output = ()> {
+    let caller = std::panic::Location::caller();
+    async move {
+        for _ in 0..8000 {
+            if condition() {
+                return;
+            }
+            sleep(Duration::from_millis(500)).await;
         }
-        sleep(Duration::from_millis(500)).await;
+        panic!("the condition at {caller} does not hold: {:#?}", record(swarm));
     }
-    panic!("the condition does not hold: {:#?}", record(swarm));
 }
 
 /// Returns a swarm in which `shop_db` has written to these volumes. Its nodes report that every volume has the label

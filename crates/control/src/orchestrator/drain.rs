@@ -44,7 +44,7 @@ pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
     let is_supported = LazyCell::new(|| snapshot.supports(Feature::OrderedDrains));
     for slot in slots.values_mut() {
-        cancel_departure(snapshot, slot);
+        cancel_departure(context, slot);
         while let Some(i) = slot.items.iter().position(|item| must_depart(context, slot, item) && *is_supported) {
             let departure = Departure { since: context.now, replaced_at: None };
             slot.items[i].edit().failover.departure = Some(Box::new(departure));
@@ -54,8 +54,10 @@ pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     if slots.values().all(|slot| slot.departing().is_none()) {
         return;
     }
-    // A replica that fits on no node is not worth waiting for.
-    let has_node = |slot: &&Slot| slot.present().any(|item| item.is_wanted() && item.task.node_id.is_some());
+    // A replica that fits on no node is not worth waiting for, unless its old version may still restart elsewhere.
+    let may_return = |item: &SlotTask| item.task.failover.departure.is_some() && item.is_dirty(context);
+    let is_placed = |item: &SlotTask| item.is_wanted() && item.task.node_id.is_some();
+    let has_node = |slot: &&Slot| slot.is_wanted() && slot.present().any(|item| is_placed(item) || may_return(item));
     let serving = slots.values().filter(|slot| keeps_serving(snapshot, slot)).count();
     let mut spare = serving.saturating_sub(slots.values().filter(has_node).count() / 2);
     for slot in slots.values_mut() {
@@ -101,12 +103,14 @@ fn must_depart(context: &ServiceContext<'_>, slot: &Slot, item: &SlotTask) -> bo
 }
 
 /// Keeps a task whose node is no longer drained, and discards its replacement, unless that is already running.
-fn cancel_departure(snapshot: &Snapshot, slot: &mut Slot) {
+fn cancel_departure(context: &ServiceContext<'_>, slot: &mut Slot) {
+    let snapshot = context.snapshot;
     let kept = slot.departing().filter(|old| is_serving(snapshot, old) && !is_drained(snapshot, &old.task));
     let Some(kept) = kept.map(|old| old.task.id.clone()) else { return };
     if slot.present().any(|item| item.task.id != kept && is_serving(snapshot, item)) {
         return;
     }
+    forget_failed_replacements(context, slot);
     for item in slot.present_mut().filter(|item| item.is_wanted()) {
         if item.task.id == kept {
             let failover = &mut item.edit().failover;
@@ -116,6 +120,18 @@ fn cancel_departure(snapshot: &Snapshot, slot: &mut Slot) {
         }
     }
     slot.sort();
+}
+
+/// Deletes the failed replacements if they would use up the restart attempts of a replica that has never stopped. Those
+/// of an outdated task stay, because the updater counts them.
+fn forget_failed_replacements(context: &ServiceContext<'_>, slot: &mut Slot) {
+    let is_limited = context.service.spec.task.restart_policy().max_attempts.is_some_and(|count| count > 0);
+    let old = slot.departing().filter(|old| is_limited && !old.is_dirty(context));
+    let Some(since) = old.and_then(|old| old.task.failover.departure.as_ref()).map(|departure| departure.since) else {
+        return;
+    };
+    let has_failed = |item: &&mut SlotTask| !item.is_wanted() && item.ended_on_its_own();
+    slot.present_mut().filter(has_failed).filter(|item| item.task.meta.created_at >= since).for_each(SlotTask::remove);
 }
 
 fn next_step(context: &mut ServiceContext<'_>, slot: &Slot) -> Option<Step> {
@@ -140,13 +156,15 @@ fn next_step(context: &mut ServiceContext<'_>, slot: &Slot) -> Option<Step> {
 }
 
 fn add_replacement(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder) {
+    let repeated = paused_update::task_to_repeat(context, slot).map(|old| old.task.clone());
+    forget_failed_replacements(context, slot);
+    slot.add(context, RestartState::default());
     for old in slot.present_mut().filter(|item| item.task.is_departing()) {
         let failover = &mut old.edit().failover;
-        failover.kept_at_index = context.snapshot.index();
+        // If this replacement fails and is pruned, the next one needs another ID.
+        failover.kept_at_index = context.snapshot.index() + 1;
         failover.departure.iter_mut().for_each(|departure| departure.replaced_at = Some(context.now));
     }
-    let repeated = paused_update::task_to_repeat(context, slot).map(|old| old.task.clone());
-    slot.add(context, RestartState::default());
     let Some(new) = slot.items.last_mut().map(SlotTask::edit) else { return };
     if let Some(old) = repeated {
         paused_update::repeat(context, &old, new);

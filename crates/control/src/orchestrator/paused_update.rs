@@ -45,6 +45,9 @@ pub(crate) fn has_its_payloads(context: &ServiceContext<'_>, task: &Task) -> boo
 pub(crate) fn repeat(context: &ServiceContext<'_>, old: &Task, new: &mut Task) {
     (new.spec, new.spec_version) = (old.spec.clone(), old.spec_version);
     (new.host_ports, new.inherited) = (old.host_ports.clone(), old.inherited.clone());
+    if let Some(check) = old.failover.departure.as_ref().and_then(|_| Slot::served_ports(context, old)) {
+        Arc::make_mut(new.inherited.get_or_insert_default()).port_check = Some(check);
+    }
     // Addresses are allocated on the networks of the service's spec.
     let wanted = &context.service.spec.task;
     if !new.spec.swarm_networks().eq(wanted.swarm_networks()) {

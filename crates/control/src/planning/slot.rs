@@ -295,7 +295,12 @@ impl Slot {
     fn drained_ports(&self, context: &ServiceContext<'_>) -> Option<PortCheck> {
         let is_drained = |i: &&SlotTask| i.task.failover.departure.is_some() && !i.task.status.state.is_terminal();
         let old = self.present().rfind(is_drained).filter(|i| !i.is_dirty(context))?;
-        let (spec, listeners) = (&context.service.spec, old.task.status.listeners.as_ref()?);
+        Slot::served_ports(context, &old.task)
+    }
+
+    /// Returns the ports on which a task receives the service's traffic.
+    pub(crate) fn served_ports(context: &ServiceContext<'_>, task: &Task) -> Option<PortCheck> {
+        let (spec, listeners) = (&context.service.spec, task.status.listeners.as_ref()?);
         let mut check = port_check(&entrances(spec), listeners, spec, |_| true);
         check.needs_any_port = context.service.progress.starts_first && !listeners.ports.is_empty();
         (check.needs_any_port || !check.ports.is_empty()).then_some(check)
