@@ -27,6 +27,8 @@ pub struct ClusterOptions {
     pub private_engines: bool,
     /// Additional `dockerd` arguments for the private engines, by node index.
     pub engine_args: Vec<Vec<String>>,
+    /// The number of additional hosts without a node. They follow the external client in the network.
+    pub spare_hosts: usize,
     /// How the nodes are connected.
     pub network: NetworkKind,
     /// A node index and a size in bytes. That node's data directory is placed on a file system of this size.
@@ -61,6 +63,7 @@ impl Default for ClusterOptions {
             workers: 2,
             private_engines: false,
             engine_args: Vec::new(),
+            spare_hosts: 0,
             network: NetworkKind::Namespaces,
             small_disk: None,
             embedded: false,
@@ -83,7 +86,8 @@ impl Cluster {
         let dir = tempfile::Builder::new().prefix("sl-").tempdir().map_err(|error| error.to_string())?;
         let count = options.managers + options.workers;
         // With private engines, reserve one extra address for the external client.
-        let network = Network::new(options.network, count + usize::from(options.private_engines))?;
+        let network =
+            Network::new(options.network, count + usize::from(options.private_engines) + options.spare_hosts)?;
         let (nodes, engines, bystanders) = (Vec::new(), Vec::new(), Vec::new());
         let mut cluster =
             Self { nodes, engine, private_engines: engines, bystanders, network, options, dir: Some(dir) };

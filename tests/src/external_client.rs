@@ -4,10 +4,11 @@ use crate::Outcome;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -64,7 +65,8 @@ impl ExternalClient {
                     break;
                 }
                 let sent_at = started.elapsed();
-                match http_get(*address, host.as_deref(), "/") {
+                let host = host.clone().unwrap_or_else(|| address.to_string());
+                match connect(*address).and_then(|stream| get(stream, &host, "/")) {
                     Ok(response) => {
                         stats.slowest = stats.slowest.max((started.elapsed() - sent_at, sent_at));
                         *stats.responses.entry(response).or_default() += 1;
@@ -134,15 +136,40 @@ pub async fn fetch_with_host(
     host: Option<&str>,
     path: &str,
 ) -> Outcome<String> {
-    let (host, path) = (host.map(String::from), path.to_owned());
+    let (host, path) = (host.map_or_else(|| address.to_string(), String::from), path.to_owned());
+    with_connection(namespace, address, move |stream| get(stream, &host, &path)).await
+}
+
+/// Connects from a network namespace, and returns the result of `exchange`, which may block.
+pub async fn with_connection(
+    namespace: PathBuf,
+    address: SocketAddr,
+    exchange: impl FnOnce(TcpStream) -> io::Result<String> + Send + 'static,
+) -> Outcome<String> {
     // Use a dedicated thread, because the thread stays in the namespace after the request.
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let spawned = std::thread::Builder::new().name("fetch".into()).spawn(move || {
-        let response = enter_namespace(&namespace).and_then(|()| http_get(address, host.as_deref(), &path));
+        let response = enter_namespace(&namespace).and_then(|()| connect(address)).and_then(exchange);
         let _ = sender.send(response.map_err(|error| format!("{address}: {error}")));
     });
     spawned.map_err(|error| error.to_string())?;
     receiver.await.map_err(|_| format!("{address}: the client thread panicked"))?
+}
+
+/// Returns a command that runs in a network namespace.
+pub fn command_in(namespace: &Path, program: &Path) -> Command {
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", namespace.display())).arg(program).env_remove("DOCKER_HOST");
+    command
+}
+
+/// Runs curl in a network namespace, and returns the response.
+pub fn curl(namespace: &Path, dir: &Path, args: &[&str]) -> Outcome<String> {
+    let mut curl = command_in(namespace, Path::new("curl"));
+    curl.args(["--silent", "--show-error", "--fail", "--max-time", "5"]).args(args).current_dir(dir);
+    let output = curl.output().map_err(|error| format!("failed to run curl: {error}"))?;
+    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(to_text(&output.stdout)) } else { Err(to_text(&output.stderr)) }
 }
 
 pub(crate) fn enter_namespace(namespace: &Path) -> io::Result<()> {
@@ -151,12 +178,15 @@ pub(crate) fn enter_namespace(namespace: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends a `GET` request, and returns the body of a 200 response.
-fn http_get(address: SocketAddr, host: Option<&str>, path: &str) -> io::Result<String> {
-    let host = host.map_or_else(|| address.to_string(), String::from);
-    let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
+fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+    Ok(stream)
+}
+
+/// Sends a `GET` request, and returns the body of a 200 response. The error for another response is its head.
+pub fn get(mut stream: impl Read + Write, host: &str, path: &str) -> io::Result<String> {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

@@ -10,6 +10,7 @@
 // End-to-end tests use real processes, time and sockets.
 #![allow(clippy::disallowed_methods)]
 
+pub mod acme_server;
 pub mod checks;
 pub mod cli;
 pub mod cluster;

@@ -20,7 +20,7 @@ const SSHD: &str = "/usr/sbin/sshd";
 /// - `changed`: the host key differs from the key in `known_hosts`.
 /// - `refused`: the server rejects the client's key.
 pub struct SshServer {
-    _sshd: BackgroundProcess,
+    sshd: BackgroundProcess,
     home: tempfile::TempDir,
 }
 
@@ -55,12 +55,24 @@ impl SshServer {
             if log.contains("Server listening") { Ok(()) } else { Err(log) }
         })
         .await?;
-        Ok(SshServer { _sshd: sshd, home })
+        Ok(SshServer { sshd, home })
     }
 
     /// Returns the client's home directory, which also has the server's log, `sshd.log`.
     pub fn home(&self) -> &Path {
         self.home.path()
+    }
+
+    /// Returns the client's `PATH`.
+    pub fn search_path(&self) -> String {
+        search_path(self.home())
+    }
+
+    /// Returns the number of open connections. The server has one child process for each.
+    pub fn connections(&self) -> Outcome<usize> {
+        let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.sshd.pid()));
+        let children = children.map_err(|error| format!("failed to list the children of sshd: {error}"))?;
+        Ok(children.split_whitespace().count())
     }
 
     /// Returns a command that runs as the client. `line` has the program and its arguments, separated by spaces.

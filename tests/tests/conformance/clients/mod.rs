@@ -1,7 +1,6 @@
 //! Tests with unmodified third-party clients: stack files, Traefik with certificates, and tools that watch a swarm
 //! through its API.
 
-mod acme_server;
 mod examples;
 mod https;
 mod manual;
@@ -15,11 +14,11 @@ mod traefik_oracle;
 mod watchers;
 mod wildcard;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::Duration;
+use swarmlite_tests::external_client::{command_in, curl};
 use swarmlite_tests::private_engine::PrivateEngine;
-use swarmlite_tests::{ApiClient, Cli, Cluster, ClusterOptions, Outcome, image, wait};
+use swarmlite_tests::{ApiClient, Cli, Cluster, ClusterOptions, Outcome, acme_server, image, wait};
 
 /// How long to wait for a service to start or for a client to detect a change.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,20 +62,4 @@ async fn wait_stack_running(cluster: &Cluster, stack: &str) -> Outcome<()> {
         if !listed.is_empty() && listed.lines().all(is_converged) { Ok(()) } else { Err(listed) }
     })
     .await
-}
-
-/// Returns a command that runs in a network namespace.
-fn command_in(namespace: &Path, program: &Path) -> Command {
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", namespace.display())).arg(program).env_remove("DOCKER_HOST");
-    command
-}
-
-/// Runs curl in a network namespace, and returns the response.
-fn curl(namespace: &Path, dir: &Path, args: &[&str]) -> Outcome<String> {
-    let mut curl = command_in(namespace, Path::new("curl"));
-    curl.args(["--silent", "--show-error", "--fail", "--max-time", "5"]).args(args).current_dir(dir);
-    let output = curl.output().map_err(|error| format!("failed to run curl: {error}"))?;
-    let to_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if output.status.success() { Ok(to_text(&output.stdout)) } else { Err(to_text(&output.stderr)) }
 }

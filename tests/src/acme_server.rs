@@ -1,29 +1,30 @@
 //! Runs a local ACME server for tests: Pebble, which behaves like Let's Encrypt.
 
-use super::{TIMEOUT, command_in, curl};
+use crate::cluster::log_step;
+use crate::external_client::{command_in, curl};
+use crate::programs::BackgroundProcess;
+use crate::{Outcome, wait};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use swarmlite_tests::cluster::log_step;
-use swarmlite_tests::programs::BackgroundProcess;
-use swarmlite_tests::{Outcome, wait};
 
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 const DNS_ADDR: &str = "127.0.0.1:15053";
 /// The port of the ACME directory.
-const PORT: u16 = 14000;
+pub const PORT: u16 = 14000;
 /// The default validity of issued certificates.
 const VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// The network settings of the ACME server: where it listens, and where it connects to validate challenges.
-pub(super) struct AcmeSetup<'a> {
+pub struct AcmeSetup<'a> {
     /// The server's network namespace.
-    pub(super) namespace: &'a Path,
+    pub namespace: &'a Path,
     /// The server's address in that namespace.
-    pub(super) address: &'a str,
+    pub address: &'a str,
     /// The address that every hostname resolves to.
-    pub(super) host_address: &'a str,
+    pub host_address: &'a str,
     /// The HTTP and HTTPS ports for challenges.
-    pub(super) ports: [u16; 2],
+    pub ports: [u16; 2],
 }
 
 // === impl AcmeSetup ===
@@ -31,12 +32,12 @@ pub(super) struct AcmeSetup<'a> {
 impl AcmeSetup<'_> {
     /// Starts Pebble and its DNS server, with their files in `dir`. ACME clients must trust `ca.pem`, which signed
     /// Pebble's own certificate. HTTPS clients must trust `root.pem`, the root of the certificates that Pebble issues.
-    pub(super) async fn start(&self, dir: &Path, programs: &Path) -> Outcome<[BackgroundProcess; 2]> {
+    pub async fn start(&self, dir: &Path, programs: &Path) -> Outcome<[BackgroundProcess; 2]> {
         self.start_with(dir, programs, PORT, VALIDITY).await
     }
 
     /// Like `start`, with a custom port and certificate validity.
-    pub(super) async fn start_with(
+    pub async fn start_with(
         &self,
         dir: &Path,
         programs: &Path,
@@ -62,7 +63,7 @@ impl AcmeSetup<'_> {
     }
 
     /// Starts only Pebble, with the caller's DNS server and additional settings.
-    pub(super) async fn start_pebble(
+    pub async fn start_pebble(
         &self,
         dir: &Path,
         programs: &Path,
@@ -97,7 +98,7 @@ impl AcmeSetup<'_> {
         pebble.args(["-config", "pebble.json", "-strict=false", "-dnsserver", dns_server]);
         pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
         let pebble = BackgroundProcess::start("pebble", dir, &mut pebble)?;
-        let root = wait::until("the ACME server responds", TIMEOUT, || async {
+        let root = wait::until("the ACME server responds", START_TIMEOUT, || async {
             curl(namespace, dir, &["--insecure", &format!("https://{address}:15000/roots/0")])
         });
         put("root.pem", &root.await.map_err(|error| format!("{error}\n{}", pebble.log_tail()))?)?;
