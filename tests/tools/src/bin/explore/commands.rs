@@ -154,6 +154,9 @@ fn deployment(stack: &Stack, Context { action, now, swarm }: Context) -> Command
             named.filter(|(feature, _)| stack.all_features().contains(feature)).map(|(_, name)| name.to_owned());
         flags.extend(named.chain(binds).map(|shared| format!(" --share {shared}")));
     }
+    if stack.all_features().contains(&Build) {
+        flags.push_str(" --build");
+    }
     let client = owner(stack);
     let waits = client != Client::Docker && !action.variant.is_multiple_of(4);
     let mode = if waits { WAIT } else { "--detach" };

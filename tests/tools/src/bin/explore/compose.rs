@@ -16,6 +16,8 @@ pub(crate) const SECRET_MARKERS: [&str; 3] = ["secret-value", "c2VjcmV0LXZhbHVl"
 pub(crate) const REPOSITORY_PASSWORD: &str = "correct horse";
 /// Where a service keeps its rows.
 pub(crate) const DATA_PATH: &str = "/data";
+/// The label in which an image from [`Build`] has its release.
+pub(crate) const BUILT_LABEL: &str = "test.release";
 /// The file of [`SentFile`] and [`SentDirectory`], relative to the directory.
 const SENT_FILE: &str = "conf.d/app.conf";
 
@@ -29,6 +31,7 @@ pub(crate) fn files(stack: &Stack, swarm: &Swarm) -> Vec<(String, String)> {
     } else if stack.has(EncryptedNetwork) {
         top["networks"]["default"] = json!({ "driver_opts": { "encrypted": "" } });
     }
+    let mut dockerfiles = Vec::new();
     let mut text = String::from("services:\n");
     for (index, service) in stack.services.iter().enumerate() {
         let mut definition = basics(service, swarm);
@@ -36,6 +39,12 @@ pub(crate) fn files(stack: &Stack, swarm: &Swarm) -> Vec<(String, String)> {
             let (own, shared) = keys(feature, stack, index, swarm);
             merge(&mut definition, own);
             merge(&mut top, shared);
+        }
+        if service.has(Build)
+            && let Some(Value::String(base)) = definition.as_object_mut().and_then(|keys| keys.remove("image"))
+        {
+            let dockerfile = format!("FROM {base}\nCOPY Dockerfile /\nLABEL {BUILT_LABEL}={}\n", service.release);
+            dockerfiles.push((format!("{}-image/Dockerfile", sent_directory(stack, service)), dockerfile));
         }
         text.push_str(&format!("  {}: {definition}\n", service.name));
     }
@@ -46,7 +55,7 @@ pub(crate) fn files(stack: &Stack, swarm: &Swarm) -> Vec<(String, String)> {
     let sent = senders.map(|service| {
         (format!("{}/{SENT_FILE}", sent_directory(stack, service)), format!("sent-{}-{revision}\n", service.release))
     });
-    sent.chain(secret).chain(config).chain([(format!("{name}.yml"), text)]).collect()
+    sent.chain(dockerfiles).chain(secret).chain(config).chain([(format!("{name}.yml"), text)]).collect()
 }
 
 /// Each release has its own directory, so a task's file must match its release even if deployments overlap. A new
@@ -123,6 +132,7 @@ fn keys(feature: Feature, stack: &Stack, index: usize, swarm: &Swarm) -> (Value,
         Sleep => label("swarmlite.autoscale", "min=0,max=1,idle=10s"),
         SentFile => sent(format!("{}/{SENT_FILE}:/etc/app/{SENT_FILE}", sent_directory(stack, service))),
         SentDirectory => sent(format!("{}:/etc/app:ro", sent_directory(stack, service))),
+        Build => json!({ "build": sent_directory(stack, service) + "-image", "environment": { "BUILT": "1" } }),
         // The directory does not exist, so it stands for the same volume as its name.
         NamedVolume if service.has(DataDirectory) => mount(&format!("./{name}")),
         NamedVolume | SlotVolume => mount(name),

@@ -1,5 +1,6 @@
 //! The actions that are not commands to a manager: those of applications, visitors, hosts and single engines.
 
+use crate::checks::commands::has_lost_task;
 use crate::checks::data::{Ledger, Warning};
 use crate::checks::progress::is_complete;
 use crate::checks::status::{proxy_nodes, routes, visit};
@@ -7,12 +8,12 @@ use crate::commands::Context;
 use crate::faults::{self, Fault};
 use crate::features::Feature::*;
 use crate::features::Scope;
-use crate::finding::{Checked, fail_finally};
-use crate::rivals;
+use crate::finding::{Checked, fail_finally, unresponsive};
 use crate::scenario::Action;
 use crate::shell::{Client, Shell};
 use crate::snapshot::{Service, Snapshot, items, text};
 use crate::swarm::Swarm;
+use crate::{backups, releases, rivals};
 use std::time::Duration;
 use swarmlite_tests::wait;
 
@@ -36,6 +37,17 @@ pub(crate) async fn perform(
         RivalDeployments if swarm.fault.is_none() && now.nodes.iter().any(|node| node.is_available()) => {
             rivals::run(action.variant as u64, swarm, shell, ledger).await?;
         }
+        BadRelease if swarm.fault.is_none() => return releases::run(action.variant as u64, now, swarm, shell).await,
+        ScheduledBackup if swarm.fault.is_none() => return backups::run(Context { action, now, swarm }, shell).await,
+        StartVpn if !swarm.neighbors.has_vpns() => {
+            let started = swarm.neighbors.start_vpns(&swarm.cluster, action.variant)?;
+            shell.record(format!("# Each host gets the rules of a VPN: {}", started.join(", ")));
+        }
+        SnapshotDisks if swarm.fault.is_none() => {
+            shell.record("# Take a snapshot of each node's data directory".into());
+            swarm.disks.take_snapshots(&swarm.cluster)?;
+        }
+        ClonedDisk if swarm.fault.is_none() => clone(swarm.index(action.node), now, swarm, shell).await?,
         Crash | Hang => return disturb(Context { action, now, swarm }, shell).await,
         Visit => return wake(&action.stack, now, swarm, shell).await,
         Idle => return idle(now, swarm, shell).await,
@@ -43,10 +55,11 @@ pub(crate) async fn perform(
         PruneEngine if !swarm.is_faulty(swarm.index(action.node)) => {
             let node = &swarm.cluster.nodes[swarm.index(action.node)];
             ledger.forget_unused(now);
-            shell.run(Client::Docker, node, "container prune --force").await?;
+            let flags = format!("--force{}", swarm.neighbors.prune_filter());
+            shell.run(Client::Docker, node, &format!("container prune {flags}")).await?;
             // Engines before 23.0 lack the flag, and behave as if it were set.
-            if shell.run(Client::Docker, node, "volume prune --force --all").await?.code != Some(0) {
-                shell.run(Client::Docker, node, "volume prune --force").await?;
+            if shell.run(Client::Docker, node, &format!("volume prune {flags} --all")).await?.code != Some(0) {
+                shell.run(Client::Docker, node, &format!("volume prune {flags}")).await?;
             }
         }
         _ => return Ok(false),
@@ -62,6 +75,26 @@ pub(crate) async fn simulate(fault: Fault, swarm: &Swarm, shell: &mut Shell, led
         ledger.read_warnings(&simulation.text, Warning::OnAnotherNode);
     }
     Ok(())
+}
+
+/// Runs a clone of a node until it gives way. The original must keep its address and its tasks.
+async fn clone(node: usize, before: &Snapshot, swarm: &Swarm, shell: &mut Shell) -> Checked {
+    let original = &swarm.cluster.nodes[node];
+    shell.record(format!("# Another host starts with a copy of the data directory of {}", original.name()));
+    swarm.disks.run_clone(&swarm.cluster, original).await?;
+    let after = wait::until_command("the original has its address", TIMEOUT, || async {
+        let now = Snapshot::take(swarm).await?;
+        let status = now.nodes[node].json["Status"].clone();
+        if status["Addr"] == original.address { Ok(now) } else { Err(status.to_string()) }
+    });
+    let after = after.await.map_err(unresponsive)?;
+    // A drain can move volumes at any time, and a copy can expire.
+    let is_calm = before.nodes.iter().all(|node| node.is_available());
+    let mut lasting = before.services.iter().filter(|service| is_calm && !service.is_in_copy);
+    match lasting.find(|service| has_lost_task(service, before, &after)) {
+        Some(service) => fail_finally("hosts/clone-tasks", format!("{} lost a task while a clone ran", service.name)),
+        None => Ok(()),
+    }
 }
 
 /// Makes an application crash or hang. Only a health check can reveal a hang.

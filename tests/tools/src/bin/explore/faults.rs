@@ -34,6 +34,9 @@ pub(crate) fn choose(swarm: &Swarm, kind: Feature, node: usize) -> Option<Fault>
     let node = if kind == FullDisk { last } else { swarm.index(node) };
     let is_possible = match kind {
         Rejoin => !swarm.managers.contains(&node),
+        // With fewer managers, the swarm waits for an operator's decision.
+        RestoredDisk if swarm.managers.contains(&node) && swarm.managers.len() < 3 => false,
+        RestoredDisk => swarm.disks.has_snapshot(&swarm.cluster.nodes[node]),
         BlockedDataPath | BlockedGossip => last > 0,
         _ => true,
     };
@@ -52,9 +55,11 @@ pub(crate) fn lost_nodes(swarm: &Swarm, fault: Fault) -> Vec<usize> {
 pub(crate) async fn inject(swarm: &mut Swarm, shell: &mut Shell, fault: Fault, variant: usize) -> Checked {
     let (Fault { kind, node }, name) = (fault, swarm.name(fault.node));
     shell.record(format!("# {kind:?} on {name}"));
+    swarm.has_had_fault = true;
     let cluster = &mut swarm.cluster;
     match kind {
         PowerCut => cluster.cut_power(node),
+        RestoredDisk => return Ok(swarm.disks.restore(cluster, node).await?),
         Reboot => {
             cluster.nodes[node].terminate().await?;
             cluster.private_engines[node].request_stop()?;

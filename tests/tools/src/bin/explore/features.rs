@@ -38,11 +38,11 @@ macro_rules! features {
 }
 
 features! {
-    Swarm: EncryptAll, ProxyOnManagers, NoTaskHistory;
+    Swarm: EncryptAll, ProxyOnManagers, NoTaskHistory, Https, Ssh, ForeignContainers, VpnRules;
     Stack: LimitedUser, DockerClient, SharedNetwork, EncryptedNetwork;
     Service: Replicas, Global, Job, CronJob, Autoscale, Sleep,
         NamedVolume, SlotVolume, AnonymousVolume, BindMount, VolumeName, ForeignVolume, Tmpfs,
-        DataDirectory, SentFile, SentDirectory,
+        DataDirectory, SentFile, SentDirectory, Build,
         BackupSchedule, BackupLive, BackupCommand,
         Secret, SecretVariable, Config, SignalOnUpdate,
         Route, TraefikLabels, Port, HostPort, DnsRoundRobin,
@@ -50,12 +50,12 @@ features! {
         Terminal, Init, HealthCheck, SlowStart, IgnoresSignals, OddOutput;
     StackStep: Deploy, NewRelease, BrokenRelease, NewSecret, Reconfigure, Relocate, PruneService,
         Scale, ScaleToZero, ForceUpdate, UpdateSecret, RollBackService, RollBackStack, RemoveStack, RemoveWithVolumes,
-        Copy, CopyWithData, ExpiringCopy, Backup, Restore, Move, Drill, DeleteVolume,
+        Copy, CopyWithData, ExpiringCopy, Backup, ScheduledBackup, Restore, Move, Drill, DeleteVolume,
         Stop, Start, OneOff, Read, Exec, Visit, Idle, Crash, Hang;
     NodeStep: Drain, Pause, Activate, Rebalance, ChangeRole, RotateCa, Diagnose, PruneEngine, StalledClient, Heal,
-        RivalDeployments;
+        RivalDeployments, BadRelease, StartVpn, SnapshotDisks, ClonedDisk;
     Fault: PowerCut, Reboot, DaemonCrash, DaemonRestart, HelperCrash, StoppedDaemon, StoppedEngine,
-        Partition, OneWayLink, BlockedDataPath, BlockedGossip, FullDisk, Rejoin;
+        Partition, OneWayLink, BlockedDataPath, BlockedGossip, FullDisk, Rejoin, RestoredDisk;
     Timing: Twice, Interrupted, Concurrent;
 }
 
@@ -94,9 +94,9 @@ impl Feature {
     pub(crate) fn prerequisite(self) -> Option<Feature> {
         match self {
             VolumeName | DataDirectory | BackupSchedule | BackupLive | BackupCommand => Some(NamedVolume),
-            CopyWithData | Backup | Restore | Drill | Move | DeleteVolume => Some(NamedVolume),
+            CopyWithData | Backup | ScheduledBackup | Restore | Drill | Move | DeleteVolume => Some(NamedVolume),
             NewSecret | UpdateSecret | SignalOnUpdate => Some(Secret),
-            Sleep => Some(Route),
+            Sleep | Https => Some(Route),
             Visit => Some(Sleep),
             Hang | SlowStart => Some(HealthCheck),
             _ => None,
@@ -130,9 +130,16 @@ impl Feature {
     pub(crate) fn needs_real_engine(self) -> bool {
         let traffic = [EncryptAll, ProxyOnManagers, Route, TraefikLabels, Sleep, Visit, Idle, BlockedDataPath];
         let data = [AnonymousVolume, BindMount, CopyWithData, Backup, Restore, Move, Drill, DeleteVolume, PruneEngine];
-        let backups = [BackupSchedule, BackupLive, BackupCommand];
-        let processes = [OneOff, Exec, Crash, Hang, SlowStart, OddOutput, PowerCut, Reboot, HelperCrash, StoppedEngine];
+        let backups = [BackupSchedule, BackupLive, BackupCommand, ScheduledBackup];
+        let processes =
+            [BadRelease, OneOff, Exec, Crash, Hang, SlowStart, OddOutput, PowerCut, Reboot, HelperCrash, StoppedEngine];
         [&traffic[..], &data, &backups, &processes].iter().any(|group| group.contains(&self))
+            || self.outlasts_scenario()
+    }
+
+    /// Returns whether the feature leaves something on the hosts or in the swarm, which a soak test would report.
+    pub(crate) fn outlasts_scenario(self) -> bool {
+        [Https, Build, ForeignContainers, VpnRules, StartVpn, SnapshotDisks, RestoredDisk, ClonedDisk].contains(&self)
     }
 
     pub(crate) fn creates_copy(self) -> bool {
@@ -162,7 +169,7 @@ impl Feature {
             Copy | CopyWithData => &[NewRelease, Backup, Crash, RemoveWithVolumes],
             ExpiringCopy => &[Idle],
             Idle => &[Visit, Deploy],
-            Backup => &[Restore, Drill, CopyWithData],
+            Backup | ScheduledBackup => &[Restore, Drill, CopyWithData],
             Stop => &[NewRelease, NewSecret, Reconfigure, Scale, OneOff, Backup, Move, Drain, PruneEngine, Reboot],
             Drain | Pause => &[Activate],
             _ => &[],

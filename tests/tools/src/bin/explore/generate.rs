@@ -11,8 +11,8 @@ pub(crate) const SERVICES: [&str; 3] = ["db", "web", "worker"];
 const SIZES: [(usize, usize); 6] = [(1, 0), (1, 1), (1, 1), (1, 2), (3, 0), (3, 0)];
 /// The number of steps after the first deployments.
 const STEPS: usize = 12;
-/// The variant of [`RivalDeployments`] is the seed of its releases and kills.
-const RIVAL_VARIANTS: usize = 1 << 30;
+/// The variant of [`RivalDeployments`] and [`BadRelease`] is the seed of their own choices.
+const SEED_VARIANTS: usize = 1 << 30;
 /// Steps that are always enabled, because other steps need them.
 const BASIC_STEPS: [Feature; 5] = [Deploy, Scale, Activate, Start, Idle];
 
@@ -44,6 +44,11 @@ pub(crate) fn scenario(seed: u64, is_embedded: bool, soak_size: Option<SwarmSize
     for feature in follow_ups.into_iter().filter(|_| random.chance(25)) {
         enabled.extend(feature.with_prerequisites());
     }
+    if enabled.contains(&Drain) {
+        // Otherwise, few drains would move a service that must keep responding.
+        enabled.extend([*random.pick(&[StartFirst, Replicas]), *random.pick(&[Route, Port])]);
+    }
+    enabled.retain(|feature| !(soak_size.is_some() && feature.outlasts_scenario()));
     enabled.retain(|feature| !(is_embedded && feature.needs_real_engine()));
     // The leader may be the first manager.
     enabled.retain(|feature| !(soak_size.is_some() && *feature == RivalDeployments));
@@ -58,7 +63,7 @@ pub(crate) fn scenario(seed: u64, is_embedded: bool, soak_size: Option<SwarmSize
 pub(crate) fn rivals(seed: u64) -> Scenario {
     let mut random = Random(seed);
     let size = SwarmSize { managers: *random.pick(&[1, 3, 3]), workers: 0 };
-    let (stack, service, variant) = (String::new(), String::new(), random.below(RIVAL_VARIANTS));
+    let (stack, service, variant) = (String::new(), String::new(), random.below(SEED_VARIANTS));
     let action = Action { kind: RivalDeployments, stack, service, node: 0, variant, toggled: None };
     Scenario { size, settings: Features::new(), stacks: Vec::new(), steps: vec![Step { action, timing: None }] }
 }
@@ -104,8 +109,12 @@ impl Generator {
     fn steps(&mut self, stacks: &[Stack]) -> Vec<Step> {
         let deploy = |stack: &Stack| Step { action: self.action(Deploy, stack, &stack.name), timing: None };
         let mut steps: Vec<Step> = stacks.iter().map(deploy).collect();
+        if self.enabled.contains(&RestoredDisk) {
+            let action = Action { kind: SnapshotDisks, ..steps[0].action.clone() };
+            steps.insert(1, Step { action, timing: None });
+        }
         let mut kinds = self.enabled_in(&[Scope::StackStep, Scope::NodeStep, Scope::Fault]);
-        kinds.retain(|kind| ![Activate, Start, Heal].contains(kind));
+        kinds.retain(|kind| ![Activate, Start, Heal, SnapshotDisks].contains(kind));
         // Each kind is drawn once before any is drawn again.
         let (mut deck, mut is_faulty) = (Vec::new(), false);
         let mut stops: Vec<Action> = Vec::new();
@@ -154,15 +163,15 @@ impl Generator {
             stack: name.into(),
             service: self.random.pick(&stack.services).name.clone(),
             node: self.first_target + self.random.below(self.size.nodes() - self.first_target),
-            variant: self.random.below(if kind == RivalDeployments { RIVAL_VARIANTS } else { 60 }),
+            variant: self.random.below(if [RivalDeployments, BadRelease].contains(&kind) { SEED_VARIANTS } else { 60 }),
             toggled: (kind == Reconfigure && !options.is_empty()).then(|| *self.random.pick(&options)),
         }
     }
 
     fn timing(&mut self, action: &Action, stack: &Stack, kinds: &[Feature]) -> Option<Timing> {
         let enabled = self.enabled_in(&[Scope::Timing]);
-        let is_command =
-            action.kind.scope() == Scope::StackStep && ![Crash, Hang, Idle, Visit, DeleteVolume].contains(&action.kind);
+        let is_command = action.kind.scope() == Scope::StackStep
+            && ![Crash, Hang, Idle, Visit, DeleteVolume, ScheduledBackup].contains(&action.kind);
         if enabled.is_empty() || !is_command || !self.random.chance(35) {
             return None;
         }
@@ -184,7 +193,7 @@ impl Generator {
 fn name_for(kind: Feature, stack: &str) -> String {
     match kind {
         _ if kind.creates_copy() => copy_name(stack),
-        Backup | Restore | Drill => original_name(stack).into(),
+        Backup | ScheduledBackup | Restore | Drill => original_name(stack).into(),
         _ => stack.into(),
     }
 }
@@ -193,7 +202,7 @@ fn name_for(kind: Feature, stack: &str) -> String {
 fn is_allowed(stack: &Stack, feature: Feature) -> bool {
     match feature {
         BindMount | VolumeName => !stack.has(LimitedUser),
-        SecretVariable | DependsOn | DataDirectory | SentFile | SentDirectory => !stack.has(DockerClient),
+        SecretVariable | DependsOn | DataDirectory | SentFile | SentDirectory | Build => !stack.has(DockerClient),
         ForeignVolume => stack.name != STACKS[0],
         _ => true,
     }

@@ -8,18 +8,23 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+mod backups;
 mod checks;
 mod commands;
 mod compose;
 mod coverage;
+mod disks;
 mod events;
 mod faults;
 mod features;
 mod finding;
 mod generate;
 mod histories;
+mod https;
+mod neighbors;
 mod options;
 mod reduce;
+mod releases;
 mod rivals;
 mod run;
 mod saved;
@@ -29,6 +34,7 @@ mod snapshot;
 mod soak;
 mod swarm;
 mod usage;
+mod visitors;
 
 use coverage::Coverage;
 use finding::Finding;
@@ -179,7 +185,7 @@ async fn reduce_and_save(options: &Options, seed: u64, scenario: Scenario, check
 
 /// Returns the result, and the nodes' logs.
 async fn run_on_new_swarm(scenario: &Scenario, options: &Options) -> Outcome<(Report, Vec<(String, String)>)> {
-    let mut swarm = Swarm::start(scenario.size, &options.engine).await?;
+    let mut swarm = Swarm::start(scenario, &options.engine).await?;
     let report = run::run(scenario, &mut swarm, Shell::new()?).await;
     Ok((report, swarm.stop()))
 }

@@ -4,7 +4,7 @@
 //! The step has its own stack, because a generated one may have no good version to return to.
 
 use crate::checks::data::Ledger;
-use crate::checks::leaks::CLEANUP_TIMEOUT;
+use crate::checks::leaks;
 use crate::events;
 use crate::faults::{self, Fault};
 use crate::features::Feature::DaemonCrash;
@@ -16,7 +16,7 @@ use crate::swarm::Swarm;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use swarmlite_tests::{Outcome, image, wait};
+use swarmlite_tests::{Outcome, image};
 use tokio::time::{Instant, sleep};
 
 const STACK: &str = "rivals";
@@ -55,7 +55,9 @@ pub(crate) async fn run(seed: u64, swarm: &mut Swarm, shell: &mut Shell, ledger:
     let (deadline, mut previous) = (Instant::now() + OUTCOME_TIMEOUT, None::<History>);
     loop {
         match check(&rivals, swarm, shell).await {
-            Ok(history) if previous.as_ref() == Some(&history) => return remove(swarm, shell).await,
+            Ok(history) if previous.as_ref() == Some(&history) => {
+                return leaks::remove_stack(STACK, swarm, shell).await;
+            }
             Ok(history) if Instant::now() >= deadline && previous.is_some() => {
                 return fail_finally("rivals/outcome", format!("the history keeps changing: {history:?}"));
             }
@@ -166,17 +168,6 @@ async fn releases(rivals: &[Rival], swarm: &Swarm) -> Checked<BTreeMap<String, S
     Ok(found)
 }
 
-async fn remove(swarm: &Swarm, shell: &mut Shell) -> Checked {
-    swarm.cluster.leader_among(&Vec::from_iter(swarm.managers.iter().copied())).await.map_err(unresponsive)?;
-    shell.require(swarm.manager(0), &format!("stack rm --volumes --force {STACK}")).await?;
-    let removed = wait::until_command("nothing remains of the stack", CLEANUP_TIMEOUT, || async {
-        let now = Snapshot::take(swarm).await?;
-        let mut names = now.objects.keys().chain(now.containers().map(|container| &container.name));
-        names.find(|name| name.contains(STACK)).map_or(Ok(()), |name| Err(format!("{name} remains")))
-    });
-    removed.await.or_else(|message| fail_finally("leaks/objects", message))
-}
-
 // === impl Release ===
 
 impl Release {
@@ -216,11 +207,7 @@ impl Release {
 
 impl Rival {
     fn new(release: Release, output: Output) -> Self {
-        // Progress lines surround the object.
-        let parse = |start: usize| serde_json::Deserializer::from_str(&output.text[start..]).into_iter().next()?.ok();
-        let mut objects = output.text.match_indices('{').filter_map(|(start, _)| parse(start));
-        let report = objects.find(|object: &Value| object["Stack"] == STACK).unwrap_or_default();
-        Self { release, output, report }
+        Self { release, report: output.deployment(STACK), output }
     }
 
     /// Checks a client that was not killed. One that loses the leader may be unable to tell the outcome.

@@ -2,8 +2,8 @@
 
 use crate::checks::commands::{self as outcomes, Goal};
 use crate::checks::data::{Ledger, Warning};
-use crate::checks::independence::{self, Subject, Visitors};
-use crate::checks::{leaks, plans, progress, status, stops};
+use crate::checks::independence::{self, Subject};
+use crate::checks::{drains, leaks, plans, progress, status, stops};
 use crate::commands::{self, Command, Context, Users};
 use crate::features::Feature::*;
 use crate::features::{Feature, Features, Scope};
@@ -12,7 +12,7 @@ use crate::scenario::{Action, Scenario, Step, Timing, copy_name, original_name};
 use crate::shell::{COMMAND_TIMEOUT, Client, Output, RunningCommand, Shell};
 use crate::snapshot::{Service, Snapshot, items, text};
 use crate::swarm::{Swarm, owner};
-use crate::{events, faults};
+use crate::{events, faults, releases};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use swarmlite_tests::wait;
@@ -82,7 +82,8 @@ pub(crate) async fn clean_up(scenario: &Scenario, swarm: &mut Swarm, shell: &mut
     faults::heal(swarm, shell).await?;
     let now = wait::until_command("the swarm responds", SETTLE_TIMEOUT, || Snapshot::take(swarm)).await?;
     restore_nodes(scenario, &now, swarm, shell).await?;
-    leaks::remove_stacks(&stack_names(scenario), &leaks::Traces::default(), swarm, shell).await?;
+    let names = [vec![releases::STACK.into()], stack_names(scenario)].concat();
+    leaks::remove_stacks(&names, &leaks::Traces::default(), swarm, shell).await?;
     swarm.unconfigure(scenario, shell).await
 }
 
@@ -131,6 +132,8 @@ impl Run<'_> {
             }
         }
         leaks::remove_stacks(&names, &self.traces, self.swarm, &mut self.report.shell).await?;
+        self.check_neighbors().await?;
+        leaks::check_ssh(&self.report.shell).await?;
         self.swarm.unconfigure(scenario, &mut self.report.shell).await
     }
 
@@ -140,7 +143,9 @@ impl Run<'_> {
         // A drain can move volumes at any later time.
         let is_drained = before.nodes.iter().any(|node| node.json["Spec"]["Availability"] == "drain");
         let subject = (is_calm && !is_drained && action.kind.scope() == Scope::StackStep).then(|| self.subject(action));
-        let visitors = subject.as_ref().map(|subject| Visitors::start(subject, &before, self.swarm));
+        let visitors = subject.as_ref().map(|subject| independence::visitors(subject, &before, self.swarm));
+        let drain_visitors = (is_calm && action.kind == Drain)
+            .then(|| drains::visitors(self.swarm.index(action.node), &before, self.swarm));
         let files = self.users.files.clone();
         let after = match self.prepare(action, &before)? {
             Some(command) => {
@@ -160,9 +165,16 @@ impl Run<'_> {
         }
         if let Some((subject, visitors)) = subject.zip(visitors) {
             independence::check(&subject, &before, &after)?;
-            visitors.stop().await?;
+            visitors.stop("independence/traffic", "a step on another stack").await?;
         }
-        Ok(())
+        if let Some(visitors) = drain_visitors {
+            visitors.stop("drains/traffic", "a drain").await?;
+        }
+        self.check_neighbors().await
+    }
+
+    async fn check_neighbors(&mut self) -> Checked {
+        self.swarm.neighbors.check(&self.swarm.cluster, self.swarm.fault.map(|fault| fault.node)).await
     }
 
     fn subject(&self, action: &Action) -> Subject {
@@ -180,6 +192,10 @@ impl Run<'_> {
         if command.is_some() && action.kind == RemoveWithVolumes {
             self.ledger.forget(|_, stack| stack == action.stack);
         }
+        if command.is_some() && [ChangeRole, RotateCa].contains(&action.kind) {
+            // A node with its earlier certificate may have to join again.
+            self.swarm.disks.discard_snapshots();
+        }
         Ok(command)
     }
 
@@ -187,6 +203,9 @@ impl Run<'_> {
         let has_object = events::perform(action, now, (self.swarm, &mut self.report.shell, &mut self.ledger)).await?;
         if has_object {
             self.record(action.kind, &action.stack);
+        }
+        if has_object && action.kind == ScheduledBackup {
+            self.unchanged.remove(&action.stack);
         }
         if has_object && [DeleteVolume, PruneEngine].contains(&action.kind) {
             let after = self.snapshot().await?;
@@ -332,6 +351,7 @@ impl Run<'_> {
                     Some(rival) => Some((action, self.start(action, &rival, "10s").await?)),
                     // These would judge the swarm by a state that the command has changed.
                     None if [Idle, Visit, DeleteVolume, PruneEngine, RivalDeployments].contains(&action.kind) => None,
+                    None if [BadRelease, ScheduledBackup, ClonedDisk].contains(&action.kind) => None,
                     None => self.perform(action, before).await.map(|_| None)?,
                 }
             }
@@ -418,6 +438,7 @@ impl Run<'_> {
         }
         stops::check(now, self.swarm).await?;
         if !self.swarm.is_embedded {
+            status::check_certificates(now, self.swarm).await?;
             status::check_traffic(now, self.swarm).await?;
             self.ledger.check_and_write(now, self.swarm).await?;
         }

@@ -85,6 +85,19 @@ pub(crate) fn original_name(stack: &str) -> &str {
     stack.strip_suffix("-copy").unwrap_or(stack)
 }
 
+// === impl Scenario ===
+
+impl Scenario {
+    /// Returns whether a service has the feature, or may get it in a step.
+    pub(crate) fn uses(&self, feature: Feature) -> bool {
+        let toggles = |action: &Action| action.toggled == Some(feature);
+        let adds = |step: &Step| {
+            toggles(&step.action) || matches!(&step.timing, Some(Timing::Concurrent { action, .. }) if toggles(action))
+        };
+        self.stacks.iter().any(|stack| stack.all_features().contains(&feature)) || self.steps.iter().any(adds)
+    }
+}
+
 // === impl SwarmSize ===
 
 impl SwarmSize {

@@ -2,10 +2,12 @@
 
 use crate::compose::SECRET_MARKERS;
 use crate::finding::{Checked, fail_finally};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
+use swarmlite_tests::ssh::SshServer;
 use swarmlite_tests::{Node, Outcome, node, panics};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -30,6 +32,10 @@ pub(crate) struct Shell {
     shared_dir: tempfile::TempDir,
     files: BTreeMap<String, String>,
     started: Instant,
+    /// The server through which administrators reach the nodes, unless they use the sockets.
+    pub(crate) ssh: Option<SshServer>,
+    /// The address of the engine that builds images.
+    pub(crate) builder: Option<String>,
     /// The commands that change something, and the faults.
     pub(crate) script: Vec<String>,
     /// All commands and faults, with their times and output.
@@ -61,6 +67,8 @@ impl Shell {
             shared_dir,
             files: BTreeMap::new(),
             started: Instant::now(),
+            ssh: None,
+            builder: None,
             script: Vec::new(),
             log: String::new(),
         })
@@ -116,8 +124,15 @@ impl Shell {
         let failed = |error: std::io::Error| format!("failed to start `{line}`: {error}");
         let output = tempfile::NamedTempFile::new().map_err(failed)?;
         let file = output.as_file();
-        command.arg("-H").arg(format!("unix://{}", socket.display())).args(args.split_whitespace());
+        let ssh = self.ssh.as_ref().filter(|_| !matches!(client, Client::Limited(_)));
+        let server = if ssh.is_some() { "ssh://good" } else { "unix://" };
+        command.envs(ssh.map(|ssh| ("PATH", ssh.search_path())));
+        command.arg("-H").arg(format!("{server}{}", socket.display())).args(args.split_whitespace());
         command.current_dir(self.dir()).env("HOME", self.dir()).env_remove("DOCKER_HOST").env_remove("DOCKER_CONTEXT");
+        if let Some(builder) = &self.builder {
+            // buildx may be missing, and needs a home directory that each user can write to.
+            command.env("DOCKER_HOST", builder).env("DOCKER_BUILDKIT", "0");
+        }
         command
             .stdin(Stdio::null())
             .stdout(file.try_clone().map_err(failed)?)
@@ -194,6 +209,13 @@ impl RunningCommand {
 // === impl Output ===
 
 impl Output {
+    /// Returns the object that `deploy --format json` printed among its progress lines, or null.
+    pub(crate) fn deployment(&self, stack: &str) -> Value {
+        let parse = |start: usize| serde_json::Deserializer::from_str(&self.text[start..]).into_iter().next()?.ok();
+        let mut objects = self.text.match_indices('{').filter_map(|(start, _)| parse(start));
+        objects.find(|object: &Value| object["Stack"] == stack).unwrap_or_default()
+    }
+
     pub(crate) fn require_end(&self) -> Checked {
         if self.code.is_some() { Ok(()) } else { fail_finally("commands/ends", self.describe()) }
     }

@@ -1,5 +1,6 @@
 //! A snapshot of the state that the swarm's API and the engines report.
 
+use crate::neighbors::is_foreign;
 use crate::swarm::Swarm;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ pub(crate) struct Node {
     pub(crate) engine: Option<Engine>,
 }
 
+/// The objects of an engine, without those of other software.
 pub(crate) struct Engine {
     pub(crate) containers: Vec<Container>,
     pub(crate) volumes: BTreeSet<String>,
@@ -127,6 +129,10 @@ impl Snapshot {
         for kind in ["network", "secret", "config"] {
             for object in list(&api, &format!("/{kind}s")).await?.iter().filter(|object| object["Scope"] != "local") {
                 let name = text(object.get("Name").unwrap_or(&object["Spec"]["Name"]));
+                // The swarm stores a certificate whenever its order ends.
+                if kind == "secret" && name.starts_with("certificate.") {
+                    continue;
+                }
                 objects.insert(format!("{kind} {name}"), object.get("Spec").unwrap_or(&object["Id"]).to_string());
             }
         }
@@ -194,7 +200,9 @@ impl Snapshot {
     /// Returns whether an alert names a node, service or volume.
     pub(crate) fn has_alert_for(&self, name: &str) -> bool {
         let names = |alert: &Value| alert["Subject"] == name || text(&alert["Message"]).contains(name);
-        self.alerts.iter().any(|alert| alert["State"] != "recovering" && names(alert))
+        // This kind lasts for an hour after a restore or a clone, and explains no later fault.
+        let mut alerts = self.alerts.iter().filter(|alert| alert["Kind"] != "state-mismatch");
+        alerts.any(|alert| alert["State"] != "recovering" && names(alert))
     }
 
     /// Returns the configuration that commands change, by object. Autoscaling changes only the number of replicas.
@@ -232,7 +240,8 @@ impl Snapshot {
 
 impl Engine {
     async fn read(node: usize, api: &ApiClient) -> Outcome<Self> {
-        let containers = list(api, "/containers/json?all=1").await?.into_iter().map(|json| Container {
+        let containers = list(api, "/containers/json?all=1").await?;
+        let containers = containers.into_iter().filter(|json| !is_foreign(json)).map(|json| Container {
             node,
             name: text(&json["Names"][0]).trim_start_matches('/').into(),
             task: text(&json["Labels"]["com.docker.swarm.task.id"]).into(),
@@ -242,7 +251,7 @@ impl Engine {
         let volumes = list(api, "/volumes").await?;
         Ok(Self {
             containers: containers.collect(),
-            volumes: volumes.iter().map(|v| text(&v["Name"]).into()).collect(),
+            volumes: volumes.iter().filter(|v| !is_foreign(v)).map(|v| text(&v["Name"]).into()).collect(),
         })
     }
 }

@@ -1,8 +1,9 @@
 //! `cargo xtask soak`: runs scenarios on one swarm, and fails if its resource usage grows.
 
 use crate::checks::leaks::CLEANUP_TIMEOUT;
+use crate::features::Features;
 use crate::options::Options;
-use crate::scenario::SwarmSize;
+use crate::scenario::{Scenario, SwarmSize};
 use crate::shell::Shell;
 use crate::swarm::Swarm;
 use crate::usage::ResourceUsage;
@@ -17,7 +18,8 @@ const WARM_UP_SCENARIOS: usize = 4;
 
 // Promise: chaos-day
 pub(crate) async fn soak(options: &Options) -> Outcome<()> {
-    let mut swarm = Swarm::start(SIZE, &options.engine).await?;
+    let empty = Scenario { size: SIZE, settings: Features::new(), stacks: Vec::new(), steps: Vec::new() };
+    let mut swarm = Swarm::start(&empty, &options.engine).await?;
     let api = swarm.cluster.nodes[0].api();
     // Snapshot often. Otherwise the Raft log's growth before the first snapshot would look like a leak.
     let version = &api.get("/swarm").await?["Version"]["Index"];

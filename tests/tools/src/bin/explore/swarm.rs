@@ -1,20 +1,27 @@
 //! The swarm on which scenarios run: its hosts, its settings, and the fault that currently affects it.
 
 use crate::compose::{FOREIGN_VOLUME, REPOSITORY_PASSWORD, SHARED_NETWORK, bind_source};
+use crate::disks::Disks;
 use crate::faults::Fault;
 use crate::features::Feature::*;
 use crate::finding::Checked;
 use crate::generate::STACKS;
-use crate::scenario::{Scenario, Stack, SwarmSize, original_name};
+use crate::https::Authority;
+use crate::neighbors::Neighbors;
+use crate::scenario::{Scenario, Stack, original_name};
 use crate::shell::{self, Client, Shell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use swarmlite_tests::cluster::READY_TIMEOUT;
+use swarmlite_tests::laptop::Laptop;
+use swarmlite_tests::ssh::SshServer;
 use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Node, Outcome, image, programs, wait};
 
 /// The size of the last node's data directory, which [`FullDisk`] fills.
 const SMALL_DISK_BYTES: u64 = 256 << 20;
+/// Its size in a scenario with [`Build`]. A manager accepts an image only if 512 MiB stay free.
+const IMAGE_DISK_BYTES: u64 = 640 << 20;
 /// A repository whose key is cheap to derive. With a key from `restic init`, restic would dominate the CPU time.
 const EMPTY_REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/restic/tests/repository");
 
@@ -30,7 +37,12 @@ pub(crate) struct EngineOptions {
 }
 
 pub(crate) struct Swarm {
+    pub(crate) authority: Option<Authority>,
+    /// The machine that builds images.
+    laptop: Option<Laptop>,
     pub(crate) cluster: Cluster,
+    pub(crate) neighbors: Neighbors,
+    pub(crate) disks: Disks,
     pub(crate) is_embedded: bool,
     /// The memory of a node, in bytes.
     pub(crate) memory: u64,
@@ -40,6 +52,7 @@ pub(crate) struct Swarm {
     pub(crate) proxy_on_managers: bool,
     /// At most one fault lasts at a time, so that the managers keep their quorum.
     pub(crate) fault: Option<Fault>,
+    pub(crate) has_had_fault: bool,
     /// Connections whose client neither reads nor writes.
     pub(crate) stalled_clients: Vec<tokio::net::UnixStream>,
     /// How much of each node's log was checked.
@@ -59,30 +72,49 @@ pub(crate) fn owner(stack: &Stack) -> Client {
 // === impl Swarm ===
 
 impl Swarm {
-    pub(crate) async fn start(size: SwarmSize, engine: &EngineOptions) -> Outcome<Self> {
-        let cluster = Cluster::start(ClusterOptions {
+    /// Creates a swarm on the hosts that a scenario needs.
+    pub(crate) async fn start(scenario: &Scenario, engine: &EngineOptions) -> Outcome<Self> {
+        let Scenario { size, settings, .. } = scenario;
+        let mut cluster = Cluster::start_daemons(ClusterOptions {
             managers: size.managers,
             workers: size.workers,
             private_engines: !engine.is_embedded,
             embedded: engine.is_embedded,
             engine_args: vec![engine.args.clone(); size.nodes()],
-            small_disk: Some((size.nodes() - 1, SMALL_DISK_BYTES)),
+            spare_hosts: usize::from(!engine.is_embedded),
+            small_disk: Some((
+                size.nodes() - 1,
+                if scenario.uses(Build) { IMAGE_DISK_BYTES } else { SMALL_DISK_BYTES },
+            )),
             ..ClusterOptions::default()
         })
         .await?;
         for engine in &cluster.private_engines {
             image::import_app(&engine.api()).await?;
         }
+        let mut neighbors = Neighbors::default();
+        if settings.contains(&ForeignContainers) {
+            neighbors.start_containers(&cluster).await?;
+        }
+        if settings.contains(&VpnRules) {
+            neighbors.start_vpns(&cluster, 0)?;
+        }
+        cluster.init_and_join().await?;
         let nodes = cluster.nodes[0].api().get("/nodes").await?;
         let memory = nodes[0]["Description"]["Resources"]["MemoryBytes"].as_u64().ok_or("a node has no memory")?;
         Ok(Self {
+            authority: None,
+            laptop: None,
             cluster,
+            neighbors,
+            disks: Disks::new(&engine.args),
             is_embedded: engine.is_embedded,
             memory,
             managers: (0..size.managers).collect(),
             past_managers: BTreeSet::new(),
             proxy_on_managers: false,
             fault: None,
+            has_had_fault: false,
             stalled_clients: Vec::new(),
             checked_log_bytes: vec![0; size.nodes()],
         })
@@ -92,6 +124,7 @@ impl Swarm {
     pub(crate) async fn configure(&mut self, scenario: &Scenario, shell: &mut Shell) -> Checked {
         let choose = |feature, with, without| if scenario.settings.contains(&feature) { with } else { without };
         self.proxy_on_managers = scenario.settings.contains(&ProxyOnManagers);
+        self.start_surroundings(scenario, shell).await?;
         let manager = &self.cluster.nodes[0];
         let mut settings = format!(
             "swarm update --alert-delay 2s --policy preview-domain=copies.test --task-history-limit {}",
@@ -112,6 +145,7 @@ impl Swarm {
                 choose(EncryptAll, " --policy encryption=all --skip-port-check", "")
             ));
         }
+        settings.extend(self.authority.iter().map(|authority| format!(" {}", authority.flags)));
         shell.require(manager, &settings).await?;
         if scenario.stacks.iter().any(|stack| stack.has(SharedNetwork)) {
             shell.require(manager, &format!("network create -d overlay {SHARED_NETWORK}")).await?;
@@ -125,6 +159,24 @@ impl Swarm {
                  --volume {FOREIGN_VOLUME}"
             );
             shell.require(manager, &grant).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the servers outside the swarm that a scenario needs.
+    async fn start_surroundings(&mut self, scenario: &Scenario, shell: &mut Shell) -> Outcome<()> {
+        shell.record(format!("# Settings: {:?}", scenario.settings));
+        if scenario.settings.contains(&Ssh) {
+            shell.ssh = Some(SshServer::start().await?);
+        }
+        if scenario.settings.contains(&Https) {
+            self.authority = Some(Authority::start(&self.cluster).await?);
+        }
+        if scenario.uses(Build) {
+            // Limited users are in this group.
+            let laptop = Laptop::start(&self.cluster, &["--group=nogroup".into()]).await?;
+            image::import_app(&laptop.engine.api()).await?;
+            shell.builder = Some(self.laptop.insert(laptop).engine.address());
         }
         Ok(())
     }

@@ -2,16 +2,12 @@
 //! something by request. The checks of names and of data cover the rest of this promise.
 
 use crate::checks::commands::has_lost_task;
-use crate::checks::status::{healthy_routes, proxy_nodes, published_ports};
+use crate::checks::status::start_visitors;
 use crate::finding::{Checked, fail_finally};
 use crate::snapshot::{Service, Snapshot, items, text};
 use crate::swarm::Swarm;
+use crate::visitors::Visitors;
 use std::collections::BTreeSet;
-use std::time::Duration;
-use swarmlite_tests::external_client::fetch_with_host;
-use tokio::task::JoinHandle;
-
-const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The stacks that a step concerns.
 pub(crate) struct Subject {
@@ -19,9 +15,6 @@ pub(crate) struct Subject {
     /// Whether the step's user may change the settings of volumes that the stacks share with others.
     pub(crate) is_administrator: bool,
 }
-
-/// Visitors of the other stacks. Each returns at its first failed request.
-pub(crate) struct Visitors(Vec<JoinHandle<String>>);
 
 /// Returns the services that the step must not disturb. A copy may expire, or give up its reservation.
 fn bystanders<'a>(subject: &Subject, before: &'a Snapshot) -> Vec<&'a Service> {
@@ -70,47 +63,7 @@ pub(crate) fn check(subject: &Subject, before: &Snapshot, after: &Snapshot) -> C
     Ok(())
 }
 
-// === impl Visitors ===
-
-impl Visitors {
-    pub(crate) fn start(subject: &Subject, before: &Snapshot, swarm: &Swarm) -> Self {
-        let mut visitors = Vec::new();
-        let cluster = &swarm.cluster;
-        for service in bystanders(subject, before).into_iter().filter(|_| !swarm.is_embedded) {
-            let hosts = healthy_routes(before).filter(|(routed, _)| routed.id == service.id);
-            let routes =
-                hosts.filter_map(|(_, host)| Some((proxy_nodes(before, swarm).last()?, 80, Some(host.to_owned()))));
-            let port = published_ports(before, service).first().map(|(node, port)| (*node, *port, None));
-            for (node, port, host) in routes.chain(port) {
-                let (outside, address) =
-                    (cluster.network().namespace_path(cluster.nodes.len()), cluster.nodes[node].socket_addr(port));
-                let name = service.name.clone();
-                visitors.push(tokio::spawn(async move {
-                    loop {
-                        match fetch_with_host(outside.clone(), address, host.as_deref(), "/").await {
-                            Ok(identity) if identity.starts_with(&name) => tokio::time::sleep(REQUEST_INTERVAL).await,
-                            other => return format!("a request to {name} at {address} ({host:?}) got {other:?}"),
-                        }
-                    }
-                }));
-            }
-        }
-        Self(visitors)
-    }
-
-    pub(crate) async fn stop(mut self) -> Checked {
-        self.0.iter().for_each(JoinHandle::abort);
-        for visitor in &mut self.0 {
-            if let Ok(failure) = visitor.await {
-                return fail_finally("independence/traffic", format!("during a step on another stack, {failure}"));
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Visitors {
-    fn drop(&mut self) {
-        self.0.iter().for_each(JoinHandle::abort);
-    }
+/// Starts visitors of the other stacks.
+pub(crate) fn visitors(subject: &Subject, before: &Snapshot, swarm: &Swarm) -> Visitors {
+    start_visitors(bystanders(subject, before), None, before, swarm)
 }

@@ -1,6 +1,6 @@
 //! Nothing leaks: removal leaves no container, volume, rule or file behind. The soak test covers memory.
 
-use crate::finding::{Checked, fail_finally};
+use crate::finding::{Checked, fail_finally, unresponsive};
 use crate::shell::{Client, Shell};
 use crate::snapshot::{Snapshot, items, text};
 use crate::swarm::Swarm;
@@ -58,6 +58,29 @@ impl Traces {
             .map(|line| format!("`{}` on {}", line.trim(), swarm.name(node)))
             .collect())
     }
+}
+
+/// Checks that no SSH connection has outlived its command, even if that was killed.
+pub(crate) async fn check_ssh(shell: &Shell) -> Checked {
+    let Some(server) = &shell.ssh else { return Ok(()) };
+    let closed =
+        wait::until_sync("all SSH connections are closed", CLEANUP_TIMEOUT, || match server.connections()? {
+            0 => Ok(()),
+            count => Err(format!("{count} remain")),
+        });
+    closed.await.or_else(|message| fail_finally("leaks/ssh", message))
+}
+
+/// Removes a stack that a step has created for itself.
+pub(crate) async fn remove_stack(stack: &str, swarm: &Swarm, shell: &mut Shell) -> Checked {
+    swarm.cluster.leader_among(&Vec::from_iter(swarm.managers.iter().copied())).await.map_err(unresponsive)?;
+    shell.require(swarm.manager(0), &format!("stack rm --volumes --force {stack}")).await?;
+    let removed = wait::until_command("nothing remains of the stack", CLEANUP_TIMEOUT, || async {
+        let now = Snapshot::take(swarm).await?;
+        let mut names = now.objects.keys().chain(now.containers().map(|container| &container.name));
+        names.find(|name| name.contains(stack)).map_or(Ok(()), |name| Err(format!("{name} remains")))
+    });
+    removed.await.or_else(|message| fail_finally("leaks/objects", message))
 }
 
 /// Removes the stacks with their data, and checks that only the volumes remain that the commands said they kept.

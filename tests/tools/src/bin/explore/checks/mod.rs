@@ -2,6 +2,7 @@
 
 pub(crate) mod commands;
 pub(crate) mod data;
+pub(crate) mod drains;
 pub(crate) mod independence;
 pub(crate) mod leaks;
 pub(crate) mod plans;

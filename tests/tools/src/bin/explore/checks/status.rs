@@ -1,12 +1,13 @@
 //! Status is true: the API agrees with the engines and with what clients experience, or else an alert names the problem.
 
+use crate::compose::BUILT_LABEL;
 use crate::finding::{Checked, fail, fail_finally, unresponsive};
 use crate::snapshot::{Service, Snapshot, items, text, variable};
 use crate::swarm::Swarm;
+use crate::visitors::{Site, Visitors};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use swarmlite_tests::Outcome;
-use swarmlite_tests::external_client::fetch_with_host;
 
 /// Compares the API with the engines.
 pub(crate) fn check_state(now: &Snapshot, swarm: &Swarm) -> Checked {
@@ -79,6 +80,10 @@ pub(crate) async fn check_traffic(now: &Snapshot, swarm: &Swarm) -> Checked {
             if !identity.starts_with(&format!("{} {} ", service.name, variable(&task.json["Spec"], "RELEASE"))) {
                 return fail_finally("status/release", format!("{}, but it is {identity}", task.describe(service)));
             }
+            let (spec, built) = (&task.json["Spec"], &container.json["Labels"][BUILT_LABEL]);
+            if !variable(spec, "BUILT").is_empty() && built != variable(spec, "RELEASE") {
+                return fail_finally("status/image", format!("{identity} runs the image of release {built}"));
+            }
             if !variable(&task.json["Spec"], "SENT").is_empty() {
                 let sent = container.request(swarm, "/sent").await.map_err(unresponsive)?;
                 if !sent.starts_with(&format!("sent-{}-", variable(&task.json["Spec"], "RELEASE"))) {
@@ -88,6 +93,28 @@ pub(crate) async fn check_traffic(now: &Snapshot, swarm: &Swarm) -> Checked {
             for peer in now.services_of(&service.stack).filter(|peer| !peer.is_job() && peer.running().count() > 0) {
                 let response = container.request(swarm, &format!("/ask/{}", peer.short_name())).await;
                 check_responder(peer, &format!("the name {} in {}", peer.short_name(), container.name), response)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that each route gets a certificate, and then redirects to HTTPS. Each [`visit`] verifies the certificate.
+pub(crate) async fn check_certificates(now: &Snapshot, swarm: &Swarm) -> Checked {
+    if swarm.authority.is_none() || swarm.fault.is_some() {
+        return Ok(());
+    }
+    // A fault can fail an order, which is repeated only after minutes.
+    let is_excused = |route: &Value| swarm.has_had_fault && items(&route["Problems"]).count() > 0;
+    let mut served = now.routes.iter().filter(|route| route["HealthyBackends"].as_u64() > Some(0));
+    if let Some(route) = served.find(|route| route["Certificates"][0]["ExpiresAt"].is_null() && !is_excused(route)) {
+        return fail("status/certificate", format!("a route gets no certificate: {route}"));
+    }
+    for (_, host) in healthy_routes(now) {
+        for node in proxy_nodes(now, swarm) {
+            if !Site::new(swarm, node, 80, Some(host)).redirects().await {
+                let name = swarm.name(node);
+                return fail("status/https", format!("{host} has a certificate, but {name} does not redirect"));
             }
         }
     }
@@ -141,15 +168,26 @@ pub(crate) fn published_ports(now: &Snapshot, service: &Service) -> BTreeSet<(us
 }
 
 /// Sends a request from outside the swarm.
-pub(crate) fn visit(
+pub(crate) async fn visit(swarm: &Swarm, node: usize, port: u16, host: Option<&str>) -> Outcome<String> {
+    Site::new(swarm, node, port, host).fetch().await
+}
+
+/// Starts a visitor for each route and for one published port of each service. None connects to the node `avoided`.
+pub(crate) fn start_visitors(
+    services: Vec<&Service>,
+    avoided: Option<usize>,
+    now: &Snapshot,
     swarm: &Swarm,
-    node: usize,
-    port: u16,
-    host: Option<&str>,
-) -> impl Future<Output = Outcome<String>> + use<> {
-    let cluster = &swarm.cluster;
-    let (outside, address) =
-        (cluster.network().namespace_path(cluster.nodes.len()), cluster.nodes[node].socket_addr(port));
-    let host = host.map(String::from);
-    async move { fetch_with_host(outside, address, host.as_deref(), "/").await }
+) -> Visitors {
+    let mut visitors = Visitors::default();
+    let proxy = proxy_nodes(now, swarm).filter(|node| Some(*node) != avoided).last();
+    for service in services.into_iter().filter(|_| !swarm.is_embedded) {
+        let hosts = healthy_routes(now).filter(|(routed, _)| routed.id == service.id);
+        let routes = hosts.filter_map(|(_, host)| Some(Site::new(swarm, proxy?, 80, Some(host))));
+        let port = published_ports(now, service).into_iter().find(|(node, _)| Some(*node) != avoided);
+        for site in routes.chain(port.map(|(node, port)| Site::new(swarm, node, port, None))) {
+            visitors.add(site, service.name.clone());
+        }
+    }
+    visitors
 }
