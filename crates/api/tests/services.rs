@@ -549,7 +549,7 @@ async fn legacy_restart_policy_forms_are_equivalent() {
 }
 
 #[tokio::test]
-async fn port_of_the_ssh_server_is_refused_unless_it_is_kept_or_rolled_back() {
+async fn port_of_the_ssh_server_is_refused_unless_it_is_kept() {
     let world = manager().await;
     let mut ingress = model::testing::network("ingress");
     ingress.spec.ingress = true;
@@ -564,7 +564,7 @@ async fn port_of_the_ssh_server_is_refused_unless_it_is_kept_or_rolled_back() {
     node.description.as_mut().expect("it is described").ssh_listeners =
         [22, 2222].map(|port| ([0, 0, 0, 0].into(), port)).to_vec();
     world.put(node).await;
-    for (port, rollback, status) in [(22, "none", 200), (23, "none", 200), (22, "none", 400), (22, "previous", 200)] {
+    for (port, rollback, status) in [(22, "none", 200), (23, "none", 200), (22, "none", 400), (23, "previous", 400)] {
         let query = format!("version={}&rollback={rollback}", world.version_of("/services/git").await);
         update(&world, "git", &query, &publishing("git", port)).await.ok(status);
     }

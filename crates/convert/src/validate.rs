@@ -219,7 +219,10 @@ impl<'a> DryRun<'a> {
             let name = spec.name.clone();
             self.check("service", name.clone(), |run| {
                 run.put_service(spec, login, is_rollback, skip_canaries)?;
-                match lookup::service_exact(&run.store.snapshot(), &name).filter(|_| !restores && !is_rollback) {
+                match lookup::service_exact(&run.store.snapshot(), &name) {
+                    Some(new) if restores || is_rollback => {
+                        Ok(displacement::check_rollback(run.store.base(), &new.spec)?)
+                    }
                     Some(new) => Ok(displacement::check(run.store.base(), &new.spec)?),
                     None => Ok(()),
                 }

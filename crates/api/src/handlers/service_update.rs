@@ -64,6 +64,8 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
             }
             if !rollback {
                 displacement::check(state, &spec)?;
+            } else if let Some(previous) = &service.previous_spec {
+                displacement::check_rollback(state, previous)?;
             }
             let update = ServiceUpdate { version, spec, rollback };
             autoscaling_warning = service::autoscaling_warning(service, &update, replicas);

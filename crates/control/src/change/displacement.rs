@@ -1,14 +1,15 @@
 //! Refuses a new published port that would take the connections of a node's SSH server, or of another stack's route.
 //!
 //! The routing mesh redirects a port's packets before any socket of the host sees them. A port in host mode displaces
-//! nothing, because its task fails if the port is in use. Rollbacks and migrations restore ports, and skip this check.
+//! nothing, because its task fails if the port is in use. Migrations and automatic rollbacks skip this check.
 
 use super::Rejection;
 use crate::http_routes::routing::{WEB_PORTS, parsed_labels};
 use crate::http_routes::traefik_names::runs_traefik;
 use crate::volume_location::node_name;
 use compact::Collect;
-use model::{Node, PortConfig, Protocol, STACK_LABEL, ServiceSpec};
+use model::{Node, PortConfig, Protocol, STACK_LABEL, ServiceId, ServiceName, ServiceSpec};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use store::{Kind, Snapshot};
 
@@ -49,7 +50,7 @@ pub fn check(before: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
             displaces(node, (ALL_ADDRESSES, port)).then_some(port)
         });
         if let Some(port) = taken
-            && let Some(route) = route_of_others(before, spec, is_https)
+            && let Some((_, route)) = routes_of_others(before, spec, is_https).first()
         {
             return Err(Rejection::PortDisplaces(format!(
                 "cannot publish port {port}, because the service would take the requests for {route}: publish another \
@@ -60,6 +61,34 @@ pub fn check(before: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
         }
     }
     Ok(())
+}
+
+/// Like [`check`], for a spec that a user restores. The way back to Traefik is always open.
+///
+/// # Errors
+/// Fails as [`check`] does.
+pub fn check_rollback(before: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
+    if runs_traefik(spec) { Ok(()) } else { check(before, spec) }
+}
+
+/// Returns the services whose routes have lost a working proxy's port, each with that port and its publisher.
+pub fn displaced_routes(state: &Snapshot) -> BTreeMap<ServiceId, (u16, &ServiceName)> {
+    let is_proxy = |node: &Node| state.cluster().is_some_and(|cluster| cluster.spec.policy.is_route_node(node));
+    let ports_of = |node: &Node| node.description.as_ref().filter(|own| own.proxy_error.is_none())?.proxy_ports;
+    let proxies = state.nodes().filter(|node| is_proxy(node)).filter_map(|node| Some((node, ports_of(node)?)));
+    let (proxies, mut displaced) = (Vec::from_iter(proxies), BTreeMap::new());
+    for is_https in [true, false] {
+        let listeners = || proxies.iter().map(|(node, ports)| (node, ports[usize::from(is_https)]));
+        let numbers = listeners().map(|(_, number)| number).collect_set();
+        for service in state.services() {
+            let mut ports = service.spec.mesh_ports().filter(|port| numbers.contains(&port.published_port));
+            let taken = ports.find(|port| listeners().any(|(node, number)| takes(port, node, (ALL_ADDRESSES, number))));
+            let Some(port) = taken else { continue };
+            let others = routes_of_others(state, &service.spec, is_https).into_iter();
+            displaced.extend(others.map(|(id, _)| (id, (port.published_port, &service.spec.name))));
+        }
+    }
+    displaced
 }
 
 /// Returns true if the published port takes the connections of a TCP listener on the node. A listener on all addresses
@@ -74,9 +103,9 @@ fn takes(published: &PortConfig, node: &Node, (address, port): (IpAddr, u16)) ->
         && (published.host_ips.is_empty() || published.host_ips.iter().any(covers))
 }
 
-/// Describes a route outside the spec's stack that needs the proxy's HTTP or HTTPS port. Traefik serves the routes from
-/// its own labels, so it does not displace them.
-fn route_of_others(state: &Snapshot, spec: &ServiceSpec, is_https: bool) -> Option<String> {
+/// Describes a route of each service outside the spec's stack that needs the proxy's HTTP or HTTPS port. Traefik serves
+/// the routes from its own labels, so it does not displace them.
+fn routes_of_others(state: &Snapshot, spec: &ServiceSpec, is_https: bool) -> Vec<(ServiceId, String)> {
     let has_acme = state.cluster().is_some_and(|cluster| cluster.spec.policy.acme.is_some());
     let mut secrets = state.objects_of(Kind::Secret).filter_map(|object| object.dependency());
     let has_certificates = has_acme || secrets.any(|secret| secret.spec.is_certificate());
@@ -88,11 +117,13 @@ fn route_of_others(state: &Snapshot, spec: &ServiceSpec, is_https: bool) -> Opti
     };
     let is_own =
         |other: &ServiceSpec| other.name == spec.name || stack.is_some() && other.labels.get(STACK_LABEL) == stack;
-    parsed_labels(state).iter().filter(|(service, _)| !is_own(&service.spec)).find_map(|(service, parsed)| {
+    let all = parsed_labels(state);
+    let displaced = all.iter().filter(|(service, _)| !is_own(&service.spec)).filter_map(|(service, parsed)| {
         let tcp = parsed.tcp_routes.first().filter(|_| is_https && !is_traefik).map(|route| &route.name);
         let name = parsed.routes.iter().find(is_displaced).map(|route| &route.name).or(tcp)?;
-        Some(format!("route {name} of service {}", service.spec.name))
-    })
+        Some((service.id.clone(), format!("route {name} of service {}", service.spec.name)))
+    });
+    displaced.collect()
 }
 
 #[cfg(test)]
@@ -149,6 +180,21 @@ mod tests {
     #[test]
     fn port_that_is_already_published_is_not_new() {
         assert_eq!(refused(|case| case.shop.spec.endpoint = Some(publishing(testing::port(2222)))), [80]);
+    }
+
+    #[test]
+    fn route_that_came_later_is_reported_as_displaced() {
+        for (port, expected) in [(80, Some(80)), (8080, None)] {
+            let (mut cluster, mut shop, mut wiki) =
+                (testing::cluster(), testing::service("shop"), testing::service("wiki"));
+            cluster.spec.policy.route_nodes = Some(Vec::new());
+            shop.spec.routes = vec!["a.org".parse().unwrap()];
+            wiki.spec.endpoint = Some(publishing(testing::port(port)));
+            let description = Some(NodeDescription { proxy_ports: Some(WEB_PORTS), ..NodeDescription::default() });
+            let (id, node) = (shop.id.clone(), Node { description, ..testing::node("h1") });
+            let state = state([cluster.into(), node.into(), shop.into(), wiki.into()]);
+            assert_eq!(displaced_routes(&state).get(&id).map(|(port, _)| *port), expected);
+        }
     }
 
     #[test]

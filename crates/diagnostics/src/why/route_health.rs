@@ -3,10 +3,11 @@
 
 use super::format::{DisplayNames, join_list};
 use compact::{Collect, Sort};
+use control::change::displacement::displaced_routes;
 use control::foreign_ports::ForeignPorts;
 use control::http_routes::traefik_names::runs_traefik;
 use control::routing;
-use model::{Listeners, NodeState, ProxyFault, Service, ServiceId, Task, TaskState, Timestamp};
+use model::{Listeners, NodeState, ProxyFault, Service, ServiceId, ServiceName, Task, TaskState, Timestamp};
 use routes::Route;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,7 @@ pub struct RouteHealth<'a> {
     has_traefik: OnceCell<bool>,
     foreign_ports: OnceCell<ForeignPorts<'a>>,
     forwarded_ports: OnceCell<BTreeMap<ServiceId, RoutePorts>>,
+    displaced: OnceCell<BTreeMap<ServiceId, (u16, &'a ServiceName)>>,
 }
 
 /// The ports of a service's routes. `None` stands for the default port.
@@ -57,6 +59,7 @@ impl<'a> RouteHealth<'a> {
             has_traefik: OnceCell::new(),
             foreign_ports: OnceCell::new(),
             forwarded_ports: OnceCell::new(),
+            displaced: OnceCell::new(),
         }
     }
 
@@ -83,7 +86,11 @@ impl<'a> RouteHealth<'a> {
             return Vec::new();
         }
         let cut_off = self.cut_off_proxies(service);
-        let of_nodes = self.node_faults().iter().chain(&cut_off).map(|fault| lasting(fault));
+        let displaced = self.displaced.get_or_init(|| displaced_routes(self.snapshot)).get(&service.id);
+        let displaced = displaced.map(|(port, name)| {
+            format!("service {name} publishes port {port} and takes its requests: give that service another port")
+        });
+        let of_nodes = self.node_faults().iter().chain(&cut_off).chain(&displaced).map(|fault| lasting(fault));
         // Routes from Traefik labels do not need the built-in proxy if Traefik itself runs on port 80 or 443.
         let needs_proxy =
             || !service.spec.routes.is_empty() || !*self.has_traefik.get_or_init(|| has_traefik(self.snapshot));
@@ -116,9 +123,7 @@ impl<'a> RouteHealth<'a> {
         let names: Vec<String> = nodes.map(|(id, _)| DisplayNames(self.snapshot).node(id)).collect();
         (!names.is_empty()).then(|| {
             let names = join_list(&names, "and", NAMED_MAX);
-            format!(
-                "the proxy on {names} reaches none of its tasks, unlike other nodes: run `swarmlite network check`"
-            )
+            format!("the proxy on {names} reaches none of its tasks, unlike other nodes: run `swarmlite network check`")
         })
     }
 
