@@ -14,7 +14,7 @@ const DAY: Duration = Duration::from_hours(24);
 /// A healthy swarm whose first node is the only manager.
 pub(super) struct Fixture {
     pub(super) cluster: model::Cluster,
-    nodes: Vec<Node>,
+    pub(super) nodes: Vec<Node>,
     pub(super) services: Vec<model::Service>,
     pub(super) others: Vec<Object>,
     pub(super) evidence: Evidence,

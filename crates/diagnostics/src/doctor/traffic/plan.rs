@@ -90,6 +90,10 @@ fn testable_address(port: &PortConfig) -> Option<SocketAddr> {
     any.or(bound).filter(|_| is_testable).map(|address| SocketAddr::new(address, port.published_port))
 }
 
+fn scheme_name(is_tls: bool) -> String {
+    if is_tls { "HTTPS" } else { "HTTP" }.to_owned()
+}
+
 impl<'a> Planner<'a> {
     /// Returns the tasks that receive a service's connections, with their nodes.
     fn tasks(&self, service: &'a Service) -> Vec<(&'a NodeId, &'a Task)> {
@@ -177,14 +181,14 @@ impl<'a> Planner<'a> {
         targets.truncate(TARGETS_MAX);
         let schemes: BTreeSet<bool> = routes.iter().map(uses_tls).collect_set();
         for &node in self.nodes.keys().filter(|node| self.has_proxy(node)) {
+            round.paths.extend(schemes.iter().filter_map(|&is_tls| self.proxy_from_peer(node, is_tls)));
             round.has_routes |= routes.iter().any(|route| route.port.is_some());
             let mut add = |leg, name: String, probe, listeners| {
                 round.paths.push(Path { leg, node: node.clone(), name, connection: (node.clone(), probe), listeners });
             };
             for &is_tls in &schemes {
                 for (leg, is_external) in [(Leg::Proxy, false), (Leg::ProxyFromOutside, true)] {
-                    let name = if is_tls { "HTTPS" } else { "HTTP" };
-                    add(leg, name.to_owned(), TrafficProbe::Proxy { is_tls, is_external }, Vec::new());
+                    add(leg, scheme_name(is_tls), TrafficProbe::Proxy { is_tls, is_external }, Vec::new());
                 }
             }
             for &(_, route, host, at) in targets.iter().filter(|(_, _, host, _)| self.are_connected(node, host)) {
@@ -194,6 +198,13 @@ impl<'a> Planner<'a> {
                 add(Leg::ProxyToTask, name, probe, vec![(host.clone(), TrafficProbe::Listener(at))]);
             }
         }
+    }
+
+    fn proxy_from_peer(&self, node: &NodeId, is_tls: bool) -> Option<Path> {
+        let port = self.snapshot.node(node)?.description.as_ref()?.proxy_ports?[usize::from(is_tls)];
+        let connection = self.peer_connection(node, (Ipv4Addr::UNSPECIFIED, port).into())?;
+        let (node, name) = (node.clone(), scheme_name(is_tls));
+        Some(Path { leg: Leg::ProxyFromOutside, node, name, connection, listeners: Vec::new() })
     }
 
     /// Returns true if the node runs a proxy without a known fault.

@@ -59,6 +59,9 @@ fn each_broken_leg_is_reported() {
     assert_eq!(found(|probe| matches!(probe, Proxy { is_external: true, .. }), lost()), "advice route-traffic h1");
     let from_peers = run(&mut swarm(2, vec![port(8080)]), |probe| matches!(probe, PeerPort(_)), lost());
     assert_eq!(from_peers, "advice port-traffic h1, advice port-traffic h2");
+    let mut routed = swarm(2, Vec::new());
+    routed.nodes[0].description.as_mut().unwrap().proxy_ports = Some([80, 443]);
+    assert_eq!(run(&mut routed, |probe| matches!(probe, PeerPort(_)), lost()), "advice route-traffic h1");
 }
 
 #[test]
