@@ -90,6 +90,19 @@ fn scaling_a_stopped_service_has_no_steps() {
 }
 
 #[test]
+fn drain_of_the_last_proxy_node_warns() {
+    for (nodes, warns) in [(1, true), (2, false)] {
+        let mut world = world(nodes);
+        world.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(Vec::new()));
+        world.create_service_with("web", 0, image("v1"), |spec| spec.routes = vec!["a.org".parse().unwrap()]);
+        world.planned = Some(Vec::new());
+        world.set_availability(&world.node_ids()[0], Availability::Drain);
+        let planned = world.planned.take().unwrap();
+        assert_eq!(plan(&world, &planned).warnings.concat().contains("no other node serves the routes"), warns);
+    }
+}
+
+#[test]
 fn scale_up_creates_tasks_without_degradation() {
     let mut world = world(2);
     let id = world.create_service("web", 2, image("v1"));

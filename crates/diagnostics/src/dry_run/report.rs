@@ -13,11 +13,28 @@ use control::change::service::port_warning;
 use control::majority;
 use control::plural::pluralize;
 use control::volumes;
-use model::{Mode, NodeId, NodeState, Role, Service, ServiceId, Task, TaskState, UpdateState};
+use model::{Availability, Mode, Node, NodeId, NodeState, Role, Service, ServiceId, Task, TaskState, UpdateState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
+
+/// Warns if the change drains the last node that serves routes. Its proxy keeps running, but does not move.
+fn last_proxy_warning(base: &Snapshot, changed: &Snapshot) -> Option<String> {
+    let policy = &base.cluster()?.spec.policy;
+    let is_drained = |node: &Arc<Node>| node.spec.availability == Availability::Drain;
+    let serves =
+        |node: &&Arc<Node>| policy.is_route_node(node) && node.status.state != NodeState::Down && !is_drained(node);
+    let last = base.nodes().filter(serves).find(|node| changed.node(&node.id).is_some_and(is_drained))?;
+    let is_needed = !changed.nodes().any(|node| serves(&node)) && changed.services().any(|s| s.spec.has_routes());
+    is_needed.then(|| {
+        format!(
+            "no other node serves the routes, so they fail if you shut down node {}: first run \
+             `swarmlite swarm update --route-nodes all`, and point their DNS records to another node",
+            describe::node_name(last)
+        )
+    })
+}
 
 /// Builds the report for a run, omitting everything that also happens in the baseline.
 pub(super) fn compare(
@@ -52,6 +69,7 @@ pub(super) fn compare(
     if let Some(change) = transactions.first() {
         warnings.extend(volumes::drain_warnings(base, &run_result.end, change.at));
     }
+    warnings.extend(last_proxy_warning(base, &run_result.changed));
     // `unplaced` omits the tasks that are unschedulable even without the change. Still warn about such a task if it is
     // waiting for a volume.
     warnings.extend(volumes::pending_warnings(&run_result.end, |task| {
