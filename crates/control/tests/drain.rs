@@ -141,6 +141,17 @@ fn default_order_of_a_deployment_applies_to_a_task_that_listens() {
 }
 
 #[test]
+fn replacement_must_listen_in_either_order() {
+    for order in ORDERS {
+        let mut case = Case::new(1, order, image("v1"));
+        let (old, listeners) = (case.serving()[0].id.clone(), Listeners { ports: [80].into(), ..Listeners::default() });
+        case.world.set_status_with(&old, TaskState::Running, |status| status.listeners = Some(listeners.into()));
+        case.drain();
+        assert!(case.serving()[0].inherited.as_ref().unwrap().port_check.as_ref().unwrap().needs_any_port);
+    }
+}
+
+#[test]
 fn task_that_writes_data_never_runs_twice() {
     let mut spec = image("v1");
     let mount = Mount { kind: MountKind::Bind, source: "/srv/data".into(), target: "/data".into(), ..Mount::default() };

@@ -112,7 +112,7 @@ async fn copy_starts_with_a_fresh_backup_and_leaves_nothing() {
     assert!(start(&swarm, false).await.unwrap_err().to_string().contains("add --fresh"));
 
     start(&swarm, true).await.unwrap();
-    until(&swarm, || has_status(&swarm, "is being restored from a backup of volume shop_rows")).await;
+    until(&swarm, || has_status(&swarm, "is being restored from a backup of volume shop_wal")).await;
     swarm.change_leader();
     until(&swarm, || running(&swarm, "pr_db") == 1 && running(&swarm, "pr_web") == 3).await;
     let (copy, place) = (record(&swarm).unwrap(), swarm.running_on("pr_db").unwrap());

@@ -302,7 +302,7 @@ impl Slot {
     pub(crate) fn served_ports(context: &ServiceContext<'_>, task: &Task) -> Option<PortCheck> {
         let (spec, listeners) = (&context.service.spec, task.status.listeners.as_ref()?);
         let mut check = port_check(&entrances(spec), listeners, spec, |_| true);
-        check.needs_any_port = context.service.progress.starts_first && !listeners.ports.is_empty();
+        check.needs_any_port = !listeners.ports.is_empty();
         (check.needs_any_port || !check.ports.is_empty()).then_some(check)
     }
 
