@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 8] {
+fn samples() -> [Sample; 9] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -49,6 +49,11 @@ fn samples() -> [Sample; 8] {
             number: "6-data",
             transaction: sample::existing_data::transaction(),
             objects: sample::existing_data::objects(),
+        },
+        Sample {
+            number: "6-maintenance",
+            transaction: sample::maintenance::transaction(),
+            objects: sample::maintenance::objects(),
         },
     ]
 }

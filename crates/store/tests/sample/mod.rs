@@ -5,6 +5,7 @@ pub(crate) mod disks;
 pub(crate) mod existing_data;
 pub(crate) mod faults;
 pub(crate) mod local_data;
+pub(crate) mod maintenance;
 pub(crate) mod rollouts;
 pub(crate) mod stated;
 pub(crate) mod volumes;
