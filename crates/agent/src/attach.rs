@@ -489,6 +489,21 @@ async fn create_if_missing(
     })
 }
 
+/// Removes the engine network that a container could not join because the driver does not know it, as after a restore
+/// of only the data directory. The next task creates it again. The engine passes on just the text of the driver's error.
+pub(crate) async fn remove_unknown_network(context: &AgentContext, start_error: &EngineError) {
+    let (message, _guard) = (start_error.to_string(), context.networks.change_lock.lock().await);
+    for found in context.engine.networks().await.unwrap_or_default() {
+        let error = driver::DriverError::UnknownNetwork(found.id.clone());
+        if is_own(&found, &context.config) && message.contains(&error.to_string()) {
+            match context.engine.network_remove(&found.id).await {
+                Ok(()) => context.networks.names.lock().retain(|_, name| *name != found.name),
+                Err(error) => tracing::warn!(network = found.name, "failed to remove an unusable network: {error}"),
+            }
+        }
+    }
+}
+
 /// Removes a network from the engine. Returns `false` if the engine reports the network as in use although it has no
 /// containers. Docker Engine 28 and earlier can miscount endpoints when containers exit concurrently (moby#42119), and
 /// the count stays wrong until the engine is restarted.

@@ -50,11 +50,6 @@ impl Disks {
         let snapshot = self.snapshots.remove(&node.id).ok_or(format!("{} has no snapshot", node.name()))?;
         let is_off = || if node.is_running() { Err("its daemon still runs".into()) } else { Ok(()) };
         wait::until_sync("the host is off", READY_TIMEOUT, is_off).await?;
-        // This file mirrors the engine's networks, so it must be as old as the engine's disk.
-        let networks = node.data_dir().join("networks");
-        if networks.exists() {
-            copy(&networks, &snapshot.path().join("networks"))?;
-        }
         // The directory itself may be a mount point.
         programs::run(Command::new("find").arg(node.data_dir()).args(["-mindepth", "1", "-delete"]))?;
         copy(snapshot.path(), &node.data_dir())?;
