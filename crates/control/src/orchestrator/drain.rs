@@ -10,7 +10,7 @@
 use crate::eligibility::is_down;
 use crate::orchestrator::{paused_update, restart};
 use crate::planning::context::{ServiceContext, drain_order};
-use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::planning::slot::{Handover, RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::plural::pluralize;
 use crate::volume_location::pinned_volumes;
 use model::{Availability, Departure, Feature, Node, Service, Task, TaskState, UpdateOrder, limits};
@@ -88,7 +88,12 @@ fn is_serving(snapshot: &Snapshot, item: &SlotTask) -> bool {
 
 /// Returns true if the slot has a running task, and no standby that is about to stop it.
 fn keeps_serving(snapshot: &Snapshot, slot: &Slot) -> bool {
-    slot.handover().is_none() && slot.present().any(|item| is_serving(snapshot, item))
+    // The standby of an update may wait for a node indefinitely.
+    let is_due = |handover: Handover<'_>| {
+        let is_of_drain = handover.old.failover.departure.as_ref().is_some_and(|own| own.replaced_at.is_some());
+        is_of_drain || handover.standby.node_id.is_some()
+    };
+    !slot.handover().is_some_and(is_due) && slot.present().any(|item| is_serving(snapshot, item))
 }
 
 fn must_depart(context: &ServiceContext<'_>, slot: &Slot, item: &SlotTask) -> bool {
