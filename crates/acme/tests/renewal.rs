@@ -131,7 +131,8 @@ impl FakeAcmeServer {
         let reply = reply.as_str().map_or_else(|| reply.to_string(), str::to_owned);
         let response = Response::builder().status(status).header("replay-nonce", "n").header("retry-after", "21600");
         let order = self.0.state.lock().unwrap().orders.len();
-        Ok(response.header("location", format!("{URL}/order/{order}")).body(Full::from(reply)).unwrap())
+        let location = if path == "/account" { format!("{URL}/account") } else { format!("{URL}/order/{order}") };
+        Ok(response.header("location", location).body(Full::from(reply)).unwrap())
     }
 
     fn outage(&self, path: &str) -> Option<Response<Full<Bytes>>> {
