@@ -8,11 +8,11 @@ use std::path::Path;
 
 /// The names and contents of the files that accompany a binary, which are the same as in the Debian package.
 const FILES: [[&str; 2]; 5] = [
-    ["needrestart.conf", include_str!("../../../contrib/needrestart.conf")],
     ["swarmlite.service", include_str!("../../../contrib/swarmlite.service")],
     ["swarmlite.socket", include_str!("../../../contrib/swarmlite.socket")],
     ["swarmlite-network.service", include_str!("../../../contrib/swarmlite-network.service")],
     ["swarmlite-shutdown.service", include_str!("../../../contrib/swarmlite-shutdown.service")],
+    ["needrestart.conf", include_str!("../../../contrib/needrestart.conf")],
 ];
 /// The known architectures: the name in `uname -m`, Debian's name, and the number in an ELF header.
 pub(super) const ARCHITECTURES: [(&str, &str, usize); 4] =
