@@ -57,7 +57,7 @@ pub(crate) fn environment(name: &str) -> Option<String> {
 
 /// Returns the SHA-256 checksum of `content`, in hexadecimal.
 pub(crate) fn checksum(content: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(content))
+    text::hex(&Sha256::digest(content))
 }
 
 // === impl KeyFlag ===

@@ -9,8 +9,8 @@
 //!
 //! Each fragment is encrypted separately, so unauthenticated data is never buffered for reassembly.
 
+use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
-use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use model::{ClusterId, NodeId, SharedKey};
 use seams::Clock;
 
@@ -93,7 +93,7 @@ impl<'a> EncryptedDatagram<'a> {
         let aad = associated_data(cluster, key.id);
         let encrypted = Payload { msg: self.ciphertext, aad: &aad };
         let inner = XChaCha20Poly1305::new(&key.key.into())
-            .decrypt(XNonce::from_slice(&self.nonce), encrypted)
+            .decrypt(&self.nonce.into(), encrypted)
             .map_err(|_| FrameError::Forged)?;
         Fragment::parse(&inner).ok_or(FrameError::Malformed)
     }
@@ -130,7 +130,7 @@ impl Fragment {
         inner.extend(&self.payload);
         let aad = associated_data(cluster, key.id);
         let plaintext = Payload { msg: &inner, aad: &aad };
-        let ciphertext = XChaCha20Poly1305::new(&key.key.into()).encrypt(XNonce::from_slice(nonce), plaintext).ok()?;
+        let ciphertext = XChaCha20Poly1305::new(&key.key.into()).encrypt(nonce.into(), plaintext).ok()?;
         let mut datagram = Vec::with_capacity(HEADER_BYTES + ciphertext.len());
         datagram.extend([b'S', b'G', VERSION]);
         datagram.extend(key.id.to_be_bytes());

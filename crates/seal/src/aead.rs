@@ -1,12 +1,16 @@
 //! Encrypts and decrypts single messages with XChaCha20-Poly1305. A ciphertext has this format (sizes in bytes):
 //!
-//! ```text header:     version u8 | key id u32 | nonce 24 encrypted:  the message (+ tag 16) AAD:
-//! "swarmlite-seal" | version | key id | context ``` Numbers are big-endian. Nonces are random. They have 192 bits, so
-//! in practice they never repeat.
+//! ```text
+//! header:     version u8 | key id u32 | nonce 24
+//! encrypted:  the message (+ tag 16)
+//! AAD:        "swarmlite-seal" | version | key id | context
+//! ```
+//!
+//! Numbers are big-endian. Nonces are random. They have 192 bits, so in practice they never repeat.
 
-use bytes::{Buf as _, Bytes, BytesMut};
-use chacha20poly1305::aead::{AeadInPlace as _, KeyInit as _};
-use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
+use bytes::{Bytes, BytesMut};
+use chacha20poly1305::XChaCha20Poly1305;
+use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
 use seams::Rand;
 use std::borrow::Cow;
 use std::fmt;
@@ -81,7 +85,7 @@ pub(crate) fn seal(
     out.extend_from_slice(borrowed);
     let aad = associated_data(key, context);
     let tag = cipher
-        .encrypt_in_place_detached(XNonce::from_slice(&nonce), &aad, &mut out[prefix.len() + HEADER_BYTES..])
+        .encrypt_inout_detached(&nonce.into(), &aad, (&mut out[prefix.len() + HEADER_BYTES..]).into())
         .expect("encryption fails only above 256 GiB, which does not fit in memory");
     out.extend_from_slice(&tag);
     out
@@ -111,9 +115,10 @@ pub(crate) fn open(cipher: &Cipher, context: &[u8], ciphertext: Bytes) -> Result
     let header = buffer.split_to(HEADER_BYTES);
     let tag = buffer.split_off(buffer.len() - TAG_BYTES);
     let aad = associated_data(key, context);
-    let nonce = XNonce::from_slice(&header[HEADER_BYTES - NONCE_BYTES..]);
+    let nonce = header.last_chunk::<NONCE_BYTES>().ok_or(DecryptError::Truncated)?;
+    let tag = tag.first_chunk::<TAG_BYTES>().ok_or(DecryptError::Truncated)?;
     cipher
-        .decrypt_in_place_detached(nonce, &aad, &mut buffer, Tag::from_slice(tag.chunk()))
+        .decrypt_inout_detached(nonce.into(), &aad, (&mut buffer[..]).into(), tag.into())
         .map_err(|_| DecryptError::AuthenticationFailed)?;
     Ok(buffer.freeze())
 }

@@ -32,7 +32,7 @@ use async_trait::async_trait;
 use bollard::errors::Error as Bollard;
 use bollard::models::SystemInfo;
 use bollard::query_parameters as query;
-use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker};
+use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
 use compact::Sort;
 use describe::ContainerRoot;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -198,8 +198,6 @@ impl DockerEngine {
                 self.endpoint
             )));
         }
-        // bollard omits the version from its paths, which would select the engine's newest API.
-        let client = client.with_request_modifier(move |request| versioned(request, version));
         // The engine may have restarted with another configuration.
         self.missing_rotation.lock().clear();
         *self.data_dirs.lock() = None;
@@ -330,6 +328,7 @@ impl DockerEngine {
                 self.status_error(status_code, message.trim().to_owned())
             }
             Bollard::DockerStreamError { error } => EngineError::Failed(error.trim().to_owned()),
+            e @ Bollard::InvalidRequestPathError { .. } => EngineError::Rejected(format!("cannot {call}: {e}")),
             Bollard::RequestTimeoutError => EngineError::Timeout { call, after },
             Bollard::SocketNotFoundError(_) => self.unreachable("no such socket".into()),
             e @ (Bollard::HyperLegacyError { .. } | Bollard::HyperResponseError { .. } | Bollard::IOError { .. }) => {
@@ -351,18 +350,6 @@ impl DockerEngine {
         *self.client.lock() = None;
         EngineError::Unreachable { endpoint: self.endpoint.to_string(), reason }
     }
-}
-
-/// Prefixes the request's path with the API version.
-fn versioned(mut request: BollardRequest, version: ClientVersion) -> BollardRequest {
-    let mut parts = request.uri().clone().into_parts();
-    let path = parts.path_and_query.as_ref().map_or("/", |p| p.as_str());
-    parts.path_and_query = format!("/v{version}{path}").parse().ok();
-    // Cannot fail, because the parts came from a valid URI.
-    if let Ok(uri) = http::Uri::from_parts(parts) {
-        *request.uri_mut() = uri;
-    }
-    request
 }
 
 /// Maps an HTTP error status to an [`EngineError`].

@@ -26,7 +26,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
     let config = response.config.unwrap_or_default();
     let phase = match state.status {
         Some(Status::RUNNING | Status::PAUSED | Status::RESTARTING | Status::STOPPING) => ContainerPhase::Running,
-        Some(Status::EXITED | Status::DEAD | Status::REMOVING) => ContainerPhase::Exited,
+        Some(Status::EXITED | Status::STOPPED | Status::DEAD | Status::REMOVING) => ContainerPhase::Exited,
         Some(Status::CREATED | Status::EMPTY) | None => ContainerPhase::Created,
     };
     let is_paused = state.status == Some(Status::PAUSED);
@@ -109,7 +109,9 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
         Some(ListedStatus::RUNNING | ListedStatus::PAUSED | ListedStatus::RESTARTING | ListedStatus::STOPPING) => {
             ContainerPhase::Running
         }
-        Some(ListedStatus::EXITED | ListedStatus::DEAD | ListedStatus::REMOVING) => ContainerPhase::Exited,
+        Some(ListedStatus::EXITED | ListedStatus::STOPPED | ListedStatus::DEAD | ListedStatus::REMOVING) => {
+            ContainerPhase::Exited
+        }
         Some(ListedStatus::CREATED | ListedStatus::EMPTY) | None => ContainerPhase::Created,
     };
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());

@@ -226,9 +226,7 @@ impl DockerEngine {
                 Ok(header) => header,
                 Err(invalid) => return Ok(Some(invalid)),
             };
-            let version = client.client_version();
-            client = client.with_request_modifier(move |request| {
-                let mut request = super::versioned(request, version);
+            client = client.with_request_modifier(move |mut request| {
                 request.headers_mut().insert("x-registry-auth", header.clone());
                 request
             });

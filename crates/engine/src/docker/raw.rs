@@ -1,7 +1,7 @@
 //! Raw HTTP requests to the engine, each on its own connection, for the cases that bollard cannot handle.
 //!
-//! bollard, the Docker client library, misparses terminal output that resembles a stream frame header. It also treats
-//! engine errors in a log stream as container output, drops unknown fields of inspect responses, and has no plugin API.
+//! bollard, the Docker client library, cannot tell engine errors in a log stream from container output, and drops
+//! unknown fields of inspect responses.
 
 use super::{DockerEngine, Endpoint};
 use crate::EngineError;
