@@ -32,6 +32,7 @@ pub(crate) fn ensure_plugins() -> Result<PathBuf, String> {
 
 /// Unpacks packages below the target directory, unless `last_file` is there already.
 fn unpack_once(directory: &str, names: &[&str], last_file: &str) -> Result<PathBuf, String> {
+    let _lock = run::lock("newer-engine")?;
     let directory = run::target().join(directory);
     let root = directory.join("root");
     if !root.join(last_file).is_file()

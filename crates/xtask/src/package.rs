@@ -132,6 +132,7 @@ fn path_with(tool: &Path) -> std::ffi::OsString {
 fn install() -> Result<PathBuf, String> {
     // cargo-deb uses dpkg-shlibdeps to find the binary's shared library dependencies.
     tools::ensure(&[("dpkg-shlibdeps", "dpkg-dev")])?;
+    let _lock = run::lock("cargo-deb")?;
     let root = run::target().join("xtask/tools").join(format!("cargo-deb-{VERSION}"));
     let directory = root.join("bin");
     if directory.join("cargo-deb").exists() {

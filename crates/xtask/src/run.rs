@@ -33,7 +33,7 @@ pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Returns an environment variable unless it is empty. Cargo sets the variables that `.cargo/config.toml` lists.
+/// Returns an environment variable unless it is empty.
 pub(crate) fn setting(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
@@ -43,6 +43,21 @@ pub(crate) fn empty_directory(path: &Path) -> Result<(), String> {
     let removed = if path.exists() { fs::remove_dir_all(path) } else { Ok(()) };
     let created = removed.and_then(|()| fs::create_dir_all(path));
     created.map_err(|error| format!("failed to prepare {}: {error}", path.display()))
+}
+
+/// Waits until no other thread or process with this target directory holds the lock `name`. Dropping the file releases
+/// the lock.
+pub(crate) fn lock(name: &str) -> Result<File, String> {
+    let directory = target().join("xtask/locks");
+    let path = directory.join(name);
+    let file = fs::create_dir_all(&directory).and_then(|()| File::create(&path));
+    file.and_then(|file| file.lock().map(|()| file))
+        .map_err(|error| format!("failed to lock {}: {error}", path.display()))
+}
+
+/// Reads a text file.
+pub(crate) fn read(path: &Path) -> Result<String, String> {
+    fs::read_to_string(path).map_err(|error| format!("failed to read {}: {error}", path.display()))
 }
 
 /// Writes a text file.

@@ -1,4 +1,7 @@
 //! Installs missing programs for the tests, the demo and the benchmarks.
+//!
+//! The lanes of a test run call these functions concurrently. Each installer holds a lock from its check to the end of
+//! the installation, so that no caller repeats an installation or uses an incomplete one.
 
 use crate::run;
 use std::fs;
@@ -51,6 +54,7 @@ pub(crate) fn path() -> String {
 
 /// Installs the packages of the programs that are missing.
 pub(crate) fn ensure(tools: &[Tool]) -> Result<(), String> {
+    let _lock = run::lock("apt")?;
     let missing = tools.iter().filter(|(program, _)| !run::is_installed(program));
     let packages: Vec<&str> = missing.map(|(_, package)| *package).collect();
     if packages.is_empty() { Ok(()) } else { install(&packages) }
@@ -76,6 +80,7 @@ pub(crate) fn install_for_tests() {
 /// Installs a static busybox, from which the tests build images. Debian's default busybox is linked dynamically, so it
 /// cannot run in those images.
 pub(crate) fn ensure_busybox() -> Result<(), String> {
+    let _lock = run::lock("apt")?;
     let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| fs::metadata(path).is_ok());
     let is_dynamic = |path: &str| run::output(Command::new("ldd").arg(path)).is_ok_and(|list| list.contains("=>"));
     if busybox.is_none_or(is_dynamic) { install(&["busybox-static"]) } else { Ok(()) }
@@ -83,6 +88,7 @@ pub(crate) fn ensure_busybox() -> Result<(), String> {
 
 /// Installs the toolchain component that provides `cargo SUBCOMMAND`. The minimal rustup profile omits some components.
 pub(crate) fn ensure_component(subcommand: &str, component: &str) -> Result<(), String> {
+    let _lock = run::lock("rustup")?;
     run::output(&mut run::cargo(&[subcommand, "--version"]))
         .or_else(|_| run::output(Command::new("rustup").args(["component", "add", component])))
         .map(drop)
@@ -126,6 +132,7 @@ fn download(
     packages: &[&str],
     fill: impl FnOnce(&Path) -> Result<String, String>,
 ) -> Result<PathBuf, String> {
+    let _lock = run::lock(name)?;
     let directory = run::target().join("xtask/tools").join(name);
     let (marker, list) = (directory.join(".complete"), packages.join(", "));
     if !fs::read_to_string(&marker).is_ok_and(|installed| installed == list) {
@@ -137,6 +144,7 @@ fn download(
     Ok(directory)
 }
 
+/// The caller holds the lock `apt`.
 fn install(packages: &[&str]) -> Result<(), String> {
     let names = packages.join(" ");
     if !run::is_installed("apt-get") {
@@ -158,4 +166,31 @@ fn install(packages: &[&str]) -> Result<(), String> {
         apt(&args)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Barrier;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    #[test]
+    fn concurrent_callers_share_one_download() {
+        const CALLERS: usize = 8;
+        run::empty_directory(&run::target().join("xtask/tools/test-download")).unwrap();
+        let (start, downloads) = (Barrier::new(CALLERS), AtomicUsize::new(0));
+        let fill = |directory: &Path| {
+            downloads.fetch_add(1, Ordering::SeqCst);
+            run::output(Command::new("touch").arg(directory.join("program")))
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..CALLERS {
+                scope.spawn(|| {
+                    start.wait();
+                    assert!(download("test-download", &["program"], fill).unwrap().join("program").exists());
+                });
+            }
+        });
+        assert_eq!(downloads.into_inner(), 1);
+    }
 }
