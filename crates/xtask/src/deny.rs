@@ -1,37 +1,37 @@
 //! Runs cargo-deny to check the dependencies for disallowed sources and licenses, banned crates and security
 //! advisories. `deny.toml` holds the policy, and architecture decision record 5 explains the approach.
 
-use crate::run;
-use std::fs;
-use std::path::PathBuf;
+use crate::{run, tools};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The version of cargo-deny. It is pinned so that a new release cannot break an old commit.
-const VERSION: &str = "0.20.2";
-/// The time limit for compiling cargo-deny, which happens once per target directory.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(900);
+/// The conda-forge package of cargo-deny. It is pinned so that a new release cannot break an old commit.
+const PACKAGE: &str = "cargo-deny ==0.19.0";
 /// The time limit for downloading the crates in `Cargo.lock`.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
-/// The time limit for a check, including the download of the advisory database.
+/// The time limit for a check, and for the download of the advisory database.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The URL of the RustSec advisory database.
 const DATABASE: &str = "https://github.com/rustsec/advisory-db";
-/// The time limit for testing whether the database is reachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The cargo-deny messages that indicate a failure to load the advisory database.
-const UNREACHABLE_MESSAGES: [&str; 4] =
-    ["failed to fetch advisory database", "failed to load advisory database", "Could not resolve host", "IO error"];
+/// The name under which cargo-deny looks for [`DATABASE`] in its `db-path`.
+const DATABASE_DIRECTORY: &str = "advisory-db-3157b0e258782691";
+/// The variable that names a local clone of [`DATABASE`].
+const ENV_DATABASE: &str = "SWARMLITE_ADVISORY_DB";
 
-/// The result of the advisory check.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Advisories {
-    /// No advisory affects a dependency.
-    Clean,
-    /// At least one advisory affects a dependency. Holds the report.
-    Found(String),
-    /// The database is unreachable. Holds the reason.
-    Unknown(String),
+/// Why the advisory check did not pass.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// The database could not be downloaded, so nothing was checked.
+    Unreachable(String),
+    /// An advisory affects a dependency, or the check itself failed.
+    Other(String),
+}
+
+impl From<String> for Failure {
+    fn from(report: String) -> Self {
+        Failure::Other(report)
+    }
 }
 
 /// Runs `cargo xtask deny`: all checks, including advisories.
@@ -43,38 +43,17 @@ pub(crate) fn command() -> Result<(), String> {
 
 /// Runs `cargo xtask advisories`. Fails if an advisory applies or the database is unreachable.
 pub(crate) fn advisories_command() -> Result<(), String> {
-    match advisories()? {
-        Advisories::Clean => {
-            println!("deny: no advisory affects the crates in Cargo.lock");
-            Ok(())
-        }
-        Advisories::Found(report) => Err(report),
-        Advisories::Unknown(reason) => Err(format!(
-            "advisories were NOT CHECKED: the database ({DATABASE}) is unreachable; \
-             run `cargo xtask advisories` on a host that can reach it\n{reason}"
-        )),
-    }
+    advisories().map_err(|(Failure::Unreachable(report) | Failure::Other(report))| report)
 }
 
-/// Checks sources, bans and licenses. Runs `cargo fetch` first, because cargo-deny needs the manifest of every crate in
-/// `Cargo.lock`. A normal build does not download the crates for other platforms.
+/// Checks sources, bans and licenses.
 pub(crate) fn check() -> Result<(), String> {
-    let tool = install()?;
-    let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_TIMEOUT)?;
-    if !fetched.ok {
-        return Err(format!("failed to fetch the crates in Cargo.lock:\n{}", run::tail(&fetched.log, 20)));
-    }
-    let logged = run::logged(
-        deny(&tool).args(["--offline", "check", "bans", "licenses", "sources"]),
-        "deny-check",
-        CHECK_TIMEOUT,
-    )?;
-    if logged.ok { Ok(()) } else { Err(run::tail(&logged.log, 60)) }
+    cargo_deny(&run::root().join("deny.toml"), &["bans", "licenses", "sources"], "deny-check")
 }
 
 /// Checks, without cargo-deny, that all crates come from one registry and that none is banned.
 pub(crate) fn check_lock() -> Result<(), String> {
-    let read = |name: &str| fs::read_to_string(run::root().join(name)).map_err(|error| format!("{name}: {error}"));
+    let read = |name: &str| run::read(&run::root().join(name));
     let violations = lock_violations(&read("Cargo.lock")?, &read("deny.toml")?);
     if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) }
 }
@@ -104,53 +83,61 @@ fn lock_violations(lock: &str, rules: &str) -> Vec<String> {
     found
 }
 
-/// Returns whether the advisory database is reachable. This does not require cargo-deny, which takes minutes to
-/// compile.
-pub(crate) fn is_database_reachable() -> bool {
-    let mut probe = Command::new("git");
-    probe.args(["ls-remote", "--exit-code", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0");
-    run::logged(&mut probe, "deny-reach", PROBE_TIMEOUT).is_ok_and(|logged| logged.ok)
+/// Checks the dependencies against the advisory database, and prints its date.
+pub(crate) fn advisories() -> Result<(), Failure> {
+    tools::ensure(&[("git", "git")])?;
+    let directory = run::target().join("xtask/advisories");
+    let database = provide_database(&directory, run::setting(ENV_DATABASE).as_deref(), DATABASE)?;
+    let date = run::output(Command::new("git").args(["log", "-1", "--format=%cs"]).current_dir(database))?;
+    // cargo-deny has no flag for the place of the database.
+    let (config, section) = (directory.join("deny.toml"), "\n[advisories]\n");
+    let policy = run::read(&run::root().join("deny.toml"))?;
+    run::write(&config, &policy.replace(section, &format!("{section}db-path = {:?}\n", directory.to_string_lossy())))?;
+    cargo_deny(&config, &["advisories"], "deny-advisories")?;
+    println!("deny: no advisory up to {} applies, except those that deny.toml explains", date.trim());
+    Ok(())
 }
 
-/// Checks the dependencies against the advisory database.
-pub(crate) fn advisories() -> Result<Advisories, String> {
-    let tool = install()?;
-    let logged = run::logged(deny(&tool).args(["check", "advisories"]), "deny-advisories", CHECK_TIMEOUT)?;
-    Ok(if logged.ok { Advisories::Clean } else { classify_failure(&logged.log) })
+/// Links the `local` clone into `directory`, or else clones `url` there. Returns the path of the database.
+fn provide_database(directory: &Path, local: Option<&str>, url: &str) -> Result<PathBuf, Failure> {
+    run::empty_directory(directory)?;
+    let database = directory.join(DATABASE_DIRECTORY);
+    if let Some(local) = local {
+        // cargo-deny would take any other repository for a database without advisories.
+        if ![".git", "crates", "support.toml"].iter().all(|name| Path::new(local).join(name).exists()) {
+            return Err(format!("{ENV_DATABASE} is {local}, which is not a checkout of {url}; clone it there").into());
+        }
+        let linked = std::path::absolute(local).and_then(|local| std::os::unix::fs::symlink(local, &database));
+        linked.map_err(|error| format!("failed to create {}: {error}", database.display()))?;
+        return Ok(database);
+    }
+    let mut git = Command::new("git");
+    git.args(["clone", "--quiet", "--depth=1", url]).arg(&database).env("GIT_TERMINAL_PROMPT", "0");
+    let logged = run::logged(&mut git, "deny-clone", CHECK_TIMEOUT)?;
+    if logged.ok {
+        return Ok(database);
+    }
+    Err(Failure::Unreachable(format!(
+        "advisories were not checked, because {url} is unreachable; set {ENV_DATABASE} to the directory of a clone\n{}",
+        run::tail(&logged.log, 5)
+    )))
 }
 
-fn classify_failure(log: &str) -> Advisories {
-    let report = run::tail(log, 60);
-    // Only a diagnostic from cargo-deny is a finding. Any other failure means that the check did not run.
-    let has_findings = log.contains("error[") || log.contains("advisories FAILED");
-    if has_findings && !UNREACHABLE_MESSAGES.iter().any(|text| log.contains(text)) {
-        Advisories::Found(report)
+/// Runs checks of cargo-deny. Runs `cargo fetch` first, because cargo-deny needs the manifest of every crate in
+/// `Cargo.lock`. A normal build does not download the crates for other platforms.
+fn cargo_deny(config: &Path, checks: &[&str], log_name: &str) -> Result<(), String> {
+    let mut deny = run::in_checkout(tools::from_conda_forge("cargo-deny", &[PACKAGE])?.join("bin/cargo-deny"));
+    let fetched = run::logged(&mut run::cargo(&["fetch", "--locked"]), "deny-fetch", FETCH_TIMEOUT)?;
+    if !fetched.ok {
+        return Err(format!("failed to fetch the crates in Cargo.lock:\n{}", run::tail(&fetched.log, 20)));
+    }
+    deny.args(["--offline", "--locked", "check", "--hide-inclusion-graph", "--config"]).arg(config).args(checks);
+    let logged = run::logged(&mut deny, log_name, CHECK_TIMEOUT)?;
+    if logged.ok {
+        Ok(())
     } else {
-        Advisories::Unknown(run::tail(log, 5))
+        Err(format!("{}\n(full log: {})", run::tail(&logged.log, 60), logged.path.display()))
     }
-}
-
-fn deny(tool: &PathBuf) -> Command {
-    let mut command = Command::new(tool);
-    command.current_dir(run::root());
-    command
-}
-
-/// Returns the path of cargo-deny, and compiles it from the registry if necessary.
-fn install() -> Result<PathBuf, String> {
-    let root = run::target().join("xtask/tools").join(format!("cargo-deny-{VERSION}"));
-    let tool = root.join("bin/cargo-deny");
-    if tool.exists() {
-        return Ok(tool);
-    }
-    println!("        installing cargo-deny {VERSION} (this takes minutes, once per target directory)");
-    // A debug build compiles in a third of the time and still checks a lock file within seconds.
-    let mut install = run::cargo(&["install", "--locked", "--debug", "--version", VERSION, "cargo-deny", "--root"]);
-    let logged = run::logged(install.arg(&root), "deny-install", INSTALL_TIMEOUT)?;
-    if logged.ok && tool.exists() {
-        return Ok(tool);
-    }
-    Err(format!("failed to install cargo-deny {VERSION}:\n{}", run::tail(&logged.log, 20)))
 }
 
 #[cfg(test)]
@@ -176,14 +163,12 @@ mod tests {
 
     #[test]
     fn unreachable_database_is_not_a_finding() {
-        let found = "error[vulnerability]: something\n  advisory: https://rustsec.org/…\nadvisories FAILED\n";
-        assert_eq!(classify_failure(found), Advisories::Found(run::tail(found, 60)));
-        for unreachable in [
-            "[ERROR] failed to fetch advisory database https://github.com/rustsec/advisory-db\n",
-            "killed: timed out after 120 s\n",
-            "",
-        ] {
-            assert!(matches!(classify_failure(unreachable), Advisories::Unknown(_)), "{unreachable}");
+        let directory = run::target().join("xtask/test-advisories");
+        let missing = directory.join("missing").display().to_string();
+        assert!(matches!(provide_database(&directory, None, &missing), Err(Failure::Unreachable(_))));
+        // A wrong local copy must neither pass nor be skipped.
+        for local in [&missing, &run::root().display().to_string()] {
+            assert!(matches!(provide_database(&directory, Some(local), &missing), Err(Failure::Other(_))), "{local}");
         }
     }
 }

@@ -50,6 +50,7 @@ const USAGE: &str = "\
 cargo xtask demo                          start a local cluster and show a service surviving the loss of the leader
 cargo xtask test [STEP…]                  run the default checks and tests; ends with `N passed, N failed`
 cargo xtask test --all [--seed N]         also run the slow steps, with a random seed or seed N
+cargo xtask test --all vm release         run all steps for a release; if steps are named, a skipped check fails
 cargo xtask test --list                   list the steps
 cargo xtask tidy                          check the repository rules
 cargo xtask licences                      check the licenses of all dependencies
@@ -57,7 +58,7 @@ cargo xtask sim --seeds A..B              simulate a range of seeds
 cargo xtask sim --seed N --trace          replay one seed and print its trace
 cargo xtask fuzz [OPTION…]                send malformed input to every parser; see --help and --list
 cargo xtask deny                          check the sources, bans, licenses and advisories of all dependencies
-cargo xtask advisories                    check only the advisories; fails without access to github.com
+cargo xtask advisories                    check only the advisories; SWARMLITE_ADVISORY_DB names a local database
 cargo xtask chaos [SCENARIO…]             run the chaos tests on real processes and a real Docker Engine
 cargo xtask conformance [TEST…]           run the unmodified docker CLI against a cluster
 cargo xtask ansible                       run Ansible's modules against a cluster; downloads about 500 MB

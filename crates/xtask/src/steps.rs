@@ -43,7 +43,7 @@ const fn step(
 pub(crate) const DEFAULT: &[Step] = &[
     step("fmt", "formatting", Foreground, 5, fmt),
     step("tidy", "repository rules", Foreground, 3, |_| Ok(Outcome::of(tidy::check(is_step)))),
-    step("licences", "licenses of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
+    step("licences", "licenses and notices of dependencies", Foreground, 5, |_| Ok(Outcome::of(licenses::check()))),
     step("deny", "sources of dependencies, and banned crates", Foreground, 5, |_| Ok(Outcome::of(deny::check_lock()))),
     step("pages", "type check of the dashboard's scripts", Foreground, 5, pages),
     step("site", "the manual as a site, and its links", Foreground, 5, |_| Ok(Outcome::of(site::build()))),
@@ -108,6 +108,7 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("package", "the Debian package on a new Debian system", Foreground, 12, package),
     step("migrate", "migrations of real Docker swarms, and their downtime", Foreground, 40, migrate),
     step("sim-injected-bugs", "the simulator detects every injected bug", Background, 30, simulation::injected_bugs),
+    step("sim-deployments", "simulation of concurrent deployments", Background, 30, simulation::deployments),
     step("sim-random", "simulation with random seeds", Background, 30, simulation::random_seeds),
 ];
 
@@ -180,15 +181,10 @@ fn clippy(context: Context) -> StepResult {
 }
 
 fn advisories(_: Context) -> StepResult {
-    tools::ensure(&[("git", "git")]).map_err(Outcome::failed)?;
-    // Checked first, because compiling cargo-deny takes minutes.
-    if !deny::is_database_reachable() {
-        return Ok(Outcome::skipped("advisories: the advisory database is unreachable".into()));
-    }
     let advisories = match deny::advisories() {
-        Ok(deny::Advisories::Clean) => Outcome::passed(1),
-        Ok(deny::Advisories::Unknown(reason)) => Outcome::skipped(format!("advisories: {reason}")),
-        Ok(deny::Advisories::Found(report)) | Err(report) => Outcome::failed(report),
+        Ok(()) => Outcome::passed(1),
+        Err(deny::Failure::Unreachable(reason)) => Outcome::skipped(reason),
+        Err(deny::Failure::Other(report)) => Outcome::failed(report),
     };
     Ok(Outcome::of(deny::check()).and(advisories))
 }

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 struct Options {
     steps: Vec<&'static Step>,
     seed: Option<u64>,
+    /// Whether a check may be skipped. It may not if steps are named, as in `--all vm release` before a release.
+    allows_skips: bool,
 }
 
 /// Runs the selected steps. A failed step does not stop the others.
@@ -65,6 +67,7 @@ fn run_lane(lane: Lane, options: &Options, resources: &Resources) -> Vec<(&'stat
         let started = Instant::now();
         let context = Context { resources, log_name: step.name, timeout, seed: options.seed };
         let (Ok(outcome) | Err(outcome), cpu_time) = cpu::measure(|| (step.run)(context));
+        let outcome = options.judge(outcome);
         let status = match outcome {
             Outcome { failed: 1.., .. } => "FAILED",
             Outcome { passed: 0, .. } => "skipped",
@@ -109,13 +112,25 @@ impl Options {
                 name => steps.push(find_step(name)?),
             }
         }
-        if steps.is_empty() {
-            steps.extend(DEFAULT.iter().chain(EXTENDED.iter().filter(|_| all)));
+        let allows_skips = steps.is_empty();
+        if all {
+            steps.retain(|step| ON_REQUEST.iter().any(|other| other.name == step.name));
+            steps.splice(..0, DEFAULT.iter().chain(EXTENDED));
+        } else if steps.is_empty() {
+            steps.extend(DEFAULT);
         }
         if all || steps.iter().any(|step| step.name == "sim-random") {
             seed.get_or_insert_with(|| RandomState::new().hash_one(()) % 1_000_000_000);
         }
-        Ok(Self { steps, seed })
+        Ok(Self { steps, seed, allows_skips })
+    }
+
+    /// Counts the skipped checks as failed, unless this run allows them.
+    fn judge(&self, mut outcome: Outcome) -> Outcome {
+        if self.allows_skips {
+            return outcome;
+        }
+        std::mem::take(&mut outcome.skipped).into_iter().map(Outcome::failed).fold(outcome, Outcome::and)
     }
 }
 
@@ -146,6 +161,16 @@ mod tests {
         assert!(options.seed.is_some());
         assert_eq!(parse("--all --seed 7").unwrap().seed, Some(7));
         assert!(parse("--seed x").is_err());
+    }
+
+    #[test]
+    fn release_run_has_all_steps_and_fails_if_one_is_skipped() {
+        let steps = parse("--all vm release tidy").unwrap().steps;
+        assert_eq!(steps.len(), DEFAULT.len() + EXTENDED.len() + ON_REQUEST.len());
+        let counts = |line| parse(line).unwrap().judge(Outcome::skipped("unreachable".into())).counts();
+        assert_eq!(counts("--all vm release"), "0 passed, 1 failed");
+        assert_eq!(counts("advisories"), "0 passed, 1 failed");
+        assert_eq!(counts("--all"), "0 passed, 0 failed, 1 skipped");
     }
 
     #[test]
