@@ -1,4 +1,4 @@
-# Builds a signed release from a tag, and creates it as a draft. See docs/internals/releasing.md.
+# Builds a signed release from a tag, and publishes it. See docs/internals/releasing.md.
 name: Release
 
 on:
@@ -24,14 +24,10 @@ jobs:
             exit 1
           fi
       # Without a configured key, `cargo xtask dist` would sign with a new one that is lost with the runner.
-      - name: Check that the keys are configured
+      - name: Check that the key is stored
         env:
           HAS_SECRET_KEY: ${{ secrets.MINISIGN_SECRET_KEY != '' }}
         run: |
-          if ! grep -Eq '^SWARMLITE_DIST_PUBLIC_KEY = "[^"]+"' .cargo/config.toml; then
-            echo "::error::SWARMLITE_DIST_PUBLIC_KEY is empty in .cargo/config.toml. See docs/internals/releasing.md."
-            exit 1
-          fi
           if [ "$HAS_SECRET_KEY" != true ]; then
             echo "::error::The repository secret MINISIGN_SECRET_KEY is not set. See docs/internals/releasing.md."
             exit 1
@@ -40,6 +36,16 @@ jobs:
   test:
     needs: check
     uses: ./.github/workflows/ci.yml
+
+  advisories:
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - run: .github/scripts/in-debian cargo xtask deny
 
   build:
     needs: check
@@ -55,8 +61,10 @@ jobs:
         run: |
           umask 077
           printf '%s\n' "$SECRET_KEY" >"$RUNNER_TEMP/minisign.key"
+      # The public key is derived from the secret one. It and the URL are compiled into the binaries.
       - run: .github/scripts/in-debian cargo xtask dist
         env:
+          SWARMLITE_DIST_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download
           SWARMLITE_DIST_SECRET_KEY: ${{ runner.temp }}/minisign.key
       - name: Remove the secret key
         if: always()
@@ -96,23 +104,37 @@ jobs:
           test "$(client/swarmlite --version)" = "swarmlite $version"
           client/swarmlite stack config -c examples/web.yml
 
-  draft:
-    needs: [test, run-on-macos]
+  publish:
+    needs: [test, advisories, run-on-macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
       contents: write
     steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
           name: release
           path: release
-      - name: Create a draft release
+      - run: .github/scripts/publish release
         env:
           GH_TOKEN: ${{ github.token }}
-          GH_REPO: ${{ github.repository }}
-        run: |
-          cd release
-          sha256sum --check --strict SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Swarmlite ${GITHUB_REF_NAME#v}" \
-            --notes "CHANGELOG.md lists the changes and the upgrade steps." ./*
+
+  # This is a separate job, so that it can be repeated alone. A pre-release has a hyphen in its version.
+  formula:
+    needs: publish
+    if: ${{ !contains(github.ref_name, '-') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+          ref: ${{ github.event.repository.default_branch }}
+      - run: .github/scripts/update-formula
+        env:
+          GH_TOKEN: ${{ github.token }}

@@ -5,6 +5,7 @@ mod dependencies;
 #[cfg(test)]
 mod installer_tests;
 mod installers;
+mod notices;
 mod signing;
 mod target;
 
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use target::{Kind, TARGETS, Target, VERSION};
 
-/// The setting that has the base URL of all releases.
+/// The variable that has the base URL of all releases.
 const ENV_URL: &str = "SWARMLITE_DIST_URL";
 const TOOLS: &[tools::Tool] =
     &[("minisign", "minisign"), ("readelf", "binutils"), ("rpmbuild", "rpm"), ("xz", "xz-utils")];
@@ -36,11 +37,17 @@ pub(crate) fn build_all() -> Result<PathBuf, String> {
 pub(crate) fn build_host_deb() -> Result<PathBuf, String> {
     tools::ensure(TOOLS)?;
     let (dist, targets) = (run::target().join("dist"), [Target::HOST]);
-    compile::compile(&targets, &Keys::public(&dist.join("keys"))?)?;
+    let licenses = Dependencies::of(&targets)?.license_texts()?;
+    compile::compile(&targets, &Keys::load(&dist.join("keys"))?.public)?;
     let work = dist.join("host");
     run::empty_directory(&work)?;
-    package_target(Target::HOST, &Dependencies::of(&targets)?.license_texts()?, &work, &work)?;
-    Ok(work.join(Target::HOST.deb_name()))
+    stage(Target::HOST, &licenses, &work)?;
+    build_deb(Target::HOST, None, &work, &work)
+}
+
+/// Fails if a release would lack a license text. Otherwise leaves the texts in the target directory, for review.
+pub(crate) fn check_notices() -> Result<(), String> {
+    run::write(&run::target().join("THIRD-PARTY-LICENSES"), &Dependencies::of(&TARGETS)?.license_texts()?)
 }
 
 /// Returns the selected targets. The daemon for this host is always among them, because it writes the man pages.
@@ -65,7 +72,10 @@ fn build(targets: &[Target]) -> Result<PathBuf, String> {
     tools::ensure(TOOLS)?;
     let dist = run::target().join("dist");
     let base_url = run::setting(ENV_URL).map(|url| installers::check_url(&url)).transpose()?;
+    let homepage = base_url.as_deref().map(installers::homepage);
     let keys = Keys::load(&dist.join("keys"))?;
+    let dependencies = Dependencies::of(targets)?;
+    let licenses = dependencies.license_texts()?;
     compile::compile(targets, &keys.public)?;
 
     // The release appears only when it is complete.
@@ -73,18 +83,23 @@ fn build(targets: &[Target]) -> Result<PathBuf, String> {
     let files = work.join("release");
     run::empty_directory(&work)?;
     run::empty_directory(&files)?;
-    let dependencies = Dependencies::of(targets)?;
-    let licenses = dependencies.license_texts()?;
     for target in targets {
         println!("packaging {} …", target.name());
-        package_target(*target, &licenses, &work, &files)?;
+        let staged = stage(*target, &licenses, &work)?;
+        package::archive(&staged, &target.archive_name(), &files)?;
+        if target.kind == Kind::Daemon {
+            build_deb(*target, homepage, &work, &files)?;
+            build_rpm(*target, &staged, &work, &files)?;
+        }
     }
     run::write(&files.join(format!("swarmlite-{VERSION}.cdx.json")), &dependencies.cyclonedx())?;
-    let url = base_url.map(|url| format!("{url}/v{VERSION}"));
+    let url = base_url.as_ref().map(|url| format!("{url}/v{VERSION}"));
     let archives = checksums(&files)?;
     run::write(&files.join("install.sh"), &installers::script(url.as_deref(), &archives))?;
     let formula_url = url.unwrap_or_else(|| format!("file://{}", release.display()));
-    run::write(&files.join("swarmlite.rb"), &installers::formula(&formula_url, &archives))?;
+    let formula = installers::formula(homepage.unwrap_or(&formula_url), &formula_url, &archives);
+    run::write(&files.join("swarmlite.rb"), &formula)?;
+    keys.write_public(&files.join("minisign.pub"))?;
     run::write(&files.join("SHA256SUMS"), &checksums(&files)?)?;
     keys.sign(&files.join("SHA256SUMS"), &format!("swarmlite {VERSION}"))?;
     run::output(Command::new(compile::binary(Target::HOST)).arg("verify-release").arg(&files).env_clear())?;
@@ -94,8 +109,8 @@ fn build(targets: &[Target]) -> Result<PathBuf, String> {
     Ok(release)
 }
 
-/// Writes the archive of a target to `files`, and for a daemon also the Debian package and the RPM.
-fn package_target(target: Target, licenses: &str, work: &Path, files: &Path) -> Result<(), String> {
+/// Collects the files of a target below `work`, and returns their directory.
+fn stage(target: Target, licenses: &str, work: &Path) -> Result<PathBuf, String> {
     // cargo-deb looks for the files of a target in this directory.
     let staged = work.join(target.triple()).join("release");
     let binary = compile::binary(target);
@@ -104,13 +119,15 @@ fn package_target(target: Target, licenses: &str, work: &Path, files: &Path) -> 
         Kind::LinuxClient | Kind::MacClient => package::stage_client(&binary, &staged)?,
     }
     run::write(&staged.join("THIRD-PARTY-LICENSES"), licenses)?;
-    package::archive(&staged, &target.archive_name(), files)?;
-    if target.kind == Kind::Daemon {
-        let variant = ["--variant", "dist", "--no-strip", "--compress-system", "--target", &target.triple()];
-        run::output(package::cargo_deb(work, &files.join(target.deb_name()), "1")?.args(variant))?;
-        build_rpm(target, &staged, work, files)?;
-    }
-    Ok(())
+    Ok(staged)
+}
+
+/// Writes the Debian package of a staged daemon to `files`, and returns its path.
+fn build_deb(target: Target, homepage: Option<&str>, work: &Path, files: &Path) -> Result<PathBuf, String> {
+    let path = files.join(target.deb_name());
+    let maintainer = format!("The Swarmlite developers <{}>", homepage.unwrap_or("swarmlite@localhost"));
+    let variant = ["--variant", "dist", "--no-strip", "--compress-system", "--target", &target.triple()];
+    run::output(package::cargo_deb(work, &path, "1")?.args(variant).args(["--maintainer", &maintainer])).map(|_| path)
 }
 
 fn build_rpm(target: Target, staged: &Path, work: &Path, files: &Path) -> Result<(), String> {

@@ -1,6 +1,7 @@
-//! Checks that all dependencies, including dev and build dependencies, have permissive licenses.
+//! Checks that all dependencies, including dev and build dependencies, have permissive licenses, and that a release
+//! would have the text of each license.
 
-use crate::run;
+use crate::{dist, run};
 use std::collections::BTreeMap;
 
 /// Licenses that require at most attribution.
@@ -32,7 +33,7 @@ pub(crate) fn command() -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the number of checked packages, or an error with one line for each rejected license.
+/// Returns the number of checked packages, or an error with one line for each rejected license or missing text.
 pub(crate) fn check() -> Result<usize, String> {
     // Lists the dependencies for the host platform only. The macOS client adds none.
     let args = ["tree", "--workspace", "--all-features", "--edges", "normal,build,dev"];
@@ -49,7 +50,7 @@ pub(crate) fn check() -> Result<usize, String> {
             format!("{package}: license `{license}` is not allowed by crates/xtask/src/licenses.rs; use another crate")
         })
         .collect();
-    if rejected.is_empty() { Ok(packages.len()) } else { Err(rejected.join("\n")) }
+    if rejected.is_empty() { dist::check_notices().map(|()| packages.len()) } else { Err(rejected.join("\n")) }
 }
 
 /// Maps each package to its license expression.

@@ -9,13 +9,18 @@ use std::process::{Command, Stdio};
 const FIRST_RELEASE: &str = "a7a6904";
 /// The commit of release 0.2.0.
 pub(crate) const RELEASE_0_2: &str = "2686d0be";
-/// The commits of all releases. Every later commit must stay compatible with the data of these releases and with users'
-/// scripts for them.
+/// The commits of the releases that have no tag. Every later commit must stay compatible with the data of all releases
+/// and with users' scripts for them.
 const RELEASES: [&str; 5] = [FIRST_RELEASE, "377fb0c", RELEASE_0_2, "4920bd8e", "542cc370"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {
-        [] => RELEASES.into_iter().try_for_each(upgrade_from),
+        [] => {
+            let [.., last] = RELEASES;
+            let earlier = ["--contains", last, "--merged", "HEAD", "--no-contains", "HEAD"];
+            let tags = run::output(git().args(["tag", "--list", "v*"]).args(earlier))?;
+            RELEASES.into_iter().chain(tags.lines()).try_for_each(upgrade_from)
+        }
         [revision] if !revision.starts_with('-') => upgrade_from(revision),
         _ => Err("usage: cargo xtask upgrade [REVISION]".into()),
     }

@@ -10,8 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const RUST: &str = "1.95.0";
-const ZIG: &str = "ziglang==0.15.2";
+pub(super) const RUST: &str = "1.95.0";
+pub(super) const ZIG: &str = "0.15.2";
 const ZIGBUILD: &str = "cargo-zigbuild==0.24.1";
 /// The oldest glibc that the daemon runs with: that of Enterprise Linux 8 and Debian 10.
 const GLIBC: [u32; 2] = [2, 28];
@@ -25,7 +25,7 @@ pub(super) fn binary(target: Target) -> PathBuf {
 pub(super) fn compile(targets: &[Target], public_key: &str) -> Result<(), String> {
     let specs = [format!("rust {RUST}.*"), format!("rust-src {RUST}.*")];
     let rust = tools::from_conda_forge(&format!("rust-{RUST}"), &[&specs[0], &specs[1]])?;
-    let zig = tools::from_pypi("zigbuild", &[ZIGBUILD, ZIG])?;
+    let zig = tools::from_pypi("zigbuild", &[ZIGBUILD, &format!("ziglang=={ZIG}")])?;
     let path = format!("{}/bin:{}/ziglang:{}", rust.display(), zig.display(), tools::path());
     for target in targets.iter().filter(|target| target.kind == Kind::LinuxClient) {
         add_startup_placeholders(&rust, *target)?;

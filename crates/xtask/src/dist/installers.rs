@@ -15,6 +15,11 @@ pub(super) fn check_url(url: &str) -> Result<String, String> {
     }
 }
 
+/// Returns the project's page for a base URL: the repository on GitHub, and otherwise the URL itself.
+pub(super) fn homepage(url: &str) -> &str {
+    url.strip_suffix("/releases/download").unwrap_or(url)
+}
+
 /// Returns `install.sh`. `checksums` is the output of `sha256sum`.
 pub(super) fn script(url: Option<&str>, checksums: &str) -> String {
     let archives: Vec<&str> = checksums.lines().filter(|line| line.ends_with(".tar.gz")).collect();
@@ -23,7 +28,7 @@ pub(super) fn script(url: Option<&str>, checksums: &str) -> String {
 }
 
 /// Returns the formula, with a download for each client in `checksums`.
-pub(super) fn formula(url: &str, checksums: &str) -> String {
+pub(super) fn formula(homepage: &str, url: &str, checksums: &str) -> String {
     let mut downloads = String::new();
     for (kind, system) in [(Kind::MacClient, "macos"), (Kind::LinuxClient, "linux")] {
         let blocks = TARGETS.iter().filter(|target| target.kind == kind).filter_map(|target| {
@@ -37,7 +42,7 @@ pub(super) fn formula(url: &str, checksums: &str) -> String {
             downloads.push_str(&format!("  on_{system} do\n{blocks}  end\n\n"));
         }
     }
-    FORMULA.replace("@VERSION@", VERSION).replace("@DOWNLOADS@\n", &downloads)
+    FORMULA.replace("@HOMEPAGE@", homepage).replace("@VERSION@", VERSION).replace("@DOWNLOADS@\n", &downloads)
 }
 
 #[cfg(test)]
@@ -49,7 +54,8 @@ mod tests {
         let checksums = format!(
             "aa  swarmlite-{VERSION}-aarch64-linux.tar.gz\nbb  swarmlite-client-{VERSION}-aarch64-macos.tar.gz\n"
         );
-        let formula = formula("https://example.org/v", &checksums);
+        let formula = formula(homepage("https://example.org/a/releases/download"), "https://example.org/v", &checksums);
+        assert!(formula.contains(r#"homepage "https://example.org/a""#), "{formula}");
         let block = format!(
             "  on_macos do\n    on_arm do\n      url \"https://example.org/v/swarmlite-client-{VERSION}-aarch64-macos.tar.gz\"\n      \
              sha256 \"bb\"\n    end\n  end\n\n  def install"
