@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns a line for each citation in the files of `crates` for which `manual` has no section.
-pub(crate) fn violations(manual: &BTreeMap<String, Vec<u8>>, crates: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
-    let lines = texts(manual, ".md").flat_map(|(_, text)| text.lines());
+/// Returns a line for each citation in the files of `crates` for which `site` has no section below `docs/`.
+pub(crate) fn violations(site: &BTreeMap<String, Vec<u8>>, crates: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
+    let lines = texts(site, ".md").filter(|(name, _)| name.starts_with("docs/")).flat_map(|(_, text)| text.lines());
     let headings: BTreeSet<&str> =
         lines.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches(['#', ' '])).collect();
     let mut found = Vec::new();
@@ -35,6 +35,13 @@ fn citations(source: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn only_pages_of_the_manual_count() {
+        let crates = [("a.rs".to_owned(), [r#""see \"Fixed\""#, " in the manual"].concat().into_bytes())].into();
+        let violations = |page: &str| super::violations(&[(page.to_owned(), b"## Fixed".to_vec())].into(), &crates);
+        assert_eq!((violations("docs/a.md").len(), violations("CHANGELOG.md").len()), (0, 1));
+    }
+
     #[test]
     fn citations_span_continued_lines() {
         let source = r#""see \"Starting \

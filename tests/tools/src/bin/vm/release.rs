@@ -15,6 +15,10 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const GLIBC: &str = "2.28";
 /// The time within which `install.sh` must finish.
 const INSTALL_TIME_MAX: Duration = Duration::from_secs(60);
+/// The time limit of `node add`, which takes seven minutes on a fast host if it installs Docker Engine.
+const NODE_ADD_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The seconds within which all processes must exit after a removal. The proxy drains its connections for 10 s.
+const EXIT_SECONDS_MAX: u32 = 30;
 const NODE_ADD: &str = "swarmlite node add root@one root@two";
 
 /// A name, and a function that does what a user does and checks the result.
@@ -154,7 +158,7 @@ async fn bad_releases(lab: &Lab) -> Outcome<()> {
 
 async fn node_add(lab: &Lab) -> Outcome<()> {
     let user = user(lab, Machine::Manager);
-    log_step(&user.run(&format!("{NODE_ADD} --release release")).await?);
+    log_step(&user.clone().with_timeout(NODE_ADD_TIMEOUT).run(&format!("{NODE_ADD} --release release")).await?);
     // The client's machine is now a node, so its own socket would be the default.
     let describe = "swarmlite --context swarmlite node inspect one two \
                     --format '{{.Description.Platform.Architecture}} {{.Status.State}}'";
@@ -218,7 +222,7 @@ async fn rpm(lab: &Lab) -> Outcome<()> {
     let script = format!(
         "before=$({containers})
          systemctl --quiet disable --now swarmlite.socket swarmlite; systemctl --quiet disable swarmlite-network
-         rm /usr/local/bin/swarmlite /etc/systemd/system/swarmlite*.s*
+         rm /usr/local/bin/swarmlite /etc/systemd/system/swarmlite*.s* /etc/needrestart/conf.d/swarmlite.conf
          {install}; rpm --verify --nodeps swarmlite; systemctl is-enabled swarmlite; [ $({daemon}) = /usr/bin/swarmlite ]
          {install} --replacepkgs; [ \"$({daemon})\" = /usr/bin/swarmlite ]; [ \"$({containers})\" = \"$before\" ]"
     );
@@ -226,9 +230,7 @@ async fn rpm(lab: &Lab) -> Outcome<()> {
     on_both(lab, &script).await?;
     traffic_crosses(lab).await?;
     on_both(lab, &format!("rpm --erase --nodeps swarmlite; [ -z \"$({containers})\" ]")).await?;
-    // The proxy drains its connections before it exits.
-    let exits = async |machine| lab.on(machine).until("all processes have exited", "! pgrep swarmlite").await;
-    try_join_all(ALL.map(exits)).await.map(drop)
+    on_both(lab, &format!("timeout {EXIT_SECONDS_MAX} sh -c 'while pgrep -a swarmlite; do sleep 1; done'")).await
 }
 
 /// Installs the Debian package, which continues with the state that the RPM left.

@@ -7,10 +7,8 @@ use swarmlite_tests::Outcome;
 use swarmlite_tests::cluster::log_step;
 use tokio::process::Command;
 
-/// The time limit of a wait. An emulated machine is about twenty times slower than a real one.
+/// The time limit of a wait or a command. An emulated machine is about twenty times slower than a real one.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The time limit of a command. `node add` takes seven minutes on a fast host if it installs Docker Engine.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The pause between two checks. Each SSH login takes CPU time from the machine under test.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a long wait prints its reason.
@@ -25,6 +23,8 @@ pub(crate) struct Shell {
     host: Option<String>,
     /// The user on that machine, or `None` for root.
     user: Option<&'static str>,
+    /// The time limit of each command.
+    timeout: Duration,
 }
 
 /// Calls `check` until it succeeds.
@@ -48,7 +48,7 @@ pub(crate) async fn until<T>(condition: &str, mut check: impl AsyncFnMut() -> Ou
 impl Shell {
     /// Returns a shell in `namespace`. It takes host names from the file `hosts` in `home`, and programs from `bin`.
     pub(crate) fn on_laptop(home: &Path, namespace: &Path) -> Shell {
-        Shell { home: home.into(), namespace: namespace.into(), host: None, user: None }
+        Shell { home: home.into(), namespace: namespace.into(), host: None, user: None, timeout: TIMEOUT }
     }
 
     /// Returns a shell on another host.
@@ -59,6 +59,11 @@ impl Shell {
     /// Returns a shell of another user on the same machine. It starts in that user's home directory.
     pub(crate) fn for_user(self, user: &'static str) -> Shell {
         Shell { user: Some(user), ..self }
+    }
+
+    /// Returns a shell whose commands have another time limit.
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Shell {
+        Shell { timeout, ..self }
     }
 
     /// Runs a script, and returns its exit code and its output, including errors.
@@ -76,9 +81,8 @@ impl Shell {
         };
         let path = format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.home.display());
         command.env_clear().env("HOME", &self.home).env("PATH", path).current_dir(&self.home);
-        let output =
-            tokio::time::timeout(COMMAND_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-        let output = output.map_err(|_| format!("`{script}` took longer than {COMMAND_TIMEOUT:?}"))?;
+        let output = tokio::time::timeout(self.timeout, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let output = output.map_err(|_| format!("`{script}` took longer than {:?}", self.timeout))?;
         let output = output.map_err(|error| format!("failed to start `{script}`: {error}"))?;
         Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&output.stdout).trim().to_owned()))
     }
