@@ -38,6 +38,11 @@ pub(crate) fn disks(context: Context) -> StepResult {
     Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--disks", "--seeds", &seeds])))
 }
 
+/// Runs the deployment scenario. With four seeds, the simulator requires its main events to occur.
+pub(crate) fn deployments(context: Context) -> StepResult {
+    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--deployments", "--seeds", "0..4"])))
+}
+
 /// Simulates seeds that the other steps do not cover. The range starts at `context.seed` if that is set.
 pub(crate) fn random_seeds(context: Context) -> StepResult {
     let first = context.seed.unwrap_or(LAYER_2_SEEDS);
