@@ -15,14 +15,10 @@ services:
       retries: 15
       start_period: 60s
     stop_grace_period: 60s
-    deploy:
-      replicas: 1
-      # Nightly backups require a backup repository.
-      # labels:
-      #   swarmlite.backup.schedule: "0 3 * * *"
-      # Two servers must never write to the same data directory.
-      update_config:
-        order: stop-first
+    # Nightly backups require a backup repository.
+    # deploy:
+    #   labels:
+    #     swarmlite.backup.schedule: "0 3 * * *"
 
 secrets:
   db-password:

@@ -11,8 +11,6 @@ services:
       labels:
         swarmlite.cron.schedule: "30 2 * * *"
         swarmlite.cron.timezone: Europe/Zurich
-        # Skip a run if the previous one is still active.
-        swarmlite.cron.concurrency: forbid
       restart_policy:
         condition: on-failure
         max_attempts: 3

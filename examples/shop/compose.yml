@@ -9,7 +9,7 @@ services:
   web:
     <<: *app
     volumes:
-      # This file is sent with the stack, unless you deploy from a node. New content replaces the tasks.
+      # This file is sent with the stack. New content replaces the tasks.
       - ./shop.toml:/etc/shop.toml:ro
     depends_on:
       migrate: {condition: service_completed_successfully}
@@ -22,10 +22,6 @@ services:
       replicas: 2
       labels:
         swarmlite.route: ${DOMAIN:-shop.example.org}=8000
-      # Start each new task before stopping an old one, and roll back if a new task fails.
-      update_config:
-        order: start-first
-        failure_action: rollback
 
   worker:
     <<: *app
@@ -34,7 +30,7 @@ services:
     depends_on:
       migrate: {condition: service_completed_successfully}
 
-  # Runs once for each new image, before web and worker are updated.
+  # Runs for each release, before web and worker are updated.
   migrate:
     <<: *app
     command: flask migrate

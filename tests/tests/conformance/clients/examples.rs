@@ -9,8 +9,9 @@ use swarmlite_tests::external_client::{ExternalClient, fetch_with_host};
 use swarmlite_tests::programs::from_python;
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
-/// The files that `example_stacks_work` deploys.
-const FILES: [&str; 4] = ["database.yml", "scheduled-job.yml", "traefik.yml", "web.yml"];
+const README: &str = include_str!("../../../../README.md");
+/// The files and projects that `example_stacks_work` deploys.
+const FILES: [&str; 4] = ["database.yml", "hello", "scheduled-job.yml", "traefik.yml"];
 /// The examples that have their own tests.
 const DIRECTORIES: [&str; 2] = ["postgres-ha", "shop"];
 /// The images that are replaced by the test image. Only Traefik is real.
@@ -47,24 +48,35 @@ async fn scenario(cluster: &Cluster, traefik: &Path) -> Outcome<()> {
         host_engine.api().post(&path, &serde_json::Value::Null).await?;
     }
     // Test the stacks concurrently. They are independent, and each deployment mostly waits for update monitor periods.
-    tokio::try_join!(web(cluster), database(cluster), scheduled_job(cluster), behind_traefik(cluster)).map(drop)
+    tokio::try_join!(hello(cluster), database(cluster), scheduled_job(cluster), behind_traefik(cluster)).map(drop)
 }
 
-async fn web(cluster: &Cluster) -> Outcome<()> {
-    const HOST: &str = "www.example.org";
-    let (cli, manager) = (Cli::swarmlite(), &cluster.nodes[0]);
+/// Runs the README's first commands.
+async fn hello(cluster: &Cluster) -> Outcome<()> {
+    const HOST: &str = "hello.example.org";
+    let file = directory().join("hello/compose.yml").display().to_string();
+    let (cli, manager) = (Cli::swarmlite().with_env("COMPOSE_FILE", &file), &cluster.nodes[0]);
     cli.ok(manager, &["swarm", "update", "--route-nodes", "managers"]).await?;
-    deploy(&cli, cluster, "web.yml", "web").await?;
+    for command in ["deploy", "status", "logs"] {
+        check_contains(README, &format!("$ swarmlite {command}  "))?;
+        cli.ok(manager, &[command]).await?;
+    }
     wait_page(cluster, 80, HOST, "web 1").await?;
 
-    log_step("no request fails during an update of the web application");
+    log_step("no request fails during an update and a rollback of the web application");
     let outside = cluster.network().namespace_path(cluster.nodes.len());
     let client = ExternalClient::start_with_host(outside, vec![manager.socket_addr(80)], Some(HOST.into()))?;
-    let updated = deploy(&cli.with_env("NGINX_VERSION", "1.28"), cluster, "web.yml", "web").await;
+    let updated = async {
+        check_contains(README, "$ TAG=1.28 swarmlite deploy  ")?;
+        cli.clone().with_env("TAG", "1.28").ok(manager, &["deploy"]).await?;
+        wait_page(cluster, 80, HOST, "web 2").await?;
+        cli.ok(manager, &["rollback"]).await
+    }
+    .await;
     let stats = client.stop().await?;
     updated?;
-    stats.check_no_failures("the update")?;
-    wait_page(cluster, 80, HOST, "web 2").await
+    stats.check_no_failures("the update and the rollback")?;
+    wait_page(cluster, 80, HOST, "web 1").await
 }
 
 async fn database(cluster: &Cluster) -> Outcome<()> {
@@ -102,7 +114,7 @@ async fn scheduled_job(cluster: &Cluster) -> Outcome<()> {
     cli.ok(manager, &["service", "update", "--force", "cron_nightly"]).await?;
     let states = ["service", "ps", "--format", "{{.CurrentState}}", "cron_nightly"];
     cli.until(manager, &states, "the job completes", |states| states.contains("Complete")).await?;
-    check_contains(&cli.ok(manager, &["service", "logs", "cron_nightly"]).await?, "web 1 in")
+    check_contains(&cli.ok(manager, &["logs", "--stack", "cron", "nightly"]).await?, "web 1 in")
 }
 
 async fn behind_traefik(cluster: &Cluster) -> Outcome<()> {
@@ -111,9 +123,9 @@ async fn behind_traefik(cluster: &Cluster) -> Outcome<()> {
 }
 
 async fn deploy(cli: &Cli, cluster: &Cluster, file: &str, stack: &str) -> Outcome<()> {
-    log_step(&format!("swarmlite stack deploy --wait -c {file} {stack}"));
+    log_step(&format!("swarmlite deploy -c {file} {stack}"));
     let path = directory().join(file).display().to_string();
-    cli.ok(&cluster.nodes[0], &["stack", "deploy", "--wait", "-c", &path, stack]).await.map(drop)
+    cli.ok(&cluster.nodes[0], &["deploy", "-c", &path, stack]).await.map(drop)
 }
 
 /// Waits until the manager responds to a request for `host` on `port`. Checks that the page contains `expected`.

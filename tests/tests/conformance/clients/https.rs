@@ -64,7 +64,7 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
     let cli = Cli::swarmlite().with_env("ACME", &directory);
     cli.ok(&cluster.nodes[0], &["network", "create", "--driver", "overlay", "public"]).await?;
     for (name, stack) in [("traefik.yml", "proxy"), ("shop.yml", "shop"), ("portainer.yml", "portainer")] {
-        log_step(&format!("swarmlite stack deploy --wait -c {name} {stack}"));
+        log_step(&format!("deploy {name} as stack {stack}"));
         put(name, &guide_file(name)?.replace("hostname == one", &format!("hostname == {}", cluster.nodes[0].name())))?;
         let files: &[&str] = if stack == "proxy" { &[name, "trust.yml"] } else { &[name] };
         deploy(&cli, &cluster.nodes[0], dir.path(), files, stack).await?;
@@ -99,7 +99,8 @@ async fn scenario(cluster: &mut Cluster, traefik: &Path, pebble: &Path) -> Outco
 async fn deploy(cli: &Cli, manager: &Node, dir: &Path, files: &[&str], stack: &str) -> Outcome<()> {
     let paths: Vec<String> = files.iter().map(|file| dir.join(file).display().to_string()).collect();
     let files = paths.iter().flat_map(|path| ["-c", path]);
-    let args: Vec<&str> = ["stack", "deploy", "--wait"].into_iter().chain(files).chain([stack]).collect();
+    let command: &[&str] = if matches!(stack, "proxy" | "shop") { &["deploy"] } else { &["stack", "deploy", "--wait"] };
+    let args: Vec<&str> = command.iter().copied().chain(files).chain([stack]).collect();
     cli.ok(manager, &args).await.map(drop)
 }
 

@@ -1,4 +1,4 @@
-//! Runs the commands of the README's quick start and of the getting-started pages, and checks their output.
+//! Runs the commands of the README's failover and of the getting-started pages, and checks their output.
 
 mod page;
 
@@ -17,7 +17,7 @@ use swarmlite_tests::{Cluster, ClusterOptions, Outcome, panics, programs, wait};
 const EXCEPTIONS: [(&str, &str); 3] = [
     ("swarmlite node add ", "needs machines with systemd; the package test runs it"),
     ("cargo install ", "makes a release build from crates.io; the binary under test is used instead"),
-    ("sh v0.4.0/install.sh", "needs a release directory; the installer's tests run it"),
+    ("sh v0.5.0/install.sh", "needs a release directory; the installer's tests run it"),
 ];
 /// Fragments of warnings that appear only because the test's hosts cannot reach a registry. An output line that
 /// contains a fragment is ignored, unless the documented output also contains that fragment.
@@ -35,10 +35,10 @@ fn read(path: &str) -> Outcome<String> {
     std::fs::read_to_string(&path).map_err(|error| format!("failed to read {}: {error}", path.display()))
 }
 
-fn quick_start() -> Outcome<Vec<Step>> {
+fn readme_failover() -> Outcome<Vec<Step>> {
     let readme = read("README.md")?;
-    let section = readme.split("\n## ").find(|section| section.starts_with("Quick start\n"));
-    page::steps(section.ok_or("the README has no quick start")?)
+    let section = readme.split("\n## ").find(|section| section.starts_with("A failed server\n"));
+    page::steps(section.ok_or("the README has no section on a failed server")?)
 }
 
 fn getting_started() -> Outcome<Vec<Step>> {
@@ -50,7 +50,7 @@ fn getting_started() -> Outcome<Vec<Step>> {
 fn every_page_is_tested_and_every_exception_is_used() -> Outcome<()> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/getting-started");
     assert_eq!(std::fs::read_dir(directory).unwrap().count(), PAGES.len(), "add the new page to PAGES");
-    let steps: Vec<Step> = quick_start()?.into_iter().chain(getting_started()?).collect();
+    let steps: Vec<Step> = readme_failover()?.into_iter().chain(getting_started()?).collect();
     for (start, _) in EXCEPTIONS {
         let matches = |step: &Step| matches!(step, Step::Run { command, .. } if command.starts_with(start));
         assert!(steps.iter().any(matches), "no page has the command `{start}`");
@@ -60,16 +60,16 @@ fn every_page_is_tested_and_every_exception_is_used() -> Outcome<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires root and Docker"]
-async fn quick_start_works_as_written() -> Outcome<()> {
+async fn readme_failover_works_as_written() -> Outcome<()> {
     // A network namespace keeps the cluster's loopback addresses apart from those of other tests.
     let network = Network::new(NetworkKind::Namespaces, 1)?;
     let shell = |_: &str| -> Outcome<Command> { Ok(network.command(0, Path::new("sh"))) };
     let mut reader = Reader::new(&shell)?;
     let dev_dir = reader.dir.path().join("dev").display().to_string();
     reader.replacements.push(("/tmp/swarmlite-dev".into(), dev_dir.clone()));
-    let outcome = reader.follow(quick_start()?).await;
+    let outcome = reader.follow(readme_failover()?).await;
     if outcome.is_err() {
-        // Stop the cluster here, because the quick start failed before its own `dev down` command.
+        // Stop the cluster here, because the section failed before its own `dev down` command.
         let _ = reader.run("", &format!("swarmlite dev --dir {dev_dir} down")).await;
     }
     outcome
@@ -103,11 +103,8 @@ async fn follow_getting_started(cluster: &Cluster, layers: &Path, pebble: &Path)
         // Each host has its own /run, so the commands can use the default socket.
         reader.check(&node.name(), &format!("ln -s {} /run/swarmlite.sock", node.socket().display()), "").await?;
     }
-    let engine = cluster.private_engines[0].api().get("/version").await?;
-    let version = engine["Version"].as_str().ok_or_else(|| format!("no version in {engine}"))?;
     reader.replacements = vec![
         ("10.0.0.1".into(), cluster.nodes[0].address.clone()),
-        ("20.10.24+dfsg1".into(), version.into()),
         // The developer's commands already run in a copy of the example.
         ("cd examples/shop".into(), "export COMPOSE_PROJECT_NAME=shop".into()),
         ("--acme-server letsencrypt".into(), acme_flags),
@@ -190,8 +187,8 @@ impl<'a> Reader<'a> {
     /// Runs a command, checks its exit code and its output, and returns the output.
     async fn check(&self, host: &str, command: &str, expected: &str) -> Outcome<String> {
         let (code, printed) = self.run(host, command).await?;
-        // A dry run exits with 2 if there are changes to make.
-        let expected_code = if command.contains(" --plan ") { 2 } else { 0 };
+        // A dry run exits with 2 if there are changes to make. A comment marks the commands that must exit with 1.
+        let expected_code = if command.contains(" --plan ") { 2 } else { i32::from(command.ends_with("# fails")) };
         if code != Some(expected_code) {
             return Err(format!("`{command}` exited with {code:?} instead of {expected_code}:\n{printed}"));
         }
