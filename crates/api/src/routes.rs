@@ -7,7 +7,6 @@
 use crate::access::rights::Permission;
 use crate::engine_proxy::{archive, one_off, port_forward, secret_variables};
 use crate::extensions::drills;
-use crate::extensions::image_lookup;
 use crate::extensions::pushed_images;
 use crate::extensions::stack_copies;
 use crate::extensions::stats;
@@ -15,6 +14,7 @@ use crate::extensions::stop::{self, StopTarget};
 use crate::extensions::volumes::{host_paths, operations, records, unrecorded};
 use crate::extensions::{access, access_log, route_dns, route_list};
 use crate::extensions::{alerts, change_set, commit, import, stack_deploy, stack_history, stack_state};
+use crate::handlers::image_lookup;
 use crate::handlers::logs::LogTarget;
 use crate::handlers::networks::endpoints;
 use crate::transport::caller::AccessLevel;

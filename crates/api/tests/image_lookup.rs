@@ -125,6 +125,38 @@ async fn login_of_a_node_resolves_a_tag_despite_a_silent_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn docker_client_resolves_a_tag_with_the_stored_login_of_its_repository() {
+    let (world, _) = manager().await;
+    create(&world, "web", "r.test/web:1", LOGIN).await;
+    let found = world.get("/distribution/r.test/web:2/json").await.ok(200).json();
+    assert_eq!((&found["Descriptor"]["digest"], &found["Platforms"][0]["os"]), (&json!(DIGEST), &json!("linux")));
+    for other in ["r.test/db:1", "other.test/web:1"] {
+        world.get(&format!("/distribution/{other}/json")).await.ok(401);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_keeps_the_digest_of_a_private_tag_that_no_login_resolves() {
+    let (expired, pinned) = ("eyJ1c2VybmFtZSI6ImIifQ==", format!("r.test/web:1@{DIGEST}"));
+    for (login, sent, force, expected) in [
+        (expired, "r.test/web:1", 0, pinned.as_str()),
+        (expired, "r.test/web:1", 1, "r.test/web:1"),
+        (expired, "r.test/web:2", 0, "r.test/web:2"),
+        (LOGIN, "r.test/web:1", 0, "r.test/web:1"),
+    ] {
+        let (world, _) = manager().await;
+        create(&world, "web", &pinned, login).await;
+        let mut spec = support::minimal("web", 1);
+        spec["TaskTemplate"]["ContainerSpec"]["Image"] = json!(sent);
+        spec["TaskTemplate"]["ForceUpdate"] = json!(force);
+        let version = world.version_of("/services/web").await;
+        world.post(&format!("/services/web/update?version={version}"), &spec).await.ok(200);
+        let stored = world.get("/services/web").await.ok(200).json();
+        assert_eq!(stored["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"], expected, "{login} {sent} {force}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn dead_registries_take_a_bounded_time() {
     let (world, _) = manager().await;
     for (registries, seconds, expected) in [(1, 11, 1), (200, 21, 0)] {

@@ -51,17 +51,16 @@ fn rollback_target_is_renewed_only_in_the_same_repository() {
 }
 
 #[test]
-fn renewal_is_refused_if_a_one_shot_task_would_run_again() {
+fn renewal_does_not_rerun_a_one_shot_task() {
     let mut world = World::with_nodes(1);
     let policy = RestartPolicy { condition: Some(RestartCondition::None), ..RestartPolicy::default() };
     let id = world.create_service("setup", 1, with_policy(image("done"), policy));
     world.settle();
-    let result =
-        |world: &World| registry_auth::renew(&world.snapshot(), &world.service(&id), &auth(), world.now).map(drop);
-    assert_eq!(result(&world), Ok(()));
     world.scale(&id, 2);
     world.settle();
-    assert_eq!(result(&world), Err(registry_auth::WouldRestartTask));
+    let before = world.tasks(&id);
+    renew(&mut world, &id);
+    assert_eq!(world.tasks(&id), before);
 }
 
 #[test]

@@ -4,7 +4,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use control::change::service::AuthFrom;
 use docker_api::Failure;
-use model::{RegistryAuth, Service, familiar_name};
+use features::access::image_name;
+use model::{RegistryAuth, Service};
 
 /// Reads the value of an `X-Registry-Auth` header, a base64-encoded JSON object. Returns `None` if it is empty, or if
 /// all values in the object are.
@@ -26,20 +27,12 @@ pub fn parse(encoded: &str) -> Result<Option<RegistryAuth>, Failure> {
     Ok(has_value.then(|| RegistryAuth(encoded.to_owned())))
 }
 
-/// Returns true if the image in `sent` has the registry of the spec that supplies the credentials. A limited user keeps
-/// them only then: they may be another user's, and a node sends them to the image's registry.
-pub fn keeps_registry(service: &Service, from: AuthFrom, sent: &docker_api::ServiceSpec) -> bool {
+/// Returns true if the image in `sent` has the repository of the spec that supplies the credentials. A limited user
+/// keeps them only then: they may be another user's, and would open other images or reach another registry.
+pub fn keeps_repository(service: &Service, from: AuthFrom, sent: &docker_api::ServiceSpec) -> bool {
     let source = service.previous_spec.as_ref().filter(|_| from == AuthFrom::PreviousSpec).unwrap_or(&service.spec);
     let container = sent.task_template.container_spec.as_ref();
-    container.is_some_and(|container| registry(&container.image) == registry(source.task.image_reference()))
-}
-
-/// Returns the registry of an image, or `None` for Docker Hub.
-fn registry(image: &str) -> Option<String> {
-    let name = familiar_name(image);
-    let (first, _) = name.split_once('/')?;
-    let is_host = first == "localhost" || first.contains(|c: char| c == '.' || c == ':' || c.is_ascii_uppercase());
-    is_host.then(|| first.to_owned())
+    container.is_some_and(|container| image_name(&container.image) == image_name(source.task.image_reference()))
 }
 
 /// Returns the warning that an unchanged service did not get the new credentials.
@@ -56,7 +49,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn credentials_stay_with_their_registry() {
+    fn credentials_stay_with_their_repository() {
         let spec = |image: &str| {
             let mut spec = model::testing::service("web").spec;
             Arc::make_mut(&mut spec.task).container_mut().unwrap().image = image.to_owned();
@@ -65,16 +58,18 @@ mod tests {
         let (current, previous_spec) = (spec("example.org/shop/web:1"), Some(spec("shop/web:1")));
         let service = Service { spec: current, previous_spec, ..model::testing::service("web") };
         for (image, from, expected) in [
-            ("example.org/shop/api:2", AuthFrom::Spec, true),
+            ("example.org/shop/web:2@sha256:aa", AuthFrom::Spec, true),
+            ("example.org/shop/api:2", AuthFrom::Spec, false),
             ("example.org:5000/shop/web:1", AuthFrom::Spec, false),
             ("shop/web:2", AuthFrom::Spec, false),
-            ("docker.io/library/nginx", AuthFrom::PreviousSpec, true),
+            ("docker.io/shop/web", AuthFrom::PreviousSpec, true),
+            ("docker.io/library/nginx", AuthFrom::PreviousSpec, false),
             ("example.org/shop/web:1", AuthFrom::PreviousSpec, false),
             ("localhost/web", AuthFrom::PreviousSpec, false),
         ] {
             let mut sent = docker_api::ServiceSpec::default();
             sent.task_template.container_spec.get_or_insert_default().image = image.to_owned();
-            assert_eq!(keeps_registry(&service, from, &sent), expected, "{image}");
+            assert_eq!(keeps_repository(&service, from, &sent), expected, "{image}");
         }
     }
 }

@@ -446,7 +446,7 @@ impl<'a> DryRun<'a> {
         if let Some(old) = sent.name.parse().ok().and_then(|name| state.service_named(&name)) {
             let requested = sent.task_template.container_spec.as_ref().map(|container| container.image.clone());
             let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
-            let may_keep = !self.author.is_limited || registry_auth::keeps_registry(old, AuthFrom::Spec, &sent);
+            let may_keep = !self.author.is_limited || registry_auth::keeps_repository(old, AuthFrom::Spec, &sent);
             let auth = auth.or(service::kept_auth(old, AuthFrom::Spec)?.filter(|_| may_keep));
             crate::reconcile_update(&mut sent, old, rollback);
             let mut spec = crate::service_spec(&state, sent, auth)?;

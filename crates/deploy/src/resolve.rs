@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use docker_api::client::ClientError;
-use docker_api::{Platform, PushedImage, ResolvedImage, ServiceSpec};
+use docker_api::{ImageLookupRequest, Platform, PushedImage, ResolvedImage, ServiceSpec};
 use logins::{is_login, registry_of};
 use model::familiar_name;
 use serde::Deserialize;
@@ -10,6 +10,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The endpoint that looks up several images. A manager that has it tries the swarm's logins in every lookup.
+pub(crate) const LOOKUP_PATH: &str = "/swarmlite/images/resolve";
 /// The timeout for the registry lookup. After a timeout, the service is created without a digest.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A command stops querying a registry after this many consecutive timeouts. Otherwise, a stack deployment would wait
@@ -52,6 +54,8 @@ pub struct UnpinnedImage {
     image: String,
     /// Whether the registry rejected the request because credentials were missing or wrong.
     pub(crate) is_unauthorized: bool,
+    /// Whether the manager has also tried the logins that services and nodes have stored.
+    has_tried_stored_logins: bool,
 }
 
 /// Writes the image's digest and platforms into the spec.
@@ -66,7 +70,10 @@ pub async fn pin_image(
 ) -> Result<(), UnpinnedImage> {
     let container = spec.task_template.container_spec.as_ref().filter(|container| !container.image.contains('@'));
     let Some(container) = container else { return Ok(()) };
-    pin_to(&look_up(ctx, registry_timeouts, auth, &container.image).await, spec)
+    let found = look_up(ctx, registry_timeouts, auth, &container.image).await;
+    let has_tried_stored_logins =
+        found.is_denied && ctx.client().post(LOOKUP_PATH, &[], &ImageLookupRequest::default()).await.is_ok();
+    pin_to(&found, has_tried_stored_logins, spec)
 }
 
 /// Looks an image up with Docker's API.
@@ -109,13 +116,21 @@ pub(crate) async fn look_up(
 }
 
 /// Writes the result of a lookup into the spec.
-pub(crate) fn pin_to(found: &ResolvedImage, spec: &mut ServiceSpec) -> Result<(), UnpinnedImage> {
+pub(crate) fn pin_to(
+    found: &ResolvedImage,
+    has_tried_stored_logins: bool,
+    spec: &mut ServiceSpec,
+) -> Result<(), UnpinnedImage> {
     let task = &mut spec.task_template;
     let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
         return Ok(());
     };
     if found.digest.is_empty() {
-        return Err(UnpinnedImage { image: container.image.clone(), is_unauthorized: found.is_denied });
+        return Err(UnpinnedImage {
+            image: container.image.clone(),
+            is_unauthorized: found.is_denied,
+            has_tried_stored_logins,
+        });
     }
     container.image = format!("{}@{}", container.image, found.digest);
     let platforms = found.platforms.iter().cloned().map(|found| platform(found.os, found.architecture));
@@ -155,17 +170,16 @@ pub fn platform(os: String, architecture: String) -> Platform {
 impl UnpinnedImage {
     /// Falls back to the digest that the service already has for the same tag, and returns a warning. Returns `None`
     /// and leaves the image unpinned in two cases: the service has no such digest, or the registry requires credentials
-    /// and this command sent none.
+    /// and the lookup had none.
     pub fn keep_digest(
         &self,
         auth: &[(&str, String)],
         spec: &mut ServiceSpec,
         existing: &ServiceSpec,
     ) -> Option<String> {
-        // If this command sent no credentials, leave the image unpinned: nodes may still pull a newer image with the
-        // credentials of an earlier deployment. If the registry rejected this command's credentials, keep the digest,
-        // because the nodes' pulls would fail too.
-        if self.is_unauthorized && !auth.iter().any(|(_, header)| is_login(header)) {
+        // Docker and releases up to 0.4.0 look an image up with this command's credentials only. If it sent none, the
+        // nodes may still pull a newer image with those of an earlier deployment.
+        if self.is_unauthorized && !self.has_tried_stored_logins && !auth.iter().any(|(_, header)| is_login(header)) {
             return None;
         }
         let image = &self.image;
@@ -175,8 +189,8 @@ impl UnpinnedImage {
         let name = &spec.name;
         Some(match self.is_unauthorized {
             true => format!(
-                "the registry rejected the credentials for image {image}: service {name} keeps its current \
-                 digest; run `docker login` and try again. Other changes to the service are not affected"
+                "the registry denied access to image {image}: service {name} keeps its current digest; run `docker \
+                 login` and try again with --with-registry-auth. Other changes to the service are not affected"
             ),
             false => format!(
                 "image {image} could not be accessed on a registry to check for a newer version: service {name} keeps \

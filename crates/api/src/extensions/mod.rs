@@ -11,7 +11,6 @@ pub(crate) mod diagnosis;
 pub(crate) mod doctor;
 pub(crate) mod drills;
 pub(crate) mod dry_run;
-pub(crate) mod image_lookup;
 pub(crate) mod import;
 pub(crate) mod joint_plan;
 pub(crate) mod logins;

@@ -2,6 +2,7 @@
 //! Clients can push, list and remove such images, and resolve their names to digests.
 
 use crate::Api;
+use crate::handlers::{image_lookup, services::registry_auth};
 use crate::state::repository::repository;
 use crate::swarm::NotManager;
 use crate::transport::reply::{Reply, empty, json};
@@ -162,14 +163,36 @@ async fn abandon_push(api: &Api, name: &str, force: bool) -> Result<bool, Failur
 /// registry's image of the same name, on every node.
 pub(crate) async fn resolve(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
     let Some((id, platforms)) = find(api, name).await? else {
-        return api.proxy_for_anyone(&mut request).await;
+        return resolve_in_registry(api, &mut request, name).await;
     };
+    let platforms = platforms.iter().map(|p| (&p.os, &p.architecture));
+    Ok(distribution("application/vnd.oci.image.config.v1+json", &id.to_string(), platforms))
+}
+
+/// Asks the engine. If the client has no login and the registry refuses, tries those of the swarm. The client would
+/// otherwise remove the digest from its services, which replaces their tasks.
+async fn resolve_in_registry(api: &Api, request: &mut Request, name: &str) -> Result<Reply, Failure> {
+    let reply = api.proxy_for_anyone(request).await?;
+    if reply.status().is_success() || !matches!(registry_auth(request), Ok(None)) {
+        return Ok(reply);
+    }
+    let found = image_lookup::resolve_deployed(api, name, None).await.filter(|found| !found.digest.is_empty());
+    Ok(found.map_or(reply, |found| {
+        distribution("", &found.digest, found.platforms.iter().map(|p| (&p.os, &p.architecture)))
+    }))
+}
+
+fn distribution<'a>(
+    media_type: &str,
+    digest: &str,
+    platforms: impl Iterator<Item = (&'a String, &'a String)>,
+) -> Reply {
     let platforms: Vec<serde_json::Value> =
-        platforms.iter().map(|p| serde_json::json!({ "os": p.os, "architecture": p.architecture })).collect();
-    Ok(json(&serde_json::json!({
-        "Descriptor": { "mediaType": "application/vnd.oci.image.config.v1+json", "digest": id, "size": 0 },
+        platforms.map(|(os, architecture)| serde_json::json!({ "os": os, "architecture": architecture })).collect();
+    json(&serde_json::json!({
+        "Descriptor": { "mediaType": media_type, "digest": digest, "size": 0 },
         "Platforms": platforms,
-    })))
+    }))
 }
 
 /// Returns the ID and platforms of the pushed image with this name. Fails if the swarm's current state is unavailable,

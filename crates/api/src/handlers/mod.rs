@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 pub(crate) mod digests;
 pub(crate) mod events;
+pub(crate) mod image_lookup;
 pub(crate) mod info;
 pub(crate) mod lock;
 pub(crate) mod logs;

@@ -3,13 +3,15 @@
 use crate::handlers::services::{add_warnings, data_warnings, local_state_with, registry_auth};
 use crate::transport::reply::{Reply, empty, json};
 use crate::transport::request::Request;
-use crate::{Api, handlers::digests, handlers::versions};
+use crate::{Api, handlers::digests, handlers::image_lookup, handlers::versions};
 use control::change::registry_auth::renew;
 use control::change::service::{self, AuthFrom, ServiceUpdate};
 use control::change::{displacement, image};
 use convert::lookup;
-use convert::registry_auth::keeps_registry;
-use docker_api::{Failure, ServiceUpdateResponse};
+use convert::registry_auth::keeps_repository;
+use docker_api::{Failure, Platform, ServiceUpdateResponse};
+use features::access::Purpose;
+use model::RegistryAuth;
 use store::Transaction;
 
 /// `POST /services/{id}/update`
@@ -40,6 +42,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let mut port_warning = None;
     let sent_auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;
+    if !rollback && let Some(warning) = keep_digest(api, id, &mut sent, sent_auth.as_ref()).await {
+        warnings = Some(vec![warning]);
+    }
     let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
     let mut autoscaling_warning = None;
     let before = api.store()?.local();
@@ -51,7 +56,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
                 None => {
                     let from = auth_from(&request)?;
                     service::kept_auth(service, from)?
-                        .filter(|_| api.grant().is_none() || keeps_registry(service, from, &sent))
+                        .filter(|_| api.grant().is_none() || keeps_repository(service, from, &sent))
                 }
             };
             let mut reconciled = sent.clone();
@@ -88,6 +93,43 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
         warnings.get_or_insert_default().push(warning);
     }
     Ok(json(&ServiceUpdateResponse { warnings }))
+}
+
+/// Restores the digest that a client has removed from a private image because it could not resolve the tag, and returns
+/// a warning. Without the digest, the update would replace every task with one that cannot pull its image.
+async fn keep_digest(
+    api: &Api,
+    id: &str,
+    sent: &mut docker_api::ServiceSpec,
+    auth: Option<&RegistryAuth>,
+) -> Option<String> {
+    let task = &mut sent.task_template;
+    let container = task.container_spec.as_mut().filter(|container| !container.image.contains('@'))?;
+    let view = api.local_view(Purpose::Listing).await.ok()?;
+    let spec = &lookup::service(&view, id).ok()?.spec;
+    let current =
+        spec.task.container().filter(|current| current.registry_auth.is_some() && !current.is_image_pushed)?;
+    let (tag, digest) = current.image.split_once('@')?;
+    if container.image != tag || task.force_update != spec.task.force_update || image::find(&view, tag).is_some() {
+        return None;
+    }
+    let found = image_lookup::resolve_deployed(api, tag, auth).await?;
+    // If the client could have resolved the tag, it has removed the digest on purpose.
+    if !found.digest.is_empty() && (auth.is_none() || found.is_login_accepted || found.digest != digest) {
+        return None;
+    }
+    container.image.clone_from(&current.image);
+    if let Some(placement) = &spec.task.placement {
+        let platforms = placement.platforms.iter().cloned();
+        task.placement.get_or_insert_default().platforms =
+            platforms.map(|model::Platform { architecture, os }| Platform { architecture, os }).collect();
+    }
+    let reason = if found.error.is_empty() { "the registry rejected the login" } else { &found.error };
+    Some(format!(
+        "service {} keeps its current digest, because image {tag} could not be checked for a newer version ({reason}); \
+         run `docker login`, and try again with --with-registry-auth",
+        spec.name
+    ))
 }
 
 /// `POST /swarmlite/services/{id}/registry-auth?version=N`

@@ -1,8 +1,8 @@
 //! Renews a service's registry credentials without updating the service.
 
-use crate::planning::slot;
+use crate::planning::{dirty::is_past_pull, slot};
 use crate::setup_service::has_finished;
-use model::{RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
+use model::{Feature, RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
 use std::sync::Arc;
 use store::{Snapshot, Transaction};
 
@@ -51,17 +51,19 @@ fn repository(image: &str) -> &str {
 /// Returns true if the orchestrator could replace a task because its credentials differ from `auth`.
 ///
 /// The orchestrator compares specs only for tasks of an earlier spec version, such as those created before the service
-/// was scaled. It ignores their credentials only while they are ready or running. A task that is still pulling, or that
-/// exits and is not restarted, would therefore start an update.
+/// was scaled. A task that is still pulling would then start an update. So would one that exits and is not restarted,
+/// if its pull has failed or the leader runs a release up to 0.4.0.
 fn could_start_update(state: &Snapshot, service: &Service, auth: &RegistryAuth) -> bool {
     let policy = service.spec.task.restart_policy();
     let always_restarts =
         matches!(policy.condition, None | Some(RestartCondition::Any)) && policy.max_attempts.unwrap_or(0) == 0;
+    let keeps_finished_tasks = state.supports(Feature::Rollouts);
     let is_at_risk = |task: &Task| {
         let is_compared =
             task.spec_version != service.spec_version || service.revision_before_pending_change().is_some();
         is_compared
             && task.spec.registry_auth() != Some(auth)
+            && !(keeps_finished_tasks && is_past_pull(task))
             && (task.status.state < TaskState::Ready || !always_restarts || has_finished(service, task))
     };
     !service.spec.mode.is_job()

@@ -46,8 +46,13 @@ impl SpecMatchCache {
     }
 }
 
+/// Returns true if the task no longer needs registry credentials. A failed pull leaves it `Rejected`.
+pub(crate) fn is_past_pull(task: &Task) -> bool {
+    task.status.state >= TaskState::Ready && task.status.state != TaskState::Rejected
+}
+
 fn differs_harmlessly(snapshot: &Snapshot, task: &Task, desired: &TaskSpec) -> bool {
-    let has_image = task.should_run() && (TaskState::Ready..=TaskState::Running).contains(&task.status.state);
+    let has_image = is_past_pull(task);
     let has_other_auth = task.spec.registry_auth() != desired.registry_auth();
     let has_other_placement = task.spec.placement != desired.placement;
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));

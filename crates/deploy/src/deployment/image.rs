@@ -2,6 +2,7 @@
 
 use super::{Deployment, ResolveImage};
 use crate::error::CommandError;
+use crate::resolve::LOOKUP_PATH;
 use crate::{grant, plan, resolve};
 use compact::Collect;
 use docker_api::client::{ClientError, decode, filters_query};
@@ -13,7 +14,6 @@ use stack::{IMAGE_LABEL, Stack};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const LOOKUP_PATH: &str = "/swarmlite/images/resolve";
 /// The number of images in one request.
 const LOOKUP_BATCH: usize = 200;
 /// How long the manager's engine may take to tell whether an image was rebuilt.
@@ -173,7 +173,7 @@ impl Deployment<'_> {
         }
         let found = self.known.found.get(&familiar_name(image))?;
         let platforms = spec.task_template.placement.as_ref().map(|at| at.platforms.clone()).unwrap_or_default();
-        let pinned = resolve::pin_to(found, spec);
+        let pinned = resolve::pin_to(found, self.ctx.state().is_some(), spec);
         if !platforms.is_empty() {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }

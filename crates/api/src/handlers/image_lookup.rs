@@ -1,4 +1,4 @@
-//! `POST /swarmlite/images/resolve`: looks up all images of a deployment.
+//! Looks up all images of a deployment (`POST /swarmlite/images/resolve`), or one image for a client of Docker's API.
 //!
 //! The sources are, in this order: the pushed images, the registry with the client's login or none, the registry with
 //! a login that a service of the stack has stored, and the registry with each node's own login. The time limits of the
@@ -50,7 +50,7 @@ struct Lookup<'a> {
     api: &'a Api,
     /// The client's view of the state.
     view: &'a Snapshot,
-    /// The stack's services in that view.
+    /// The services in that view whose logins may be used.
     services: Vec<&'a Service>,
     /// The end of [`REGISTRIES_TIMEOUT`].
     deadline: Instant,
@@ -80,6 +80,31 @@ pub(crate) async fn resolve(api: &Api, mut request: Request) -> Result<Reply, Fa
     let lookup = Lookup { api, view: &view, services, deadline, timeouts: Mutex::default() };
     let results = lookup.run(&wanted).await?;
     Ok(json(&positions.into_iter().map(|at| &results[at]).collect::<Vec<&ResolvedImage>>()))
+}
+
+/// Looks up an image in its registry, with the logins of the services that the client sees. Returns `None` unless one
+/// of them has a login for the image's repository, or a digest from it.
+pub(crate) async fn resolve_deployed(api: &Api, name: &str, auth: Option<&RegistryAuth>) -> Option<ResolvedImage> {
+    let view = api.local_view(features::access::Purpose::Listing).await.ok()?;
+    let repository = image_name(name);
+    let is_from_repository = |used: &model::ContainerSpec| {
+        (used.registry_auth.is_some() || used.image.contains('@') && !used.is_image_pushed)
+            && image_name(&used.image) == repository
+    };
+    let services = view.services().filter(|service| service.spec.task.container().is_some_and(is_from_repository));
+    let mut services: Vec<&Service> = services.map(|service| &**service).collect();
+    if services.is_empty() || !docker_api::is_reference(name) {
+        return None;
+    }
+    // Only a few logins are tried, and older ones may have expired.
+    services.sort_compact_by_key(|service| std::cmp::Reverse(service.meta.version));
+    let deadline = Instant::now() + REGISTRIES_TIMEOUT;
+    let lookup = Lookup { api, view: &view, services, deadline, timeouts: Mutex::default() };
+    let (mut evidence, nodes) = (lookup.ask_manager(name, auth).await, lookup.ready_nodes());
+    if !evidence.is_resolved() {
+        let _timed_out = timeout(NODES_TIMEOUT, lookup.ask_nodes(&nodes, vec![&mut evidence])).await;
+    }
+    Some(evidence.conclude(nodes.len()))
 }
 
 impl Lookup<'_> {
