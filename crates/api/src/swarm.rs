@@ -32,6 +32,13 @@ pub trait Swarm: Send + Sync + 'static {
     fn store(&self) -> Result<Arc<dyn StoreClient>, NotManager>;
     /// Returns this manager's view of the Raft group, or `None` if the node is not a manager.
     fn raft(&self) -> Option<RaftView>;
+    /// Waits until the quorum reflects a node's stored role: a manager counts toward it, and a worker does not.
+    ///
+    /// # Errors
+    /// Fails after a time limit, or if the role changes again. The text has the reason and a remedy.
+    async fn wait_for_role(&self, _node: &NodeId, _role: model::Role) -> Result<(), String> {
+        Ok(())
+    }
     /// Returns the cluster's CA information, or `None` outside a swarm.
     fn tls_info(&self) -> Option<TlsInfo>;
     /// Prepares a root CA rotation to `new_root` and returns the updated cluster object, which the caller must write to

@@ -242,6 +242,11 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
     loop {
         let group = members(&views.borrow_and_update());
         let Some(step) = next_step(&store.local(), &group, &deferred) else {
+            // An interrupted promotion leaves no step, because the view already lists the new voter.
+            if leader.raft.resume_interrupted_change(STEP_TIMEOUT).await {
+                tokio::time::sleep(STEP_RETRY_DELAY).await;
+                continue;
+            }
             update_addresses(leader, store).await;
             let wait = if deferred.is_empty() { POLL_INTERVAL } else { STEP_RETRY_DELAY };
             deferred.clear();

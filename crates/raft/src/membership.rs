@@ -132,6 +132,25 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
+    /// Returns whether a member votes in every committed configuration. [`RaftView::voters`] lists a new voter earlier,
+    /// while the group still needs a majority of the previous voters.
+    pub fn is_established_voter(&self, id: u64) -> bool {
+        self.with_metrics(|m| {
+            let sets = m.committed_membership_config.membership().get_joint_config();
+            !sets.is_empty() && sets.iter().all(|voters| voters.contains(&id))
+        })
+    }
+
+    /// Tries to complete a change of the voters that stopped between its two steps. Returns whether there was one.
+    pub async fn resume_interrupted_change(&self, limit: Duration) -> bool {
+        let is_interrupted = self.is_joint();
+        if is_interrupted {
+            let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
+            let _rechecked_by_caller = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;
+        }
+        is_interrupted
+    }
+
     /// Returns how many more voters can fail before the group loses quorum, as this leader sees it.
     pub fn failures_tolerated(&self) -> usize {
         self.spare_voters().unwrap_or_default()
@@ -247,9 +266,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
         // Raft changes the voters in two steps, with a joint configuration in between. Finding one here means that an
         // earlier leader failed between the steps. Complete its change first, by submitting an empty change. Otherwise,
         // the first step of the new change might remove the current leader from the voters.
-        if self.is_joint() {
-            let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-            let _rechecked_by_caller = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;
+        if self.resume_interrupted_change(limit).await {
             return Err(MembershipError::InProgress);
         }
         let in_term = Precondition::CommittedLeaderId { committed_leader_id: term.into() };

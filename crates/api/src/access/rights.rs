@@ -11,6 +11,9 @@ use store::Snapshot;
 
 /// How often a connection to a node that is not a manager checks whether grants apply now.
 const MANAGER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the connection of a user with the role `admin` outlasts the manager, so that the user receives the response
+/// to its demotion. New requests are denied immediately.
+const DEMOTION_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The rights of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +91,9 @@ pub(crate) async fn reduction(swarm: Arc<dyn Swarm>, caller: Caller) {
         let changes = swarm.store().ok().map(|store| store.changes().of_cluster_and_nodes());
         let now = Rights::local(&*swarm, &caller);
         if !now.includes(&earlier) {
+            if earlier == Rights::Admin && swarm.store().is_err() {
+                tokio::time::sleep(DEMOTION_GRACE_PERIOD).await;
+            }
             return;
         }
         earlier = now;

@@ -9,7 +9,7 @@ use control::RaftGroup;
 use control::change::node::{self, NodeUpdate};
 use convert::lookup;
 use docker_api::{Failure, Filters};
-use model::{Node, Role};
+use model::{Node, NodeId, Role};
 
 /// `GET /nodes`
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
@@ -44,7 +44,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
     Ok(json(&convert::node_in(&snapshot, found, api.deps().swarm.raft().as_ref())))
 }
 
-/// `POST /nodes/{id}/update`
+/// `POST /nodes/{id}/update`. After a change of the role, the response waits until the quorum has changed too.
 pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
     let sent: docker_api::NodeSpec = request.json().await?;
     let version = request.query.version("node")?;
@@ -52,13 +52,27 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     if spec.role == Role::Worker {
         check_demotion(api, id).await?;
     }
+    let mut awaited: Option<(NodeId, String)> = None;
     api.change(|state, now| {
         let node = lookup::node(state, id)?;
         convert::check_public_addresses(node, &spec)?;
+        // A demotion needs no help from the node, but a promotion cannot start until the node returns.
+        let is_offline = matches!(node.status.state, model::NodeState::Down | model::NodeState::Disconnected);
+        awaited = (node.spec.role != spec.role && (spec.role == Role::Worker || !is_offline))
+            .then(|| (node.id.clone(), convert::node_with_hostname(state, &node.id, "").hostname));
         let update = NodeUpdate { version, spec: spec.clone() };
         Ok(node::update(state, node, update, group_of(api, node).as_ref(), now)?)
     })
     .await?;
+    if let Some((node, name)) = awaited.filter(|_| api.0.dry_run.is_none()) {
+        let change = if spec.role == Role::Manager { "promotion" } else { "demotion" };
+        let failure = |reason| Failure::new(503, format_args!("the {change} of node {name} is not complete: {reason}"));
+        api.deps().swarm.wait_for_role(&node, spec.role).await.map_err(failure)?;
+        // Earlier releases and Docker ignore this option, so a client can tell whether it must wait itself.
+        if request.query.is_on("confirm") {
+            return Ok(json(&serde_json::json!({ "Role": spec.role.as_str() })));
+        }
+    }
     Ok(empty())
 }
 

@@ -16,6 +16,7 @@ mod probation;
 pub(crate) mod probe;
 mod proxy_probe;
 mod raft_group;
+mod role_change;
 mod session;
 mod traffic_probe;
 
@@ -376,7 +377,7 @@ impl Member {
         }
         while let Some(manager) = self.manager() {
             let mut views = manager.views.clone();
-            if views.wait_for(|v| v.voters.contains(&v.raft_id)).await.is_ok() {
+            if views.wait_for(|v| manager.raft.is_established_voter(v.raft_id)).await.is_ok() {
                 return;
             }
             // The manager has stopped, and is about to be removed or replaced.

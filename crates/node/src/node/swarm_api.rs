@@ -97,6 +97,9 @@ impl Swarm for Node {
                 let is_alive = liveness.get(&node).copied().flatten();
                 reachability_from_follower(is_alive, manager.client.is_lagging(*raft_id))
             };
+            // Users and scripts count the reachable managers to decide whether one can stop.
+            let is_joining = reachability == Reachability::Reachable && !manager.raft.is_established_voter(*raft_id);
+            let reachability = if is_joining { Reachability::Unknown } else { reachability };
             let manager_view =
                 ManagerView { addr: m.addr.clone(), voter: view.voters.contains(raft_id), reachability, health };
             Some((node, manager_view))
@@ -105,6 +108,11 @@ impl Swarm for Node {
             leader: view.leader_member().and_then(|(_, m)| m.node_id.parse().ok()),
             managers: managers.collect_map(),
         })
+    }
+
+    async fn wait_for_role(&self, node: &NodeId, role: model::Role) -> Result<(), String> {
+        let member = self.member().ok_or("the manager that received the request has left the swarm")?;
+        member.wait_for_role(node, role).await
     }
 
     fn tls_info(&self) -> Option<TlsInfo> {
