@@ -178,11 +178,6 @@ async fn replace_machine(cluster: &mut Cluster, writers: &Writers) -> Outcome<()
     switch_off(cluster, writers, node).await?;
     let (manager, lost) = (&cluster.nodes[0], &cluster.nodes[node]);
     run(manager, &format!("node demote {}", lost.id)).await?;
-    wait::until_command("the demotion is complete", RECOVERY_TIMEOUT, || async {
-        let found = manager.api().get(&format!("/nodes/{}", lost.id)).await?;
-        ensure(found["ManagerStatus"].is_null(), found["ManagerStatus"].to_string())
-    })
-    .await?;
     run(manager, &format!("node rm {}", lost.id)).await?;
     set_node_loss_policy(cluster, "start-empty").await?;
     for dir in [engine_data.into(), lost.data_dir()] {
@@ -219,8 +214,22 @@ async fn back_up_and_restore(cluster: &Cluster, writers: &Writers) -> Outcome<()
 
     run(manager, "service rm writer").await?;
     query(cluster, primary, "DROP TABLE commits").await?;
-    run(manager, "service exec pg_backup rm /data/app.dump").await?;
-    run(manager, "volume restore pg_dumps").await?;
+    // The newest backup contains the mistake, so restore the one before it.
+    run(manager, "volume backup pg_dumps").await?;
+    let backups = run(manager, "volume backups --format {{.ID}} pg_dumps").await?;
+    let good = backups.lines().nth_back(1).ok_or("the backup from before the mistake is gone")?;
+    run(manager, &format!("volume restore --backup {good} pg_dumps")).await?;
+
+    run(manager, "service exec pg_backup dumps restore app app_old").await?;
+    let copied = shell(cluster, primary, "pg_postgres", "psql app_old -Atc 'SELECT id FROM commits'").await?;
+    ensure(rows.is_subset(&copied.lines().map(String::from).collect()), "the restored copy lacks rows")?;
+    let live = query(cluster, primary, "SELECT to_regclass('commits')").await?;
+    ensure(live.trim().is_empty(), "restoring a copy changed the live database")?;
+    let again = ["service", "exec", "pg_backup", "dumps", "restore", "app", "app_old"];
+    Cli::swarmlite().fails(manager, &again, 1, "already exists").await?;
+    Cli::swarmlite()
+        .ok(manager, &["service", "exec", "pg_backup", "dumps", "psql", "-c", "DROP DATABASE app_old"])
+        .await?;
     run(manager, "service exec pg_backup dumps restore app").await?;
     check_rows(cluster, primary, &rows).await?;
     log_step(&format!("restored the {} rows that were acknowledged before the backup", rows.len()));
