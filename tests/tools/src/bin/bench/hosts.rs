@@ -33,7 +33,7 @@ pub(crate) trait BenchCluster: 'static {
     fn keeps_containers(&self) -> bool;
     /// Kills a manager.
     async fn kill(&mut self, host: usize) -> Outcome<()>;
-    /// Kills a worker and its containers, like a host failure.
+    /// Kills a node and its containers, like a host failure.
     async fn kill_host(&mut self, host: usize) -> Outcome<()>;
     /// Starts a manager's graceful shutdown without waiting for it.
     fn request_stop(&mut self, host: usize) -> Outcome<()>;
@@ -49,6 +49,11 @@ pub(crate) trait BenchCluster: 'static {
     /// Returns the processes that count toward a manager's resource usage.
     fn processes(&self, host: usize) -> Outcome<Vec<u32>> {
         Ok(vec![self.pid(host)?])
+    }
+
+    /// Returns the process ID of a host's own `dockerd`, unless it is among [`BenchCluster::processes`].
+    fn separate_engine_pid(&self, _host: usize) -> Outcome<Option<u32>> {
+        Ok(None)
     }
 
     /// Returns the path and the body of the `POST` request that creates a service of the test image.

@@ -240,6 +240,7 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(36, "upload", "HTTP/2 upload at a round trip of 100 ms", Unit::Gigabits, Target::None),
     line(36, "upload-caddy", "upload rate: Swarmlite ÷ Caddy", Unit::Times, Target::AtLeast(Unit::Times, 2.0)),
     at_most(36, "upload-memory", "peak memory of the proxy with 100 stalled uploads", Unit::Megabytes, 256.0),
+    line(37, "leader-host", "leader's host loses power, until its tasks serve elsewhere", Unit::Seconds, Target::None),
 ];
 
 // === impl Unit ===
@@ -337,7 +338,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=36).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=37).collect::<Vec<_>>());
     }
 
     #[test]

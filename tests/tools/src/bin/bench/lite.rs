@@ -42,6 +42,12 @@ impl SwarmliteCluster {
     }
 }
 
+impl AsRef<Network> for SwarmliteCluster {
+    fn as_ref(&self) -> &Network {
+        self.cluster.network()
+    }
+}
+
 impl HostPair for Cluster {
     fn manager(&self) -> ApiClient {
         self.nodes[0].api()
@@ -102,6 +108,10 @@ impl BenchCluster for SwarmliteCluster {
             return Ok(vec![daemon]);
         }
         processes_beside(daemon)
+    }
+
+    fn separate_engine_pid(&self, host: usize) -> Outcome<Option<u32>> {
+        self.cluster.private_engines.get(host).map(PrivateEngine::dockerd_pid).transpose()
     }
 
     fn engines(&self) -> Vec<String> {

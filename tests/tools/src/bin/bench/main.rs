@@ -23,6 +23,7 @@ mod forwarding;
 mod hosts;
 mod idle;
 mod images;
+mod leader_host;
 mod lines;
 mod lite;
 mod networks;
@@ -42,6 +43,7 @@ mod swarm;
 mod table;
 mod usage;
 mod volumes;
+mod workload;
 
 use failover::LeaderLoss;
 use hosts::{BenchCluster, MANAGERS};
@@ -55,11 +57,12 @@ use swarm::DockerSwarm;
 use swarmlite_tests::Outcome;
 use table::{Measurement, Product, ResultTable};
 use tokio::signal::unix::{SignalKind, signal};
+use workload::Workload;
 
 /// The rows that can use Swarmlite's embedded engine, which only simulates containers.
-const EMBEDDED_ROWS: &[u8] = &[6, 7, 1, 2];
+const EMBEDDED_ROWS: &[u8] = &[1, 2];
 /// Rows that need containers. The idle benchmark comes first, so that earlier load does not affect it.
-const DOCKER_ROWS: &[u8] = &[9, 5, 12, 13, 3, 4];
+const DOCKER_ROWS: &[u8] = &[9, 6, 7, 5, 12, 13, 3, 4];
 /// The rows for Docker Swarm, which uses one cluster for all of them. The disruptive rows come last.
 const SWARM_ROWS: &[u8] = &[9, 6, 7, 5, 12, 13, 3, 4, 1, 2];
 /// The rows for Nomad. Row 1 (leader failover) comes last, because a new Nomad leader waits five minutes for each
@@ -150,6 +153,9 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.rows.contains(&networks::ROW) {
         networks::measure(plan, table).await;
+    }
+    if plan.rows.contains(&leader_host::ROW) {
+        leader_host::measure(plan, table).await;
     }
     if plan.rows.contains(&stack::ROW) {
         stack::measure(plan, table).await;
@@ -284,22 +290,8 @@ async fn measure_row<H: BenchCluster>(
             table.put(column, "restarted", Measurement::faults(restarted as f64).detail(detail));
         }
         5 => measure_creation(hosts, column, rounds, table).await?,
-        6 => {
-            for (role, clients, id) in cases(["writes-1", "writes-16", "writes-1-follower", "writes-16-follower"]) {
-                let writes = rates::writes(hosts, role, clients, seconds).await?;
-                table.put(column, id, Measurement::new(writes.per_second));
-                if id == "writes-16" {
-                    table.put(column, "writes-16-cpu", Measurement::new(writes.cpu_per_request));
-                }
-            }
-        }
-        7 => {
-            rates::create_services(hosts, 100).await?;
-            for (role, clients, id) in cases(["reads-1", "reads-16", "reads-1-follower", "reads-16-follower"]) {
-                table.put(column, id, Measurement::new(rates::reads(hosts, role, clients, seconds).await?));
-            }
-            hosts.remove_all().await?;
-        }
+        6 => measure_writes(hosts, column, seconds, table).await?,
+        7 => measure_reads(hosts, column, seconds, table).await?,
         9 => {
             // CPU time may be counted in ticks of 10 ms, and an idle manager uses about one per second.
             let idle = idle::measure_idle(hosts, Duration::from_secs(3 * rounds.idle_seconds)).await?;
@@ -368,6 +360,45 @@ async fn measure_creation<H: BenchCluster>(
     table.put(column, "run-100", Measurement::with_detail(run, format!("{bare:.1} s with direct API calls")));
     let detail = format!("{:.2} × the direct API calls", hundred / bare);
     table.put(column, "create-ratio", Measurement::with_detail(hundred / run, detail));
+    Ok(())
+}
+
+/// Measures row 6. The results count only if the workload has run throughout.
+async fn measure_writes<H: BenchCluster>(
+    hosts: &H,
+    column: Product,
+    time: Duration,
+    table: &mut ResultTable,
+) -> Outcome<()> {
+    let (workload, mut results) = (Workload::start(hosts, 1).await?, Vec::new());
+    for (role, clients, id) in cases(["writes-1", "writes-16", "writes-1-follower", "writes-16-follower"]) {
+        results.push((id, rates::writes(hosts, role, clients, time).await?));
+    }
+    workload.finish(hosts).await?;
+    for (id, writes) in results {
+        table.put(column, id, writes.rate());
+        if id == "writes-16" {
+            table.put(column, "writes-16-cpu", Measurement::new(writes.cpu_per_request));
+        }
+    }
+    Ok(())
+}
+
+/// Measures row 7, under the same condition as row 6.
+async fn measure_reads<H: BenchCluster>(
+    hosts: &H,
+    column: Product,
+    time: Duration,
+    table: &mut ResultTable,
+) -> Outcome<()> {
+    let (workload, mut results) = (Workload::start(hosts, 100).await?, Vec::new());
+    for (role, clients, id) in cases(["reads-1", "reads-16", "reads-1-follower", "reads-16-follower"]) {
+        results.push((id, rates::reads(hosts, role, clients, time).await?));
+    }
+    workload.finish(hosts).await?;
+    for (id, reads) in results {
+        table.put(column, id, reads.rate());
+    }
     Ok(())
 }
 

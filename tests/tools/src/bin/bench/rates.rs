@@ -3,6 +3,7 @@
 use crate::cpu::CpuMeter;
 use crate::hosts::{self, BenchCluster, MANAGERS};
 use crate::settle::settle;
+use crate::table::Measurement;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,8 +24,17 @@ pub(crate) enum ManagerRole {
 /// The result of a load.
 pub(crate) struct Throughput {
     pub(crate) per_second: f64,
-    /// The CPU time of all managers for one request, in seconds.
+    /// The CPU time of all managers and their engines for one request, in seconds.
     pub(crate) cpu_per_request: f64,
+    /// The same for the clients, which share the managers' cores.
+    client_cpu_per_request: f64,
+}
+
+impl Throughput {
+    pub(crate) fn rate(&self) -> Measurement {
+        let (managers, client) = (self.cpu_per_request * 1e6, self.client_cpu_per_request * 1e6);
+        Measurement::with_detail(self.per_second, format!("CPU time: managers {managers:.0} µs, client {client:.0} µs"))
+    }
 }
 
 /// A request: method, path, body.
@@ -38,10 +48,14 @@ pub(crate) async fn writes<H: BenchCluster>(
     clients: usize,
     time: Duration,
 ) -> Outcome<Throughput> {
-    let pids = (0..MANAGERS).map(|host| hosts.processes(host)).collect::<Outcome<Vec<_>>>()?.concat();
-    let throughput = run_writers(&api_of(hosts, role).await?, &pids, clients, time).await?;
+    let api = api_of(hosts, role).await?;
+    let throughput = run_writers(&api, &manager_pids(hosts)?, clients, time).await?;
     // Each client may have left one service behind.
-    hosts.remove_all().await?;
+    let services = api.get("/services").await?;
+    let names = services.as_array().into_iter().flatten().filter_map(|service| service["Spec"]["Name"].as_str());
+    for name in names.filter(|name| name.starts_with(&format!("{STACK}_"))) {
+        api.delete(&H::removal_path(name)).await?;
+    }
     Ok(throughput)
 }
 
@@ -51,15 +65,18 @@ pub(crate) async fn writes_through(api: &ApiClient, clients: usize, time: Durati
 }
 
 async fn run_writers(api: &ApiClient, pids: &[u32], clients: usize, time: Duration) -> Outcome<Throughput> {
+    // Serialize once, because the clients take CPU time from the managers.
+    let mut spec = service_spec("NAME", image::WEB_1, 0);
+    spec["Labels"]["com.docker.stack.namespace"] = STACK.into();
+    let spec = spec.to_string();
+    let (before, after) = spec.split_once("NAME").ok_or("the service has no name")?;
     run_clients(api, pids, clients, time, |client| {
-        let mut turn = 0u64;
+        let (before, after, mut turn) = (before.to_owned(), after.to_owned(), 0u64);
         move || {
             turn += 1;
             let name = format!("{STACK}_{client}-{}", turn.div_ceil(2));
             if turn % 2 == 1 {
-                let mut spec = service_spec(&name, image::WEB_1, 0);
-                spec["Labels"]["com.docker.stack.namespace"] = STACK.into();
-                ("POST", "/services/create".to_string(), spec.to_string())
+                ("POST", "/services/create".to_string(), format!("{before}{name}{after}"))
             } else {
                 ("DELETE", format!("/services/{name}"), String::new())
             }
@@ -68,25 +85,25 @@ async fn run_writers(api: &ApiClient, pids: &[u32], clients: usize, time: Durati
     .await
 }
 
-/// Lists the services from concurrent clients. Returns responses per second.
+/// Lists the services from concurrent clients.
 pub(crate) async fn reads<H: BenchCluster>(
     hosts: &H,
     role: ManagerRole,
     clients: usize,
     time: Duration,
-) -> Outcome<f64> {
-    run_clients(&api_of(hosts, role).await?, &[], clients, time, |_| || ("GET", "/services".to_string(), String::new()))
-        .await
-        .map(|throughput| throughput.per_second)
+) -> Outcome<Throughput> {
+    let (api, pids) = (api_of(hosts, role).await?, manager_pids(hosts)?);
+    run_clients(&api, &pids, clients, time, |_| || ("GET", "/services".to_string(), String::new())).await
 }
 
-/// Creates services without replicas.
-pub(crate) async fn create_services<H: BenchCluster>(hosts: &H, services: usize) -> Outcome<()> {
-    hosts.remove_all().await?;
-    for number in 0..services {
-        hosts::create(hosts, &format!("read-{number}"), 0).await?;
+/// Returns the managers' processes with their engines, because Docker Swarm cannot be measured without its engine.
+fn manager_pids<H: BenchCluster>(hosts: &H) -> Outcome<Vec<u32>> {
+    let mut pids = Vec::new();
+    for host in 0..MANAGERS {
+        pids.extend(hosts.processes(host)?);
+        pids.extend(hosts.separate_engine_pid(host)?);
     }
-    Ok(())
+    Ok(pids)
 }
 
 async fn api_of<H: BenchCluster>(hosts: &H, role: ManagerRole) -> Outcome<ApiClient> {
@@ -126,15 +143,16 @@ where
     }
     // Exclude the period in which caches and connections warm up.
     tokio::time::sleep(time / 4).await;
-    let meter = CpuMeter::start(pids)?;
+    let (meter, client_meter) = (CpuMeter::start(pids)?, CpuMeter::start(&[std::process::id()])?);
     let (started, before) = (Instant::now(), count.load(Ordering::Relaxed));
     tokio::time::sleep(time).await;
     let requests = (count.load(Ordering::Relaxed) - before) as f64;
     let per_second = requests / started.elapsed().as_secs_f64();
     let cpu_per_request = meter.read()?.total() / requests;
+    let client_cpu_per_request = client_meter.read()?.own / requests;
     stop.store(true, Ordering::Relaxed);
     while let Some(worker) = workers.join_next().await {
         worker.map_err(|error| error.to_string())??;
     }
-    Ok(Throughput { per_second, cpu_per_request })
+    Ok(Throughput { per_second, cpu_per_request, client_cpu_per_request })
 }

@@ -62,6 +62,12 @@ impl DockerSwarm {
     }
 }
 
+impl AsRef<Network> for DockerSwarm {
+    fn as_ref(&self) -> &Network {
+        &self.network
+    }
+}
+
 impl HostPair for DockerSwarm {
     fn manager(&self) -> ApiClient {
         self.engines[0].api()
