@@ -188,6 +188,9 @@ impl RaftViewOracle {
     // Promise: S1, S7, S8
     pub fn observe(&mut self, manager_name: &str, view: &RaftView) -> Vec<Violation> {
         let mut violations = Vec::new();
+        if self.last.get(manager_name) == Some(view) {
+            return violations;
+        }
         if view.role == Role::Leader {
             let leader = *self.leaders.entry(view.term).or_insert(view.raft_id);
             if leader != view.raft_id {

@@ -13,10 +13,11 @@ use crate::event;
 use crate::oracle::{CommitOracle, RaftViewOracle, describe_delta};
 use bytes::Bytes;
 use engine::{ContainerPhase, ContainerState};
-use invariants::Violation;
+use invariants::{StateHash, Violation};
 use model::{Mode, Node, NodeId, NodeState, TaskId, TaskState};
 use node::ManagerWatch;
 use raft::{RaftView, Role};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -53,6 +54,8 @@ struct ObservedManager {
     watch: ManagerWatch,
     changes: Changes,
     index: u64,
+    /// The hash of the manager's state at a log index. Convergence is checked many times at the same index.
+    hash: Cell<Option<(u64, StateHash)>>,
 }
 
 /// The active faults that affect the checks.
@@ -66,6 +69,18 @@ pub(super) struct ActiveFaults<'a> {
     pub reach: &'a FaultReach,
     /// The simulated time.
     pub now: Duration,
+}
+
+// === impl ObservedManager ===
+
+impl ObservedManager {
+    /// Returns the hash of `state`, which must be this manager's.
+    fn hash_of(&self, state: &Snapshot) -> StateHash {
+        let known = self.hash.get().filter(|(index, _)| *index == state.index());
+        let hash = known.map_or_else(|| invariants::state_hash(state), |(_, hash)| hash);
+        self.hash.set(Some((state.index(), hash)));
+        hash
+    }
 }
 
 // === impl Checker ===
@@ -176,7 +191,7 @@ impl Checker {
             let changes = watch.store.changes();
             let snapshot = watch.store.local();
             self.catch_up(&snapshot);
-            self.managers[i] = Some(ObservedManager { watch, changes, index: 0 });
+            self.managers[i] = Some(ObservedManager { watch, changes, index: 0, hash: Cell::default() });
         }
     }
 
@@ -371,8 +386,9 @@ impl Checker {
                     managers[0].0.name,
                     snapshot.index()
                 ));
+            } else if first.hash_of(&snapshot) != manager.hash_of(&other) {
+                out.extend(invariants::check_same_state(&snapshot, &other).iter().map(ToString::to_string));
             }
-            out.extend(invariants::check_same_state(&snapshot, &other).iter().map(ToString::to_string));
         }
         if let Err(unsettled) = invariants::check_converged(&snapshot) {
             out.extend(unsettled.iter().filter(|u| !u.explained).map(ToString::to_string));

@@ -6,7 +6,8 @@
 mod layer2;
 mod raft_group;
 
-use std::process::{Command, Output};
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Output, Stdio};
 use std::sync::LazyLock;
 
 /// The output of one run with seed 2. Several tests use it as their baseline.
@@ -34,9 +35,16 @@ fn same_seed_gives_identical_trace() {
 
 #[test]
 fn different_seeds_give_different_traces() {
-    let (a, b) = (&*SEED_2, sim(&["--seed", "3", "--trace"]));
-    assert!(a.status.success() && b.status.success());
-    assert_ne!(a.stdout, b.stdout);
+    let baseline = String::from_utf8_lossy(&SEED_2.stdout);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite-sim"));
+    command.args(["--seed", "3", "--trace"]).stdout(Stdio::piped());
+    let mut run = command.spawn().expect("failed to start the simulator");
+    let mut trace = BufReader::new(run.stdout.take().expect("the output is piped"));
+    // Stop at the first difference after the heading. The step `sim-layer-3` runs this seed to its end.
+    let differs = (&mut trace).lines().map_while(Result::ok).zip(baseline.lines()).skip(1).any(|(a, b)| a != b);
+    run.kill().expect("failed to stop the simulator");
+    run.wait().expect("failed to wait for the simulator");
+    assert!(differs);
 }
 
 #[test]
@@ -46,15 +54,10 @@ fn expired_certificate_affects_only_its_node() {
     assert!(run.status.success() && text.contains("the partitioned node is down"), "{text}");
 }
 
-#[test]
-fn concurrent_deployments_end_on_one_version() {
-    let run = sim(&["--deployments", "--seeds", "0..4"]);
-    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
-}
-
+/// The step `sim-deployments` runs more seeds.
 // Promise: M1
 #[test]
-fn deployment_scenario_is_deterministic() {
+fn concurrent_deployments_end_on_one_version_deterministically() {
     let [first, second] = [(); 2].map(|()| sim(&["--deployments", "--seed", "7", "--trace"]));
     assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stderr));
     assert!(first.stdout == second.stdout, "the traces differ");
