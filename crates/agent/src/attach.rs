@@ -147,9 +147,16 @@ pub(crate) struct EngineNetworks {
     change_lock: Mutex<()>,
     /// Whether the engine may have networks that this agent created.
     may_have_networks: AtomicBool,
-    /// The engine's name for each requested network, keyed by `engine_network_key`. The name has a suffix if the
-    /// preferred name was taken.
-    names: parking_lot::Mutex<BTreeMap<(NetworkId, Option<String>), String>>,
+    /// The requested networks, keyed by `engine_network_key`.
+    requested: parking_lot::Mutex<BTreeMap<(NetworkId, Option<String>), RequestedNetwork>>,
+}
+
+/// A network that the agent has found on the engine or has asked it to create.
+struct RequestedNetwork {
+    /// The engine's name for it, which has a suffix if the preferred name was taken.
+    name: String,
+    /// The engine's ID for it, once the engine has listed it.
+    id: Option<String>,
 }
 
 /// The action needed for the engine to have a network.
@@ -277,18 +284,19 @@ impl EngineNetworks {
             node,
             change_lock: Mutex::default(),
             may_have_networks: AtomicBool::new(true),
-            names: parking_lot::Mutex::default(),
+            requested: parking_lot::Mutex::default(),
         }
     }
 
     /// Returns the network's name on the engine.
     fn name(&self, network: &Network) -> String {
-        self.names.lock().get(&engine_network_key(network)).cloned().unwrap_or_else(|| engine_network_name(network))
+        let requested = self.requested.lock();
+        requested.get(&engine_network_key(network)).map_or_else(|| engine_network_name(network), |own| own.name.clone())
     }
 
     /// Returns whether the network has been requested from the engine since the agent started.
     pub(crate) fn is_known(&self, network: &Network) -> bool {
-        self.names.lock().contains_key(&engine_network_key(network))
+        self.requested.lock().contains_key(&engine_network_key(network))
     }
 
     /// Returns the endpoints of a task's container, in the order of the service spec, with the ingress network last.
@@ -439,8 +447,8 @@ async fn create_if_missing(
     match required_action(network, config, existing) {
         NetworkAction::Nothing => {
             let found = find_engine_network(network, config, existing)
-                .map(|found| (engine_network_key(network), found.name.clone()));
-            context.networks.names.lock().extend(found);
+                .map(|found| RequestedNetwork { name: found.name.clone(), id: Some(found.id.clone()) });
+            context.networks.requested.lock().extend(found.map(|found| (engine_network_key(network), found)));
             return Ok(());
         }
         NetworkAction::Create => {}
@@ -476,7 +484,8 @@ async fn create_if_missing(
         }
     }
     context.networks.may_have_networks.store(true, Ordering::Relaxed);
-    context.networks.names.lock().insert(engine_network_key(network), engine_network.name.clone());
+    let requested = RequestedNetwork { name: engine_network.name.clone(), id: None };
+    context.networks.requested.lock().insert(engine_network_key(network), requested);
     let with_context = |reason| format!("failed to create network {name} on this node's engine: {reason}");
     let mut created = engine.network_create(&engine_network).await;
     if created.is_err() && config.shares_engine() && is_created_by_other_node(context, network).await? {
@@ -489,17 +498,28 @@ async fn create_if_missing(
     })
 }
 
-/// Removes the engine network that a container could not join because the driver does not know it, as after a restore
-/// of only the data directory. The next task creates it again. The engine passes on just the text of the driver's error.
-pub(crate) async fn remove_unknown_network(context: &AgentContext, start_error: &EngineError) {
-    let (message, _guard) = (start_error.to_string(), context.networks.change_lock.lock().await);
-    for found in context.engine.networks().await.unwrap_or_default() {
-        let error = driver::DriverError::UnknownNetwork(found.id.clone());
-        if is_own(&found, &context.config) && message.contains(&error.to_string()) {
-            match context.engine.network_remove(&found.id).await {
-                Ok(()) => context.networks.names.lock().retain(|_, name| *name != found.name),
-                Err(error) => tracing::warn!(network = found.name, "failed to remove an unusable network: {error}"),
+/// Removes those engine networks of a task that the driver does not know, as after a restore of only the data
+/// directory. No container can join them. The next task creates them again.
+pub(crate) async fn remove_unknown_networks(context: &AgentContext, task: &Task) {
+    // Only one of the nodes that share an engine receives the driver's state.
+    if context.config.shares_engine() {
+        return;
+    }
+    let networks = &context.networks;
+    let unknown: Vec<(String, String)> = {
+        let requested = networks.requested.lock();
+        let of_task = requested.iter().filter(|((id, _), _)| task.attachments.iter().any(|at| at.network == *id));
+        let listed = of_task.filter_map(|(_, own)| Some((own.id.clone()?, own.name.clone())));
+        listed.filter(|(id, _)| networks.node.standalone.driver_lacks(id)).collect()
+    };
+    for (id, name) in unknown {
+        let _guard = networks.change_lock.lock().await;
+        match context.engine.network_remove(&id).await {
+            Ok(()) => {
+                tracing::info!(network = name, "removed an engine network that the network driver does not know");
+                networks.requested.lock().retain(|_, own| own.id.as_ref() != Some(&id));
             }
+            Err(error) => tracing::warn!(network = name, "failed to remove an unusable network: {error}"),
         }
     }
 }
@@ -555,7 +575,7 @@ pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<
         match context.engine.network_remove(&found.id).await {
             Ok(()) => {
                 tracing::info!(network = found.name, "removed an engine network that no task needs");
-                context.networks.names.lock().retain(|_, name| *name != found.name);
+                context.networks.requested.lock().retain(|_, own| own.name != found.name);
             }
             Err(error) => {
                 any_remaining = true;

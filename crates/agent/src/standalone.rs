@@ -140,6 +140,11 @@ impl StandaloneContainers {
         self.sources.get()?.0.borrow().clone()
     }
 
+    /// Returns true if the node has a network driver, and that does not know the engine network with this ID.
+    pub(crate) fn driver_lacks(&self, network: &str) -> bool {
+        self.sources.get().is_some_and(|(_, driver)| !driver.borrow().networks.contains_key(network))
+    }
+
     fn driver(&self) -> Arc<DriverState> {
         self.sources.get().map(|(_, driver)| Arc::clone(&driver.borrow())).unwrap_or_default()
     }

@@ -4,6 +4,7 @@ use crate::common::{self, Fixture, task, with_desired};
 use engine::embedded::EngineCall;
 use engine::{EngineError, Networks as _, NewNetwork, Sockets};
 use model::{Attachment, NetworkId, NetworkRequest, NetworkTarget, Task, TaskState, limits};
+use network::driver::{DriverNetwork, DriverState};
 use network::testing::{id, no_networks, put_container, put_network, put_service};
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +110,28 @@ async fn network_creation_failure_rejects_the_task() {
     }
     fixture.stop().await;
     assert_eq!(networks(&fixture), ["taken"], "a local network is left alone");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_start_removes_only_the_networks_that_the_driver_lacks() {
+    let fixture = Fixture::started(1).await;
+    set_networks(&fixture, &[(1, "front"), (2, "back")]);
+    // This task keeps both networks needed, without a running container.
+    let prepared = with_desired(on_networks(1, &[1, 2]), TaskState::Ready);
+    fixture.manager().assign(1, vec![prepared.clone()]);
+    fixture.until_state(1, TaskState::Ready).await;
+    let front = fixture.engine.networks().await.unwrap().into_iter().find(|found| found.name == "front").unwrap();
+    let known = DriverNetwork::from(&model::testing::network("front"));
+    let driver = DriverState { networks: [(front.id, known)].into(), ..DriverState::default() };
+    let driver = tokio::sync::watch::Sender::new(Arc::new(driver));
+    fixture.networks.standalone.follow(fixture.networks.desired.subscribe(), driver.subscribe());
+
+    fixture.engine.faults().fail_next(EngineCall::Start, 1, EngineError::Rejected("any text".into()));
+    fixture.manager().assign(1, vec![prepared.clone(), on_networks(2, &[1, 2])]);
+    fixture.until("only `front` is left", |fixture| networks(fixture) == ["front"]).await;
+    fixture.manager().assign(1, vec![prepared, on_networks(3, &[1, 2])]);
+    fixture.until_state(3, TaskState::Running).await;
+    assert_eq!(networks(&fixture).len(), 2);
 }
 
 #[tokio::test(start_paused = true)]

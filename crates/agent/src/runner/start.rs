@@ -82,10 +82,8 @@ impl Runner {
         self.exit_tracker.losses_while_running = Some(self.engine_losses());
         let start = context.engine.start(id);
         let started = self.await_slow_call(directive, "starting the container", permit, start).await;
-        if let Err(error @ (EngineError::Failed(_) | EngineError::Rejected(_))) = &started
-            && !directive.task.attachments.is_empty()
-        {
-            crate::attach::remove_unknown_network(&context, error).await;
+        if matches!(started, Err(EngineError::Failed(_) | EngineError::Rejected(_))) {
+            crate::attach::remove_unknown_networks(&context, &directive.task).await;
         }
         if started.map_err(|error| variables::hide(directive, error))?.is_some() {
             context.start_faults.started(self.is_networked(&directive.task));
