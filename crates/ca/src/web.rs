@@ -96,7 +96,8 @@ impl WebServerConfigs {
                 .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
                 .with_no_client_auth()
                 .with_cert_resolver(Arc::clone(&resolver));
-            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), ACME_PROTOCOL.to_vec()];
+            config.alpn_protocols =
+                vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec(), ACME_PROTOCOL.to_vec()];
             config.ticketer = Arc::clone(&ticketer);
             // One ticket is enough for a browser to resume its session.
             config.send_tls13_tickets = 1;

@@ -144,7 +144,7 @@ fn customize(default: &ServerConfig, options: &TlsOptions) -> Result<ServerConfi
         builder.with_client_cert_verifier(verifier.map_err(|error| format!("invalid client CA certificates: {error}"))?)
     };
     let mut config = builder.with_cert_resolver(Arc::clone(&default.cert_resolver));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     config.alpn_protocols.retain(|protocol| !options.disables_http2 || protocol != b"h2");
     if options.client_cas.is_empty() {
         (config.ticketer, config.send_tls13_tickets) = (Arc::clone(&default.ticketer), default.send_tls13_tickets);

@@ -113,6 +113,19 @@ async fn alpn_option_turns_off_http2_for_its_hosts() {
 }
 
 #[tokio::test]
+async fn client_that_offers_only_http_1_0_is_served() {
+    let world = proxy_with_options("alpnProtocols: [http/1.1]").await;
+    let mut config = ClientConfig::clone(&client(&TLS13, None));
+    config.alpn_protocols = vec![b"http/1.0".to_vec()];
+    let config = Arc::new(config);
+    for (name, expected) in [("a.x.org", "200"), ("b.x.org", "404")] {
+        let mut stream = BufReader::new(connect(&world, &config, name).await.unwrap());
+        stream.write_all(format!("GET / HTTP/1.0\r\nHost: {name}\r\n\r\n").as_bytes()).await.unwrap();
+        assert_eq!(Message::read(&mut stream).await.unwrap().status(), expected, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn host_of_a_tcp_route_needs_its_own_connection() {
     let world = TestProxy::new().await;
     for (host, option, expected) in [("a", "tls", 421), ("a", "tls.passthrough", 421), ("c", "tls", 404)] {
