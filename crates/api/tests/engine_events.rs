@@ -65,6 +65,21 @@ async fn viewers_do_not_see_exec_commands() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replay_without_the_requested_engine_events_does_not_end_normally() {
+    for (failures, filters, is_complete) in [
+        (2, "{}", true),
+        (u32::MAX, "{}", false),
+        (u32::MAX, r#"{"type":["service","network"]}"#, false),
+        (u32::MAX, r#"{"type":["service"]}"#, true),
+        (u32::MAX, r#"{"scope":["swarm"]}"#, true),
+    ] {
+        let (world, path) = (world(failures), format!("/events?since=1&until=2&filters={}", escape(filters)));
+        let (_, text) = Port::open(&world, AccessLevel::Admin).request(1, "GET", &path).await;
+        assert_eq!(text.ends_with("\r\n0\r\n\r\n"), is_complete, "{failures} {filters}: {text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn engine_errors_do_not_drop_events() {
     for path in PATHS {
         let world = world(2);

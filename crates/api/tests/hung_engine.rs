@@ -92,7 +92,7 @@ async fn swarm_routes_respond_while_the_engine_hangs() {
         ("GET", "/_ping", None, 200),
         ("GET", "/version", None, 200),
         ("GET", "/info", None, 200),
-        ("GET", "/events?since=1&until=2", None, 200),
+        ("GET", "/events?since=1&until=2&filters=%7B%22type%22:%5B%22node%22%5D%7D", None, 200),
         ("GET", "/networks", None, 200),
         ("GET", "/networks/front", None, 200),
         ("GET", "/networks/missing", None, 404),

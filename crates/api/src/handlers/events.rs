@@ -42,6 +42,8 @@ const FILTERS: [&str; 14] = [
 ];
 /// The filters that never match a swarm event.
 const ENGINE_ONLY_FILTERS: [&str; 4] = ["container", "daemon", "image", "plugin"];
+/// The types of events that only the swarm has.
+const SWARM_ONLY_TYPES: [&str; 4] = ["config", "node", "secret", "service"];
 
 type LineSender = mpsc::Sender<Bytes>;
 
@@ -152,13 +154,12 @@ impl EventSubscription {
         }
         let left = self.until.map(|until| Timestamp(until).since(Timestamp(self.now)));
         if left == Some(Duration::ZERO) {
-            return Ok(true);
+            return Ok(!self.lacks_engine_events());
         }
-        let EventSubscription { filters, mut swarm, engine, since, now, .. } = self;
         let swarm_events = async {
             loop {
-                let entry = swarm.next().await;
-                if matches_filters(&entry.message(), &filters)
+                let entry = self.swarm.next().await;
+                if matches_filters(&entry.message(), &self.filters)
                     && let Err(gone) = lines.send(entry.line.clone()).await
                 {
                     return Err(gone);
@@ -166,18 +167,24 @@ impl EventSubscription {
             }
         };
         let engine_events = async {
-            match engine {
-                Some(engine) => engine.follow(since, now, lines).await,
+            match &mut self.engine {
+                Some(engine) => engine.follow(self.since, self.now, lines).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             biased;
             // With a full backlog, live events are still waiting for a slow client.
-            () = sleep_until(left) => Ok(lines.capacity() > 0),
+            () = sleep_until(left) => Ok(lines.capacity() > 0 && !self.lacks_engine_events()),
             client_is_gone = swarm_events => client_is_gone,
             ended = engine_events => ended.map(|()| false),
         }
+    }
+
+    /// Returns true if the engine has not returned its past events, and the filters could match some of them.
+    fn lacks_engine_events(&self) -> bool {
+        self.engine.as_ref().is_some_and(|engine| engine.has_missed_past)
+            && self.filters.any("type", |kind| !SWARM_ONLY_TYPES.contains(&kind))
     }
 }
 

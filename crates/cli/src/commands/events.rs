@@ -40,7 +40,13 @@ pub(crate) async fn run(ctx: &Context, args: EventsArgs) -> Result<(), CliError>
     }
     let mut stream = ctx.client.stream("/events", &query).await?;
     let mut buffer = Vec::new();
-    while let Some(bytes) = stream.next().await? {
+    let incomplete = |error| {
+        CliError::text(format!(
+            "events may be missing, because the daemon or its Docker Engine stopped answering: try again, or add \
+             `--filter scope=swarm` to omit the engine's events ({error})"
+        ))
+    };
+    while let Some(bytes) = stream.next().await.map_err(incomplete)? {
         buffer.extend_from_slice(&bytes);
         // Docker has no reliable separator between events, so parse consecutive JSON values.
         let mut events = serde_json::Deserializer::from_slice(&buffer).into_iter::<serde_json::Value>();

@@ -32,8 +32,8 @@ pub(super) struct EngineEvents {
     filters: String,
     /// The replayed events within the overlap, used to drop duplicates.
     replayed: BTreeSet<Bytes>,
-    /// Whether the engine did not answer the request for past events. The live stream then includes them.
-    has_missed_past: bool,
+    /// Whether the engine's past events are still missing. The live stream includes them once it opens.
+    pub(super) has_missed_past: bool,
     /// Whether the engine's response with the past events broke off.
     pub(super) is_replay_cut: bool,
     is_for_viewer: bool,
@@ -108,7 +108,12 @@ impl EngineEvents {
 
     /// Forwards live events from `now` until the engine ends the stream. Retries while the engine is unreachable or
     /// fails. `since` is the start of the replay, if any.
-    pub(super) async fn follow(self, since: Option<u64>, now: u64, lines: &LineSender) -> Result<(), SendError<Bytes>> {
+    pub(super) async fn follow(
+        &mut self,
+        since: Option<u64>,
+        now: u64,
+        lines: &LineSender,
+    ) -> Result<(), SendError<Bytes>> {
         let since = since.filter(|_| self.has_missed_past).unwrap_or_else(|| live_stream_start(since, now));
         let mut body = loop {
             match self.open(since, None).await {
@@ -117,6 +122,7 @@ impl EngineEvents {
                 Err(SubscribeError::Rejected) => std::future::pending().await,
             }
         };
+        self.has_missed_past = false;
         while let Some(line) = body.next().await {
             if !self.replayed.contains(&line) {
                 lines.send(line).await?;
