@@ -152,6 +152,24 @@ fn replacement_must_listen_in_either_order() {
 }
 
 #[test]
+fn replacement_need_not_listen_if_a_replica_has_long_run_without_the_port() {
+    for order in ORDERS {
+        for (age, must_listen) in [(limits::DRAIN_TIMEOUT / 2, true), (limits::DRAIN_TIMEOUT, false)] {
+            let mut case = Case::new(2, order, image("v1"));
+            for task in case.serving() {
+                let ports = (task.slot == 1).then_some(80).into_iter().collect();
+                let open = Listeners { ports, ..Listeners::default() };
+                case.world.set_status_with(&task.id, TaskState::Running, |status| status.listeners = Some(open.into()));
+            }
+            case.world.run_for(age);
+            case.drain();
+            let has_check = |task: &Arc<Task>| task.inherited.as_ref().is_some_and(|own| own.port_check.is_some());
+            assert_eq!((case.serving().iter().any(has_check), case.staying()), (must_listen, 0), "{order:?} {age:?}");
+        }
+    }
+}
+
+#[test]
 fn task_that_writes_data_never_runs_twice() {
     let mut spec = image("v1");
     let mount = Mount { kind: MountKind::Bind, source: "/srv/data".into(), target: "/data".into(), ..Mount::default() };

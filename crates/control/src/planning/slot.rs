@@ -5,9 +5,10 @@ use crate::planning::change_group::ChangeGroup;
 use crate::planning::context::ServiceContext;
 use crate::planning::inherit;
 use crate::planning::task_id::{TaskIdSeed, next_task_id};
-use crate::traffic_ports::{entrances, port_check};
+use crate::traffic_ports::{entrances, port_check, serving_tasks};
 use model::{
     Meta, PortCheck, ServiceId, SlotId, SlotKey, StopReason, Task, TaskCause, TaskId, TaskState, TaskStatus, Timestamp,
+    limits,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -298,12 +299,21 @@ impl Slot {
         Slot::served_ports(context, &old.task)
     }
 
-    /// Returns the ports on which a task receives the service's traffic.
+    /// Returns the ports on which a task receives the service's traffic. Returns `None` if an equal replica has run
+    /// without them for longer than a drain waits: the service then listens only in some replicas, such as the holder
+    /// of a lock, and a replacement may never be one of them.
     pub(crate) fn served_ports(context: &ServiceContext<'_>, task: &Task) -> Option<PortCheck> {
         let (spec, listeners) = (&context.service.spec, task.status.listeners.as_ref()?);
         let mut check = port_check(&entrances(spec), listeners, spec, |_| true);
         check.needs_any_port = !listeners.ports.is_empty();
-        (check.needs_any_port || !check.ports.is_empty()).then_some(check)
+        let is_passive = |other: &Task| {
+            other.status.listeners.as_ref().is_some_and(|open| check.fault(open).is_some())
+                && context.now.since(other.status.at.max(other.meta.created_at)) >= limits::DRAIN_TIMEOUT
+                && other.spec == task.spec
+        };
+        let is_required = (check.needs_any_port || !check.ports.is_empty())
+            && !serving_tasks(context.snapshot, context.service).any(is_passive);
+        is_required.then_some(check)
     }
 
     /// Derives the next task's ID from its predecessor. After a clock jump the wrong predecessor may be chosen, which
