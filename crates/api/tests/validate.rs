@@ -46,6 +46,18 @@ async fn changes_are_checked_against_the_swarm_in_order() {
 }
 
 #[tokio::test]
+async fn commit_that_validates_first_searches_for_data_once() {
+    let world = manager().await;
+    change_node(&world, 1, |node| node.description.as_mut().unwrap().reads_format = model::persisted::FORMAT).await;
+    world.post("/secrets/create", &json!({"Name": "key", "Data": "eA=="})).await.ok(201);
+    let mut web = minimal("web", 1);
+    web["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([{"Type": "volume", "Source": "rows", "Target": "/data"}]);
+    world.post("/swarmlite/commit", &json!({"Services": [web], "RemovedSecrets": ["key"]})).await.ok(200);
+    world.get("/services/web").await.ok(200);
+    assert_eq!(*world.swarm.data_searches.lock(), 1);
+}
+
+#[tokio::test]
 async fn skipped_canaries_allow_a_change_of_ports() {
     let world = manager().await;
     change_node(&world, 1, |node| node.description.as_mut().unwrap().reads_format = model::persisted::FORMAT).await;

@@ -3,6 +3,7 @@
 use crate::Api;
 use crate::access::changes;
 use crate::extensions::stack_copies;
+use crate::state::data_search::LastSearch;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use compact::{Collect, Sort};
@@ -24,7 +25,8 @@ use store::{Change, Check, Kind, ObjectId, Snapshot, Transaction};
 pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let changes: StackChanges = request.json().await?;
     let (_, state) = api.read_for_write().await?;
-    let errors = apply(api, state, changes, AccessRole::Plan).await?.err().unwrap_or_default();
+    let errors =
+        apply(api, state, changes, AccessRole::Plan, &mut LastSearch::default()).await?.err().unwrap_or_default();
     Ok(json(&ValidateResponse { errors }))
 }
 
@@ -34,6 +36,7 @@ pub(super) async fn apply(
     mut state: Snapshot,
     changes: StackChanges,
     role: AccessRole,
+    last_search: &mut LastSearch,
 ) -> Result<Result<AppliedChanges, Vec<ValidationError>>, Failure> {
     if let Some(sent) = &changes.copy {
         state = stack_copies::assume_prepared(api, state, &changes.copy_name, sent.clone())?;
@@ -81,7 +84,7 @@ pub(super) async fn apply(
         api.record_request(403, Some(&denied.message));
     }
     match result {
-        Ok(applied) => adopt_data(api, applied, deployment.as_ref()).await,
+        Ok(applied) => adopt_data(api, applied, deployment.as_ref(), last_search).await,
         Err(errors) => Ok(Err(errors)),
     }
 }
@@ -91,6 +94,7 @@ async fn adopt_data(
     api: &Api,
     mut applied: AppliedChanges,
     request: Option<&DeploymentRequest>,
+    last_search: &mut LastSearch,
 ) -> Result<Result<AppliedChanges, Vec<ValidationError>>, Failure> {
     let (before, after) = (applied.draft.base().clone(), applied.draft.snapshot());
     let changed =
@@ -100,7 +104,7 @@ async fn adopt_data(
         is_strict: own.has_safe_defaults,
         directories: &own.directories,
     });
-    let adoption = api.search_data(&before, changed, deployment).await;
+    let adoption = api.search_data(&before, changed, deployment, last_search).await;
     let mut errors: Vec<ValidationError> = Vec::new();
     for (service, refusal) in &adoption.refusals {
         let message = api.refusal(refusal).message;

@@ -4,6 +4,7 @@ use crate::Api;
 use crate::extensions::change_set;
 use crate::handlers::services::{data_warnings, warnings_about};
 use crate::state::change::{CLUSTER_BACKOFF, MAX_CLUSTER_RETRIES, is_retryable};
+use crate::state::data_search::LastSearch;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use compact::Collect;
@@ -24,11 +25,12 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     api.set_audit_action(if changes.deployment.is_some() { "stack deploy" } else { "stack change" });
     let has_removals =
         changes.removed_secrets.len() + changes.removed_configs.len() + changes.removed_networks.len() > 0;
+    let search = &mut LastSearch::default();
     if !has_removals {
-        return Ok(json(&commit_all(api, changes).await?));
+        return Ok(json(&commit_all(api, changes, search).await?));
     }
     let (_, state) = api.read_for_write().await?;
-    if let Err(errors) = change_set::apply(api, state, changes.clone(), AccessRole::Deploy).await? {
+    if let Err(errors) = change_set::apply(api, state, changes.clone(), AccessRole::Deploy, search).await? {
         return Ok(json(&CommitResponse { errors, ..CommitResponse::default() }));
     }
     // The store can check that nothing refers to an object only once the services are gone. Unused ones are harmless.
@@ -38,9 +40,9 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
         removed_networks: std::mem::take(&mut changes.removed_networks),
         ..StackChanges::default()
     };
-    let mut response = commit_all(api, changes).await?;
+    let mut response = commit_all(api, changes, search).await?;
     if response.errors.is_empty() && !response.is_outdated && !response.is_too_large {
-        let cleanup = commit_all(api, unused).await?;
+        let cleanup = commit_all(api, unused, search).await?;
         let reason = cleanup.errors.first().map(|error| format!("{} {}: {}", error.kind, error.name, error.message));
         if let Some(reason) = reason.or(cleanup.is_too_large.then(|| "so many objects at once".to_owned())) {
             return Err(Failure::new(409, format_args!("changed the services, but failed to remove {reason}")));
@@ -50,7 +52,7 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     Ok(json(&response))
 }
 
-async fn commit_all(api: &Api, changes: StackChanges) -> Result<CommitResponse, Failure> {
+async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -> Result<CommitResponse, Failure> {
     let (stack, mut conflicts) = (changes.deployment.as_ref().map(|deployment| deployment.stack.as_str()), 0);
     loop {
         let (store, state) = api.read_for_write().await?;
@@ -60,7 +62,7 @@ async fn commit_all(api: &Api, changes: StackChanges) -> Result<CommitResponse, 
                 return Ok(CommitResponse { is_outdated: true, ..CommitResponse::default() });
             }
         }
-        let applied = match change_set::apply(api, state.clone(), changes.clone(), AccessRole::Deploy).await? {
+        let applied = match change_set::apply(api, state.clone(), changes.clone(), AccessRole::Deploy, search).await? {
             Ok(applied) => applied,
             Err(errors) => return Ok(CommitResponse { errors, ..CommitResponse::default() }),
         };

@@ -2,6 +2,7 @@
 
 use crate::Api;
 use crate::extensions::{change_set, dry_run, stack_copies};
+use crate::state::data_search::LastSearch;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use diagnostics::dry_run::DryRunOptions;
@@ -20,8 +21,9 @@ pub(crate) async fn plan(api: &Api, mut request: Request) -> Result<Reply, Failu
     let fresh_copy = copy_name.clone().filter(|_| sent.copy.as_ref().is_some_and(|copy| copy.fresh));
     let stack = sent.deployment.as_ref().map(|deployment| deployment.stack.clone());
     let rejected = "the swarm would reject one of the changes; `POST /swarmlite/validate` reports which one, and why";
-    let applied =
-        change_set::apply(api, state, sent, AccessRole::Plan).await?.map_err(|_| Failure::new(409, rejected))?;
+    let applied = change_set::apply(api, state, sent, AccessRole::Plan, &mut LastSearch::default())
+        .await?
+        .map_err(|_| Failure::new(409, rejected))?;
     let (mut changes, after) = (change_set::visible_steps(&applied, stack.as_deref()), applied.draft.snapshot());
     // This needs the whole state, because a service that the client does not see can decide the backup method.
     let started = fresh_copy.and_then(|stack| after.cluster()?.stack_copies.get(&stack));

@@ -1,6 +1,7 @@
 //! The loop that applies a user's change: validate it against a snapshot with [`control::change`], propose the
 //! transaction, and validate again after a conflict.
 
+use super::data_search::LastSearch;
 use crate::Api;
 use crate::access::changes;
 use crate::transport::caller::{AccessLevel, Credential};
@@ -79,12 +80,13 @@ impl Api {
         searches: bool,
         build: &mut Build<'_, '_>,
     ) -> Result<Vec<String>, Failure> {
+        let search = &mut LastSearch::default();
         if let Some(dry_run) = &self.0.dry_run {
             let (state, now) = (dry_run.state(), self.now());
             let built = build(state.clone(), now).await;
             return match self.authorize(built, &state, AccessRole::Plan) {
                 Ok(mut tx) => {
-                    let warnings = if searches { self.adopt_data(&state, &mut tx).await? } else { Vec::new() };
+                    let warnings = if searches { self.adopt_data(&state, &mut tx, search).await? } else { Vec::new() };
                     dry_run.record(tx).map(|()| warnings)
                 }
                 Err(error) => Err(self.explain(error, state, build).await),
@@ -107,7 +109,7 @@ impl Api {
                 return Err(Failure::new(503, control::outdated_state::MESSAGE));
             }
             let audit = self.audit_entries(&state, &tx);
-            let warnings = if searches { self.adopt_data(&state, &mut tx).await? } else { Vec::new() };
+            let warnings = if searches { self.adopt_data(&state, &mut tx, search).await? } else { Vec::new() };
             drop(state);
             match self.propose(&*store, Transaction { audit, ..tx }).await {
                 Ok(()) => return Ok(warnings),

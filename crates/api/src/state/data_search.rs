@@ -5,12 +5,21 @@ use crate::Api;
 use compact::Collect;
 use docker_api::Failure;
 use features::existing_data::{Adoption, Deployment, Findings, Refusal, Search};
-use model::{Feature, NodeState, Service, VolumeRequest, VolumeResponse};
+use model::{DataQuery, Feature, NodeId, NodeState, Service, VolumeRequest, VolumeResponse};
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Transaction};
 
 /// The time that all nodes together have to answer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A request's latest search. Further attempts to commit reuse the answers while the question and the nodes stay the
+/// same, because waiting for the nodes again would invite the next conflict.
+#[derive(Default)]
+pub(crate) struct LastSearch {
+    query: DataQuery,
+    nodes: Vec<NodeId>,
+    findings: Findings,
+}
 
 impl Api {
     /// Returns the result of the search for an authorized change that stores these services.
@@ -19,30 +28,43 @@ impl Api {
         before: &Snapshot,
         services: Vec<&Service>,
         deployment: Option<Deployment<'_>>,
+        last: &mut LastSearch,
     ) -> Adoption {
         let Some(search) = Search::new(before, services, deployment, self.grant().map(AsRef::as_ref)) else {
             return Adoption::default();
         };
-        let (query, swarm) = (&search.query(), &self.deps().swarm);
         let nodes =
             before.nodes().filter(|node| node.status.state != NodeState::Down && node.supports(Feature::DataSearch));
-        let calls = Vec::from_iter(nodes.map(|node| node.id.clone()).map(|node| async move {
+        let (query, nodes) = (search.query(), Vec::from_iter(nodes.map(|node| node.id.clone())));
+        if last.query != query || last.nodes != nodes {
+            *last = LastSearch { findings: self.find_data(&query, nodes.clone()).await, query, nodes };
+        }
+        search.decide(&last.findings, self.now())
+    }
+
+    async fn find_data(&self, query: &DataQuery, nodes: Vec<NodeId>) -> Findings {
+        let swarm = &self.deps().swarm;
+        let calls = Vec::from_iter(nodes.into_iter().map(|node| async move {
             match swarm.call_volume(&node, VolumeRequest::FindData(query.clone())).await {
                 Ok(VolumeResponse::Data(found)) => Some((node, found)),
                 _ => None,
             }
         }));
-        let findings: Findings = collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect_map();
-        search.decide(&findings, self.now())
+        collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect_map()
     }
 
     /// Adds the result of the search to the authorized transaction of one service, and returns the warnings.
-    pub(super) async fn adopt_data(&self, before: &Snapshot, tx: &mut Transaction) -> Result<Vec<String>, Failure> {
+    pub(super) async fn adopt_data(
+        &self,
+        before: &Snapshot,
+        tx: &mut Transaction,
+        last: &mut LastSearch,
+    ) -> Result<Vec<String>, Failure> {
         let services = Vec::from_iter(tx.changes.iter().filter_map(|change| match change {
             Change::Put(Object::Service(service)) => Some(service.as_ref()),
             _ => None,
         }));
-        let adoption = self.search_data(before, services, None).await;
+        let adoption = self.search_data(before, services, None, last).await;
         if let Some((_, refusal)) = adoption.refusals.first() {
             return Err(self.refusal(refusal));
         }

@@ -4,7 +4,7 @@
 pub(crate) mod change;
 pub(crate) mod client;
 pub(crate) mod compute;
-mod data_search;
+pub(crate) mod data_search;
 pub(crate) mod json_cache;
 pub(crate) mod node_calls;
 pub(crate) mod repository;

@@ -111,6 +111,8 @@ pub struct FakeSwarm {
     /// The reasons why tasks cannot start, which every node reports.
     pub start_obstacles: Mutex<Vec<String>>,
     pub volume_requests: Mutex<Vec<(NodeId, VolumeRequest)>>,
+    /// The number of times that a node was searched for data.
+    pub data_searches: Mutex<usize>,
     /// Each node's answer about every image. Nodes without an entry never respond.
     pub image_access: Mutex<BTreeMap<NodeId, model::ImageAccess>>,
     /// The managers' answer to `find_pushed_image`.
@@ -239,6 +241,7 @@ impl Swarm for FakeSwarm {
             return Ok(VolumeResponse::Obstacles(self.start_obstacles.lock().clone()));
         }
         if matches!(request, VolumeRequest::FindData(_)) {
+            *self.data_searches.lock() += 1;
             return Ok(VolumeResponse::Data(Default::default()));
         }
         self.volume_requests.lock().push((node.clone(), request));
@@ -413,6 +416,7 @@ impl World {
             volume_results: Mutex::default(),
             start_obstacles: Mutex::default(),
             volume_requests: Mutex::default(),
+            data_searches: Mutex::default(),
             image_access: Mutex::default(),
             pushed_image: Mutex::new(Ok(None)),
         });
