@@ -45,4 +45,4 @@ jobs:
           rustup toolchain install "$rust" --profile minimal --no-self-update
           rustup default "$rust"
       # The integration tests need a daemon, which runs only on Linux.
-      - run: cargo test --locked -p swarmlite --no-default-features --bin swarmlite
+      - run: cargo test --locked -p swarmlite -p swarmlite-provision --bin swarmlite --lib

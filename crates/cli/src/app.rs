@@ -1,18 +1,17 @@
 //! The command tree, and dispatch from a parsed command line to its command.
 
 use crate::client::{Client, Host};
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 use crate::commands::restore;
 use crate::commands::{
-    access, alert, audit, backup, completion, config, dashboard, doctor, events, image, info, migrate, network, node,
-    route, secret, service, simulate, stack, swarm, system, verify_release, version, volume, why,
+    access, alert, audit, backup, completion, config, dashboard, dial_stdio, doctor, events, image, info, migrate,
+    network, node, route, secret, service, simulate, stack, swarm, system, verify_release, version, volume, why,
 };
 use crate::context::Context;
 use crate::error::CliError;
-use crate::ssh::dial_stdio;
 use crate::target::TargetArgs;
 use crate::tls::{Tls, TlsArgs, TlsFiles};
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 use crate::{daemon, dev};
 use crate::{help, opts, usage};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -43,7 +42,7 @@ struct GlobalArgs {
     target: TargetArgs,
     /// Print debug messages
     #[arg(short = 'D', long = "debug")]
-    #[cfg_attr(not(feature = "daemon"), allow(dead_code))] // Only the daemon has debug messages.
+    #[cfg_attr(not(daemon), allow(dead_code))] // Only the daemon has debug messages.
     debug: bool,
     #[command(flatten)]
     tls: TlsArgs,
@@ -52,19 +51,19 @@ struct GlobalArgs {
 #[derive(Subcommand, Debug)]
 enum Command {
     /// Run the Swarmlite daemon (one per node)
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     Daemon(Box<daemon::DaemonArgs>),
     /// Run this node's data path for swarm networks (started by the daemon; survives daemon restarts)
     #[command(hide = true)]
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     DataPath(Box<daemon::DataPathArgs>),
     /// Run the HTTP reverse proxy for services with routes (started by the daemon; survives daemon restarts)
     #[command(hide = true)]
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     Proxy(Box<daemon::ProxyArgs>),
     /// Stop this host's tasks, each within its stop grace period (started by swarmlite-shutdown.service)
     #[command(hide = true)]
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     StopTasks(Box<daemon::DaemonArgs>),
     /// Relay connections from standard input to the daemon (started over SSH by `-H ssh://`)
     #[command(hide = true)]
@@ -145,13 +144,13 @@ enum Command {
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// Restore a lost swarm from a backup onto a new manager
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     Restore(restore::RestoreArgs),
     /// Show system information and events
     #[command(subcommand)]
     System(system::SystemCommand),
     /// Run a local cluster on this host for development and testing
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     Dev(dev::DevArgs),
     /// Check the signature, version and checksums of a downloaded release
     VerifyRelease(verify_release::VerifyReleaseArgs),
@@ -161,7 +160,7 @@ enum Command {
     #[command(hide = true)]
     Man(completion::ManArgs),
     /// Not available in this build, which is only a client
-    #[cfg(not(feature = "daemon"))]
+    #[cfg(not(daemon))]
     #[command(name = "daemon", aliases = ["data-path", "proxy", "stop-tasks", "dev", "restore"])]
     #[command(hide = true, disable_help_flag = true)]
     NeedsDaemon {
@@ -220,19 +219,19 @@ fn environment(name: &str) -> Option<String> {
 fn check_target(cli: &Cli, env: impl Fn(&str) -> Option<String>) -> Result<(), CliError> {
     let flags = &cli.global.target;
     match &cli.command {
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Daemon(_) => flags.require_local("daemon"),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::DataPath(_) => flags.require_local("data-path"),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Proxy(_) => flags.require_local("proxy"),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::StopTasks(_) => flags.require_local("stop-tasks"),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Dev(_) => flags.require_local("dev"),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Restore(_) => flags.clone().or_env(env).require_local("restore"),
-        #[cfg(not(feature = "daemon"))]
+        #[cfg(not(daemon))]
         Command::NeedsDaemon { .. } => Err(CliError::text(
             "this build of swarmlite is only a client: run this command on a Linux host with the full build",
         )),
@@ -246,13 +245,13 @@ fn run(cli: Cli) -> ExitCode {
         eprintln!("{error}");
         return ExitCode::from(error.code());
     }
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     if let Command::Proxy(args) = cli.command {
         return daemon::run_proxy(*args, cli.global.debug);
     }
-    #[cfg(not(feature = "daemon"))]
+    #[cfg(not(daemon))]
     let is_server = false;
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     let is_server = matches!(cli.command, Command::Daemon(_) | Command::DataPath(_));
     let mut builder = if is_server {
         tokio::runtime::Builder::new_multi_thread()
@@ -283,17 +282,17 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let target = global.target.clone().or_env(environment);
     // Commands that need no daemon run first, so that an invalid SWARMLITE_HOST does not affect them.
     match command {
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Daemon(args) => return Ok(daemon::run(*args, global.debug).await),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::DataPath(args) => return Ok(daemon::run_data_path(*args, global.debug).await),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::StopTasks(args) => return Ok(daemon::stop_tasks(*args, global.debug).await),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Dev(args) => return dev::command(args).await,
         Command::VerifyRelease(args) => return verify_release::run(&args).await.map(|()| ExitCode::SUCCESS),
-        Command::Completion(args) => return completion::complete(&args).map(|()| ExitCode::SUCCESS),
-        Command::Man(args) => return completion::man(&args).map(|()| ExitCode::SUCCESS),
+        Command::Completion(args) => return completion::complete(&args, self::command()).map(|()| ExitCode::SUCCESS),
+        Command::Man(args) => return completion::man(&args, self::command()).map(|()| ExitCode::SUCCESS),
         _ => {}
     }
     let endpoint = target.endpoint(node_command(&command)).await?;
@@ -322,7 +321,7 @@ fn node_command(command: &Command) -> Option<&'static str> {
         Command::Join(_) | Command::Swarm(SwarmCommand::Join(_)) => Some("join"),
         Command::Leave(_) | Command::Swarm(SwarmCommand::Leave(_)) => Some("leave"),
         Command::Swarm(SwarmCommand::Unlock(_)) => Some("swarm unlock"),
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Restore(_) => Some("restore"),
         _ => None,
     }
@@ -361,15 +360,15 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Dashboard(args) => dashboard::run(ctx, args).await,
         Command::Events(args) => events::run(ctx, args).await,
         Command::Backup(command) => backup::run(ctx, command).await,
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Restore(args) => restore::run(ctx, args).await,
         Command::System(system::SystemCommand::Info(args)) => info::run(ctx, args).await,
         Command::System(system::SystemCommand::Events(args)) => events::run(ctx, args).await,
-        #[cfg(feature = "daemon")]
+        #[cfg(daemon)]
         Command::Daemon(_) | Command::DataPath(_) | Command::StopTasks(_) | Command::Proxy(_) | Command::Dev(_) => {
             Ok(())
         }
-        #[cfg(not(feature = "daemon"))]
+        #[cfg(not(daemon))]
         Command::NeedsDaemon { .. } => Ok(()),
         Command::VerifyRelease(_) | Command::Completion(_) | Command::Man(_) => Ok(()),
     }
@@ -385,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(not(feature = "daemon"), ignore = "requires the feature `daemon`")]
+    #[cfg_attr(not(daemon), ignore = "requires the feature `daemon`")]
     fn commands_for_this_machine_reject_a_remote_target() {
         let is_accepted = |line: &str, host: Option<&str>| {
             let matches = command().try_get_matches_from(format!("swarmlite {line}").split(' ')).unwrap();

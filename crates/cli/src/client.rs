@@ -7,7 +7,6 @@ mod unix;
 pub(crate) use docker_api::client::{API_VERSION, ClientError, Query, decode, escape, without_rpc_prefix};
 pub(crate) use hijack::Hijacked;
 
-use crate::ssh::{Destination, InvalidDestination, SshError, Tunnel};
 use crate::tls::Tls;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -18,6 +17,7 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use provision::ssh::{Destination, InvalidDestination, Tunnel};
 use seams::{BoxStream, Net, Tasks};
 use serde::Serialize;
 use std::error::Error as _;
@@ -202,7 +202,8 @@ impl Client {
     /// swarm `swarm_id`.
     pub(crate) fn with_fallbacks(mut self, fallbacks: Vec<Destination>, swarm_id: Option<String>) -> Client {
         if let Host::Ssh(first) = &self.host {
-            self.tunnel = Some(Arc::new(Tunnel::new((**first).clone(), fallbacks, swarm_id, self.tasks.clone())));
+            let warn = |text: &str| eprintln!("{text}");
+            self.tunnel = Some(Arc::new(Tunnel::new((**first).clone(), fallbacks, swarm_id, self.tasks.clone(), warn)));
         }
         self
     }
@@ -348,7 +349,7 @@ impl Client {
                 ClientError::NoDaemon(format!("{}: {e}", self.host))
             }
             kind => {
-                let advice = no_daemon_advice(&self.host, kind, !cfg!(feature = "daemon"));
+                let advice = no_daemon_advice(&self.host, kind, !cfg!(daemon));
                 ClientError::NoDaemon(format!("{}. Is the swarmlite daemon running?{advice}", self.host))
             }
         })?;
@@ -409,12 +410,6 @@ impl Deref for Client {
 
     fn deref(&self) -> &Self::Target {
         self
-    }
-}
-
-impl From<SshError> for ClientError {
-    fn from(error: SshError) -> ClientError {
-        ClientError::Ssh(error.to_string())
     }
 }
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 
+pub(crate) use provision::cannot_read;
+
 /// The size limit for a file given in a flag, and for files that such a file references.
 pub(crate) const MAX_FILE_BYTES: usize = 4 << 20;
 /// The read limit for the answer to a prompt.
@@ -34,7 +36,7 @@ pub(crate) struct Context {
 
 impl Context {
     /// Returns a context for the daemon on another machine. The first request opens the SSH connection.
-    pub(crate) fn over_ssh(&self, destination: &crate::ssh::Destination, tasks: &seams::Tasks) -> Context {
+    pub(crate) fn over_ssh(&self, destination: &provision::ssh::Destination, tasks: &seams::Tasks) -> Context {
         let host = crate::client::Host::Ssh(Box::new(destination.clone()));
         let client = Client::new(host, None, seams::real::env().net, tasks.clone());
         Context { client, ..self.clone() }
@@ -135,10 +137,6 @@ impl deploy::Context for Context {
     fn warn(&self, text: &str) {
         self.note(text);
     }
-}
-
-pub(crate) fn cannot_read(path: &Path, reason: impl std::fmt::Display) -> CliError {
-    CliError::text(format!("cannot read {}: {reason}", path.display()))
 }
 
 pub(crate) fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {

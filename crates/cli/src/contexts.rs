@@ -7,8 +7,8 @@
 use crate::client::DEFAULT_HOST;
 use crate::context::cannot_read;
 use crate::error::CliError;
-use crate::ssh::Destination;
 use compact::Sort;
+use provision::ssh::Destination;
 use seams::Disk;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};

@@ -22,12 +22,6 @@ pub(crate) async fn until_interrupted(work: impl Future<Output = Result<(), CliE
     }
 }
 
-/// Returns the values of `results` in order, or all errors as one.
-pub(crate) fn collect_all<T>(results: Vec<Result<T, CliError>>) -> Result<Vec<T>, CliError> {
-    let errors: Vec<String> = results.iter().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect();
-    if errors.is_empty() { results.into_iter().collect() } else { Err(CliError::text(errors.join("\n"))) }
-}
-
 impl From<TemplateError> for CliError {
     fn from(error: TemplateError) -> CliError {
         CliError::WithCode { code: EXIT_TEMPLATE, message: error.to_string() }

@@ -2,15 +2,15 @@
 
 mod examples;
 #[cfg(test)]
-mod reference;
+mod reference_tests;
 
 use clap::Command;
 use examples::EXAMPLES;
 
 /// The heading and the command paths of each topic, in display order.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Daily use", &["deploy", "status", "logs", "rollback"]),
-    ("Getting started", &["node add", "dev", "init", "join", "migrate"]),
+    ("Essential commands", &["node add", "deploy", "status", "logs", "rollback"]),
+    ("Other ways to start", &["dev", "init", "join", "migrate"]),
     ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
     ("Teams", &["access", "audit"]),
@@ -75,7 +75,7 @@ mod tests {
     use crate::app;
 
     #[test]
-    #[cfg_attr(not(feature = "daemon"), ignore = "requires the feature `daemon`")]
+    #[cfg_attr(not(daemon), ignore = "requires the feature `daemon`")]
     fn every_visible_command_is_in_exactly_one_group() {
         let root = app::command();
         let mut visible: Vec<&str> =
@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn top_level_help_lists_commands_by_topic() {
         let help = app::command().term_width(100).render_help().to_string();
-        assert!(help.contains("\n\nGetting started:\n  node add        Set up machines"), "{help}");
+        let first = help.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).take(5);
+        assert_eq!(Vec::from_iter(first), ["node add", "deploy", "status", "logs", "rollback"]);
         assert!(help.contains("\n\nApplications:\n  stack           Manage stacks"), "{help}");
         assert!(help.contains("\n\nOptions:\n") && help.contains("--tlsverify"), "{help}");
         assert!(!help.contains("data-path"), "{help}");
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(not(feature = "daemon"), ignore = "requires the feature `daemon`")]
+    #[cfg_attr(not(daemon), ignore = "requires the feature `daemon`")]
     fn every_example_is_in_the_help_of_its_command() {
         let root = app::command();
         for example in EXAMPLES {

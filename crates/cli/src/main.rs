@@ -1,7 +1,7 @@
 //! The `swarmlite` binary: the daemon and its command-line client.
 //!
 //! This crate contains argument parsing, tables, templates, progress output and daemon startup. Without the feature
-//! `daemon`, the binary is only the client.
+//! `daemon`, and on systems other than Linux, the binary is only the client.
 //!
 //! The client must talk to a daemon only through the Docker Engine HTTP API, so that everything this CLI can do is also
 //! available to `docker` through the same socket.
@@ -12,24 +12,21 @@ mod client;
 mod commands;
 mod context;
 mod contexts;
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 mod daemon;
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 mod dev;
 mod error;
-mod firewall;
 mod format;
 mod help;
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 mod journal;
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 mod logging;
 mod opts;
-mod release;
-mod ssh;
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 mod supervision;
-#[cfg(feature = "daemon")]
+#[cfg(daemon)]
 mod systemd;
 mod target;
 mod terminal;

@@ -5,10 +5,14 @@
 //! reads the stack's state in one API request, and commits its changes in another. A [`Context`] sends the requests and
 //! receives the output.
 //!
+//! For the CLI, it also makes the decisions around a deployment: the name of a [`project`], the plan for each [`build`],
+//! the [`verdict`], and the extent of a [`removal`].
+//!
 //! **Must never** use a terminal, a file or a socket, or parse a command line.
 
 #![forbid(unsafe_code)]
 
+pub mod build;
 mod compare;
 mod context;
 mod copy;
@@ -20,16 +24,21 @@ mod host_ip;
 mod inline;
 mod lookup;
 pub mod plan;
+pub mod platform;
 mod ports;
+pub mod project;
 mod record;
 pub mod references;
 pub mod relative_mounts;
+pub mod removal;
 pub mod report;
 pub mod resolve;
+pub mod route_check;
 mod secrets;
 mod session;
 mod update;
 mod validate;
+pub mod verdict;
 mod volume_order;
 
 pub use context::{Context, print_notes};
@@ -39,6 +48,7 @@ pub use deployment::rollback::rollback;
 pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, deploy};
 pub use error::CommandError;
 pub use inline::{deploy_inline, rollback_inline};
+pub use lookup::{is_alive, list_in_stack};
 pub use record::{DeployedSpecs, RecordedVersion, VersionKind, VersionStamp};
 pub use record::{newly_recorded, record_name, recorded_versions};
 pub use session::StackSession;

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use docker_api::client::{ClientError, escape, filters_query};
-use docker_api::{Network, SecretOrConfig, Service};
+use docker_api::{Network, SecretOrConfig, Service, Task};
 use serde::de::DeserializeOwned;
 use stack::STACK_LABEL;
 
@@ -39,6 +39,20 @@ pub(crate) async fn stack_configs(ctx: &dyn Context, stack: &str) -> Result<Vec<
         .filter(|c| c.spec.labels.get(STACK_LABEL).is_some_and(|own| own == stack))
         .cloned()
         .collect())
+}
+
+/// Requests the objects of a stack from a list such as `/tasks`.
+pub async fn list_in_stack<T: DeserializeOwned>(
+    ctx: &dyn Context,
+    path: &str,
+    stack: &str,
+) -> Result<Vec<T>, ClientError> {
+    ctx.client().get(path, &in_stack(stack)).await
+}
+
+/// Returns whether the task may still have a running container.
+pub fn is_alive(task: &Task) -> bool {
+    !["complete", "shutdown", "failed", "rejected", "remove", "orphaned"].contains(&task.status.state.as_str())
 }
 
 pub(crate) fn in_stack(stack: &str) -> Vec<(&'static str, String)> {

@@ -99,6 +99,11 @@ fn error_after(valid: &str, reason: String) -> DecodeError {
     DecodeError { line: valid.matches('\n').count() + 1, reason }
 }
 
+/// Formats a count with its noun: `1 node`, `3 nodes`.
+pub fn count(n: usize, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

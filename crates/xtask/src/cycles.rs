@@ -11,10 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The crates that may contain cycles. `docker-api` and `model` consist of data types that contain each other. In
-/// `cli`, the flag table refers to functions, and those functions use the table. Several CLI commands also use each
-/// other.
-const EXEMPT: &[&str] = &["cli", "docker-api", "model"];
+/// The crates that may contain cycles. `docker-api` and `model` consist of data types that contain each other.
+const EXEMPT: &[&str] = &["docker-api", "model"];
 
 /// The segments of a path, such as `["node", "join"]`. The crate root is the empty path.
 type ModulePath = Vec<String>;

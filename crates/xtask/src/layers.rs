@@ -44,6 +44,7 @@ const LAYERS: &[&str] = &[
     "migrate",
     "convert",
     "deploy",
+    "provision",
     "api",
     "health",
     "dashboard",

@@ -21,18 +21,18 @@ pub(crate) struct ManArgs {
 }
 
 /// Prints a completion script.
-pub(crate) fn complete(args: &CompletionArgs) -> Result<(), CliError> {
+pub(crate) fn complete(args: &CompletionArgs, mut root: clap::Command) -> Result<(), CliError> {
     use std::io::Write as _;
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut crate::app::command(), "swarmlite", &mut script);
+    clap_complete::generate(args.shell, &mut root, "swarmlite", &mut script);
     let written = std::io::stdout().lock().write_all(&script);
     written.map_err(|e| CliError::text(format!("cannot write the completion script: {e}")))
 }
 
 /// Writes a page for every command into an existing directory: `swarmlite.1`, `swarmlite-service-create.1`, …
-pub(crate) fn man(args: &ManArgs) -> Result<(), CliError> {
+pub(crate) fn man(args: &ManArgs, root: clap::Command) -> Result<(), CliError> {
     let failed = |e| CliError::text(format!("cannot write the man pages to {}: {e}", args.directory.display()));
-    clap_mangen::generate_to(crate::app::command(), &args.directory).map_err(failed)
+    clap_mangen::generate_to(root, &args.directory).map_err(failed)
 }
 
 #[cfg(test)]
@@ -42,12 +42,12 @@ mod tests {
     #[test]
     fn every_command_has_a_man_page() {
         let directory = tempfile::tempdir().unwrap();
-        man(&ManArgs { directory: directory.path().to_owned() }).unwrap();
+        man(&ManArgs { directory: directory.path().to_owned() }, crate::app::command()).unwrap();
         for name in ["swarmlite.1", "swarmlite-service-create.1"] {
             assert!(directory.path().join(name).is_file(), "{name}");
         }
-        assert_eq!(directory.path().join("swarmlite-daemon.1").is_file(), cfg!(feature = "daemon"));
-        assert!(man(&ManArgs { directory: "/nonexistent/man".into() }).is_err());
+        assert_eq!(directory.path().join("swarmlite-daemon.1").is_file(), cfg!(daemon));
+        assert!(man(&ManArgs { directory: "/nonexistent/man".into() }, crate::app::command()).is_err());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! dashboard, on its `--dashboard-addr`. The `login` subcommand manages the logins for the daemon's dashboard.
 
 use super::ShowArgs;
-use super::join_token::ttl;
+use super::swarm::join_token::ttl;
 use crate::client::{Client, Host, decode, escape};
 use crate::context::{Context, each};
 use crate::error::CliError;

@@ -1,18 +1,8 @@
 //! The `swarmlite node` commands, which list, inspect and manage the nodes of a swarm.
 
-pub(super) mod add;
-pub(super) mod add_plan;
-mod address;
-mod cloud_init;
-mod compose_projects;
-pub(super) mod facts;
-pub(super) mod machine;
-pub(super) mod remove;
-#[cfg(all(test, target_os = "linux"))]
-mod script_tests;
-pub(super) mod software;
-pub(super) mod source;
-pub(super) mod upgrade;
+mod add;
+mod remove;
+mod upgrade;
 
 use super::LsArgs;
 use super::inspect::{self, InspectFlags};

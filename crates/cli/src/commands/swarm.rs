@@ -1,14 +1,19 @@
 //! The `swarmlite swarm` command.
 
+pub(super) mod join_token;
+mod root_ca;
+pub(super) mod unlock;
+
 use crate::client::{ClientError, decode};
 use crate::commands::plan::{self, PlanFlag};
-use crate::commands::swarm_policy::{PolicyFlags, encrypts_all, route_dns_names};
-use crate::commands::{backup, join_token, network, route, swarm_ca, unlock};
+use crate::commands::swarm_policy::{PolicyFlags, route_dns_names};
+use crate::commands::{backup, network, route};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts::{self, ExternalCaFlag};
 use clap::{Args, Subcommand};
-use docker_api::{GoDuration, InitRequest, JoinRequest, Node, Swarm, SwarmInfo, SwarmSpec};
+use docker_api::{GoDuration, InitRequest, JoinRequest, Node, NodeRemoval, Swarm, SwarmInfo, SwarmSpec};
+use provision::add::encrypts_all;
 use serde::Deserialize;
 use tokio::io::AsyncReadExt as _;
 
@@ -17,7 +22,7 @@ use tokio::io::AsyncReadExt as _;
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum SwarmCommand {
     /// Display and rotate the root CA
-    Ca(swarm_ca::CaArgs),
+    Ca(root_ca::CaArgs),
     /// Initialize a swarm
     Init(Box<InitArgs>),
     /// Join a swarm as a node and/or manager
@@ -169,14 +174,21 @@ pub(crate) async fn run(ctx: &Context, command: SwarmCommand) -> Result<(), CliE
         SwarmCommand::Leave(args) => {
             let query = if args.force { vec![("force", "1".to_owned())] } else { vec![] };
             let response = ctx.client.post("/swarm/leave", &query, &serde_json::json!({})).await?;
-            super::node::remove::warn_about_data(ctx, &response);
+            warn_about_data(ctx, &response);
             ctx.line("Node left the swarm.")
         }
         SwarmCommand::Update(args) => update(ctx, &args).await,
-        SwarmCommand::Ca(args) => swarm_ca::run(ctx, &args).await,
+        SwarmCommand::Ca(args) => root_ca::run(ctx, &args).await,
         SwarmCommand::RotateGossipKey(args) => backup::rotate_gossip_key(ctx, &args).await,
         SwarmCommand::Unlock(args) => unlock::unlock(ctx, &args).await,
         SwarmCommand::UnlockKey(args) => unlock::unlock_key(ctx, &args).await,
+    }
+}
+
+/// Prints the warnings in the response to `leave` or `node rm`. It is empty if the node has no data.
+pub(crate) fn warn_about_data(ctx: &Context, response: &[u8]) {
+    for warning in serde_json::from_slice::<NodeRemoval>(response).unwrap_or_default().warnings {
+        ctx.note(format_args!("Warning: {warning}"));
     }
 }
 

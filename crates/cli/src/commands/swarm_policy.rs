@@ -114,11 +114,6 @@ pub(crate) struct PolicyFlags {
     acme_eab_secret: Option<String>,
 }
 
-/// Returns whether the swarm's labels turn on the policy `encryption=all`.
-pub(super) fn encrypts_all(labels: &BTreeMap<String, String>) -> bool {
-    labels.get(labels::POLICY_ENCRYPTION).is_some_and(|value| value == "all")
-}
-
 /// Returns the names of DNS failover in the swarm's labels, in lowercase and without a trailing dot.
 pub(super) fn route_dns_names(labels: &BTreeMap<String, String>) -> BTreeSet<String> {
     let text = labels.get(labels::ROUTE_DNS).map(|text| text.trim()).filter(|text| *text != "off").unwrap_or_default();

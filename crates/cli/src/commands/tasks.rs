@@ -1,5 +1,7 @@
 //! The task table of `service ps`, `node ps` and `stack ps`.
 
+pub(crate) use deploy::is_alive;
+
 use crate::client::{Query, escape};
 use crate::context::Context;
 use crate::error::CliError;
@@ -150,11 +152,6 @@ pub(crate) fn without_digest(image: &str) -> &str {
         Some((name, _)) if name.rsplit('/').next().is_some_and(|last| last.contains(':')) => name,
         _ => image,
     }
-}
-
-/// Returns whether the task may still have a running container.
-pub(crate) fn is_alive(task: &Task) -> bool {
-    !["complete", "shutdown", "failed", "rejected", "remove", "orphaned"].contains(&task.status.state.as_str())
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! The `verify-release` command, which checks a downloaded release. It needs no daemon.
 
+use super::provisioning::KeyFlag;
 use crate::error::CliError;
-use crate::release::{KeyFlag, Location, Release, VERSION};
 use clap::Args;
+use provision::release::{Location, Release, VERSION};
 use std::io::Write as _;
 use std::path::PathBuf;
 
@@ -19,7 +20,7 @@ pub(crate) struct VerifyReleaseArgs {
 /// Runs the command. It prints nothing unless all checks pass.
 pub(crate) async fn run(args: &VerifyReleaseArgs) -> Result<(), CliError> {
     let location = Location::Directory(args.directory.clone());
-    let release = Release::open(seams::real::env().disk, location, &args.key).await?;
+    let release = Release::open(seams::real::env().disk, location, args.key.release_key.as_deref()).await?;
     let mut lines = Vec::new();
     for name in release.checksums().keys() {
         if release.file(name).await?.is_some() {

@@ -12,6 +12,7 @@ mod down;
 mod error;
 mod nodes;
 mod process;
+mod process_id;
 mod show;
 mod state;
 mod up;

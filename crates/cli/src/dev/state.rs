@@ -1,10 +1,13 @@
 //! The persistent state of a dev cluster: a directory with a file that describes the cluster.
 
+use super::process_id::ProcessId;
 use super::{DevError, EngineKind};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
+/// The cluster management port. All nodes use the same port, each on its own loopback address.
+pub(super) const CONTROL_PORT: u16 = 2377;
 /// The longest path of a Unix socket (108 bytes including the terminating zero).
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
@@ -41,7 +44,7 @@ pub(super) struct DevNode {
     /// Its id in the swarm, once it has joined.
     pub(super) node_id: String,
     /// Its process, unless it was stopped.
-    pub(super) process: Option<super::process::ProcessId>,
+    pub(super) process: Option<ProcessId>,
 }
 
 /// Returns the default cluster directory.
@@ -177,12 +180,12 @@ impl DevNode {
 
     /// The `IP:PORT` address at which other nodes join the swarm through this node.
     pub(super) fn remote(&self) -> String {
-        format!("{}:{}", self.address, super::up::CONTROL_PORT)
+        format!("{}:{}", self.address, CONTROL_PORT)
     }
 
     /// Returns whether its process is running.
     pub(super) fn is_running(&self) -> bool {
-        self.process.as_ref().is_some_and(super::process::ProcessId::is_alive)
+        self.process.as_ref().is_some_and(ProcessId::is_alive)
     }
 }
 

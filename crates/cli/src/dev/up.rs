@@ -1,7 +1,7 @@
 //! The `swarmlite dev up` command, which creates a cluster on this host. It starts one daemon per node, initializes a
 //! swarm on the first node, joins the other nodes to it, and waits until all are ready.
 
-use super::state::{Cluster, ClusterDir, DevNode};
+use super::state::{CONTROL_PORT, Cluster, ClusterDir, DevNode};
 use super::{DevClient, DevError, EngineKind, UpArgs, down, process, show};
 use crate::format::count;
 use engine::Engine as _;
@@ -12,8 +12,6 @@ use std::process::Child;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The cluster management port. All nodes use the same port, each on its own loopback address.
-pub(super) const CONTROL_PORT: u16 = 2377;
 /// A cluster uses the loopback network `127.0.N.0/24`. These are the values of `N` to try, in order.
 const NETWORKS: std::ops::RangeInclusive<u8> = 77..=99;
 /// How long to wait for a daemon's API to respond.

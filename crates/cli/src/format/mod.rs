@@ -5,7 +5,7 @@ pub(crate) mod json;
 pub(crate) mod template;
 pub(crate) mod view;
 
-pub(crate) use text::{size, table};
+pub(crate) use text::{count, size, table};
 
 /// The width of a progress bar between its brackets.
 const BAR_WIDTH: u64 = 50;
@@ -13,11 +13,6 @@ const BAR_WIDTH: u64 = 50;
 /// Returns the first twelve characters of an ID, as Docker shows it in tables.
 pub(crate) fn short_id(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
-}
-
-/// Formats a count with its noun: `1 node`, `3 nodes`.
-pub(crate) fn count(n: usize, noun: &str) -> String {
-    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
 /// Formats a bar such as `[=====>     ]`, with a leading space.

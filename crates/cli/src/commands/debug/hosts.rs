@@ -3,12 +3,12 @@
 
 use super::{Content, Part, api};
 use crate::client::Host;
-use crate::commands::node::machine::{SSH_LABEL, parallel_logins};
 use crate::context::Context;
-use crate::ssh::{Destination, Session};
 use compact::Sort;
 use docker_api::Node;
 use futures::StreamExt as _;
+use provision::ssh::{Destination, Session};
+use provision::{SSH_LABEL, parallel_logins};
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::process::Stdio;
@@ -94,7 +94,7 @@ async fn visit(destination: &Destination, deadline: Instant) -> Vec<Part> {
     if Instant::now() > deadline {
         return vec![Part::new(directory, Err(format!("the other hosts took longer than {LOGIN_PERIOD:?}")))];
     }
-    match Session::connect(destination).await {
+    match Session::connect(destination, |text| eprintln!("{text}")).await {
         Ok(session) => read_host(&directory, Some(&session)).await,
         Err(error) => vec![Part::new(directory, Err(error.to_string()))],
     }

@@ -129,7 +129,7 @@ async fn bundle(ctx: &Context, args: BundleArgs) -> Result<(), CliError> {
     let summary = format!("{} of {}", files.len(), count(parts.len(), "part"));
     let client = json!({
         "Version": env!("CARGO_PKG_VERSION"), "ApiVersion": API_VERSION, "Os": std::env::consts::OS,
-        "Arch": std::env::consts::ARCH, "HasDaemon": cfg!(feature = "daemon"),
+        "Arch": std::env::consts::ARCH, "HasDaemon": cfg!(daemon),
         "Host": redact::credentials(&ctx.client.host().to_string()),
     });
     let index = json!({"Created": created.to_string(), "Client": client, "Parts": entries});

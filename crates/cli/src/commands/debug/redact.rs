@@ -374,7 +374,7 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "daemon")]
+    #[cfg(daemon)]
     #[test]
     fn error_of_the_toml_parser_loses_the_quoted_line() {
         let error = toml::from_str::<toml::Table>("name = hunter").unwrap_err().to_string();

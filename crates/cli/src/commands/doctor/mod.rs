@@ -8,12 +8,12 @@ use crate::client::{ClientError, decode};
 use crate::commands::network::check;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::firewall::{Firewall, Rule};
 use crate::format::{count, json};
 use clap::Args;
 use compact::Sort;
 use docker_api::{DoctorFinding, DoctorReport, FirewallChange, FirewallRule};
 use model::Protocol;
+use provision::firewall::{Firewall, Rule};
 use std::ops::RangeInclusive;
 
 /// Arguments of `doctor`.

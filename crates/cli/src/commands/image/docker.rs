@@ -132,7 +132,7 @@ impl ImageBuilder {
     /// Returns whether the engine needs an emulator to run the programs of this platform.
     pub(crate) fn is_foreign(&self, platform: &str) -> bool {
         let own = model::Platform { os: "linux".to_owned(), architecture: self.architecture.clone() };
-        !own.architecture.is_empty() && !super::platform::parse(platform).allows(&own)
+        !own.architecture.is_empty() && !deploy::platform::parse(platform).allows(&own)
     }
 
     /// Builds an image for one platform, and returns its only tag. `contexts` has the flags for the images of other

@@ -6,12 +6,13 @@
 
 use super::docker::{self, PrivateTag};
 use super::loopback_registry::{LoopbackRegistry, REPOSITORY};
-use super::platform;
 use super::spool::{Spool, SpooledBlob, temporary_file};
 use crate::client::{ClientError, decode};
 use crate::context::Context;
 use crate::error::CliError;
 use compact::{Collect, Sort};
+use deploy::build::{checked_name, unnamed};
+use deploy::platform;
 use docker_api::DigestList;
 use images::{Compression, Digest, ImageConfig, Layer, Manifest, familiar_name};
 use model::Platform;
@@ -98,20 +99,6 @@ impl Variant {
         }
         Ok(Variant { platform: config.platform(), manifest, config_file, layers })
     }
-}
-
-/// Returns an image name in its short form, or an error if it is not a name that an image can be pushed as.
-pub(crate) fn checked_name(name: &str) -> Result<String, CliError> {
-    if !docker_api::is_reference(name) || name.contains('@') {
-        return Err(CliError::text(format!(
-            "invalid image name {name:?}: expected NAME[:TAG], with NAME in lowercase"
-        )));
-    }
-    if name.starts_with("sha256:") { Err(unnamed(name)) } else { Ok(familiar_name(name)) }
-}
-
-fn unnamed(id: &str) -> CliError {
-    CliError::text(format!("cannot push image {id} by its ID: give it a name with `docker tag`"))
 }
 
 fn cannot_prepare(name: &str, error: &io::Error) -> CliError {

@@ -4,7 +4,6 @@ pub(super) mod docker;
 pub(super) mod export;
 mod list;
 mod loopback_registry;
-pub(super) mod platform;
 pub(super) mod push;
 mod spool;
 
@@ -14,8 +13,9 @@ use crate::context::{Context, each};
 use crate::error::CliError;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use export::{ExportedImage, KnownLayers, Variant, checked_name, export_named};
-use platform::Nodes;
+use deploy::build::checked_name;
+use deploy::platform::{self, Nodes};
+use export::{ExportedImage, KnownLayers, Variant, export_named};
 
 /// Subcommands of `image`.
 #[derive(Subcommand, Debug)]
@@ -115,7 +115,7 @@ async fn push_variants(
 ) -> Result<(), CliError> {
     let (image, nodes) = (ExportedImage::new(name, variants), nodes.all());
     model::check_platforms(name, &image.platforms, &nodes).map_err(|error| CliError::text(error.to_string()))?;
-    platform::warn_about_mismatch(ctx, &image, &nodes);
+    platform::warn_about_mismatch(ctx, name, &image.platforms, &nodes);
     push::push(ctx, &image, quiet).await?;
     ctx.line(image.reference())
 }

@@ -1,13 +1,14 @@
 //! Removes a node from the swarm, and its address from the user's contexts, so that later commands do not wait for it.
 
-use super::machine::SSH_LABEL;
 use crate::client::Host;
+use crate::commands::swarm::warn_about_data;
 use crate::context::Context;
 use crate::contexts::Store;
 use crate::error::CliError;
-use crate::ssh::Destination;
 use docker_api::client::Query;
-use docker_api::{ClusterInfo, Node, NodeRemoval};
+use docker_api::{ClusterInfo, Node};
+use provision::SSH_LABEL;
+use provision::ssh::Destination;
 
 /// Removes the node at the API's `path`.
 pub(super) async fn remove(ctx: &Context, path: &str, query: Query<'_>) -> Result<(), CliError> {
@@ -23,13 +24,6 @@ pub(super) async fn remove(ctx: &Context, path: &str, query: Query<'_>) -> Resul
         ctx.note(format_args!("Warning: the node was removed, but your context may still list {address}: {error}"));
     }
     Ok(())
-}
-
-/// Prints the warnings in the response to `leave` or `node rm`. It is empty if the node has no data.
-pub(crate) fn warn_about_data(ctx: &Context, response: &[u8]) {
-    for warning in serde_json::from_slice::<NodeRemoval>(response).unwrap_or_default().warnings {
-        ctx.note(format_args!("Warning: {warning}"));
-    }
 }
 
 async fn forget(ctx: &Context, address: &Destination) -> Result<(), CliError> {

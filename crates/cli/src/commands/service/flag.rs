@@ -129,7 +129,7 @@ impl Flag {
 
     /// Creates a boolean flag that does not change the spec.
     pub(super) fn switch(name: &'static str) -> Flag {
-        let arg = Arg::new(name).long(name).action(ArgAction::SetTrue);
+        let arg = Arg::new(name).long(name).action(ArgAction::SetTrue).value_parser(ValueParser::bool());
         Flag { arg, rm_parser: None, change: Box::new(|_, _, _| Ok(())) }
     }
 
@@ -214,5 +214,30 @@ mod tests {
                 assert!(update.get_arguments().any(|arg| arg.get_long() == Some(flag.as_str())), "{label:?}");
             }
         }
+    }
+
+    fn no_flags() -> super::Flags {
+        let matches = clap::ArgMatches::default();
+        <crate::commands::service::args::UpdateArgs as clap::FromArgMatches>::from_arg_matches(&matches).unwrap().0
+    }
+
+    #[test]
+    fn every_row_reads_declared_flags_with_their_types() {
+        let flags = no_flags();
+        for flag in [true, false].into_iter().flat_map(crate::commands::service::flag_table::flags) {
+            (flag.change)(&flags, &mut Default::default(), &mut Default::default()).unwrap();
+        }
+    }
+
+    #[test]
+    #[should_panic = "no service flag is named replica"]
+    fn wrong_name_is_not_taken_for_an_absent_flag() {
+        no_flags().given("replica");
+    }
+
+    #[test]
+    #[should_panic = "replicas does not have the type i64"]
+    fn wrong_type_is_not_taken_for_an_absent_flag() {
+        no_flags().one::<i64>("replicas");
     }
 }

@@ -1,5 +1,6 @@
 //! The `swarmlite service` command.
 
+mod args;
 pub(crate) mod auth;
 mod changes;
 mod cp;
@@ -25,12 +26,12 @@ mod spec;
 mod spec_fields;
 #[cfg(test)]
 mod spec_tests;
+pub(super) mod stop;
 
 pub(crate) use list::ls;
 
 use crate::client::{decode, escape};
 use crate::commands::plan::{self, PlanFlag};
-use crate::commands::stop::{self, Scope};
 use crate::commands::{inspect, why};
 use crate::context::{Context, each};
 use crate::error::CliError;
@@ -39,6 +40,7 @@ use deploy::ServiceUpdate;
 use deploy::resolve::{RegistryTimeouts, pin_image};
 use docker_api::{Service, ServiceCreateResponse, ServiceSpec};
 use std::collections::BTreeMap;
+use stop::Scope;
 
 /// Subcommands of `service`.
 #[derive(Subcommand, Debug)]
@@ -47,7 +49,7 @@ pub(crate) enum ServiceCommand {
     /// Copy files between a service's container, on any node, and this machine
     Cp(cp::CpArgs),
     /// Create a new service
-    Create(Box<flags::CreateArgs>),
+    Create(Box<args::CreateArgs>),
     /// Run a command in a service's container, on any node
     Exec(exec::ExecArgs),
     /// Display detailed information on one or more services
@@ -79,7 +81,7 @@ pub(crate) enum ServiceCommand {
     /// Stop a service, and keep its settings, data and ports
     Stop(stop::StopArgs),
     /// Update a service
-    Update(Box<flags::UpdateArgs>),
+    Update(Box<args::UpdateArgs>),
     /// Explain why a service's tasks are not in their desired state
     Why(why::WhyArgs),
 }

@@ -1,6 +1,7 @@
 //! Tests that flags produce the same JSON as the Docker CLI (28.2).
 
-use super::flags::{CreateArgs, Flags, UpdateArgs};
+use super::args::{CreateArgs, UpdateArgs};
+use super::flags::Flags;
 use super::removal::Removals;
 use super::{references, spec};
 use clap::FromArgMatches as _;

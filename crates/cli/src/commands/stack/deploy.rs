@@ -5,7 +5,7 @@ mod converge;
 mod copy;
 mod follow;
 
-use super::files::{ConvertedProject, FileFlags, Project};
+use super::files::{self, FileFlags};
 use super::{git, relative_mounts, secret_commands, stack_name};
 use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
@@ -18,6 +18,8 @@ use crate::opts;
 use async_trait::async_trait;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use deploy::project::ConvertedProject;
+use deploy::verdict::Verdict;
 use deploy::{AppliedStack, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
 use docker_api::{CommitResponse, DeploymentProgress, DryRunReport, GoDuration};
 use serde::Serialize;
@@ -152,10 +154,6 @@ fn resolve_image_parser() -> impl TypedValueParser<Value = ResolveImage> {
     })
 }
 
-fn is_deployed(session: &StackSession<'_>) -> bool {
-    session.state().is_some_and(|state| !state.services.is_empty())
-}
-
 /// Runs `stack deploy`.
 pub(super) async fn stack_deploy(ctx: &Context, args: &StackArgs<DeployArgs>) -> Result<(), CliError> {
     Invocation::new(ctx, &args.flags.flags, false, false).deploy(&args.flags, Some(&args.stack)).await
@@ -235,7 +233,7 @@ impl<'a> Invocation<'a> {
 
     async fn deploy(&mut self, args: &DeployArgs, named: Option<&str>) -> Result<(), CliError> {
         let (ctx, copy) = (&self.ctx, args.copy.flags());
-        let project = Project::open(ctx, &args.files).await?;
+        let project = files::open(ctx, &args.files).await?;
         let name = project.name(named, "name the file with --compose-file")?;
         self.report.progress.stack.clone_from(&name);
         let builds = if args.build.unwrap_or(self.has_safe_defaults) { BuildMode::Always } else { BuildMode::Never };
@@ -247,18 +245,8 @@ impl<'a> Invocation<'a> {
         }
         let (session, commit) = tokio::join!(self.open("Deploying", &name), git::commit(&directory));
         let session = session.map_err(|error| deploy::with_problems(&stack, error))?;
-        // The argument of `docker compose up` is a service.
-        let is_service = stack.services.iter().any(|service| service.spec.name == format!("{name}_{name}"));
-        if self.has_safe_defaults
-            && is_service
-            && !is_deployed(&session)
-            && let Ok(Some(own)) = project.find_name(None)
-            && StackSession::open(ctx, &own).await.is_ok_and(|own| is_deployed(&own))
-        {
-            return Err(CliError::text(format!(
-                "{name} is a service of stack {own}, but the argument names a stack: omit it to update the changed \
-                 services, or set COMPOSE_PROJECT_NAME={name} to deploy a second stack"
-            )));
+        if self.has_safe_defaults {
+            project.reject_service_name(ctx, &session, &stack).await?;
         }
         let checkout = relative_mounts::DiskCheckout::new(&directory);
         let problems = deploy::relative_mounts::replace(&session, &name, &mut stack, dialect, &copy, &checkout).await;
@@ -273,7 +261,7 @@ impl<'a> Invocation<'a> {
     }
 
     async fn rollback(&mut self, args: &RollbackArgs, named: Option<&str>) -> Result<(), CliError> {
-        let name = Project::open(&self.ctx, &FileFlags::default()).await?.name(named, "name the stack")?;
+        let name = files::open(&self.ctx, &FileFlags::default()).await?.name(named, "name the stack")?;
         self.report.progress.stack.clone_from(&name);
         let options = Options { force: args.force, ..self.options() };
         let outcome = deploy::rollback(&self.open("Rolling back", &name).await?, args.to, options).await?;
@@ -324,8 +312,7 @@ impl<'a> Invocation<'a> {
             let limit = (!self.has_safe_defaults).then(|| timeout.to_std().unwrap_or_default());
             follow::wait(ctx, &mut self.report.progress, limit, quiet).await?;
             // Like Docker's, `stack deploy` waits for whatever the services run by now.
-            if !self.has_safe_defaults && follow::state(&self.report.progress) == Some(model::RolloutState::Superseded)
-            {
+            if !self.has_safe_defaults && Verdict::of(&self.report.progress) == Verdict::Superseded {
                 converge::wait(ctx, stack, timeout, quiet).await?;
             } else {
                 follow::check(ctx, &self.report.progress, self.has_safe_defaults).await?;
@@ -350,7 +337,7 @@ impl<'a> Invocation<'a> {
 
     fn print_summary(&self, applied: &AppliedStack, has_waited: bool) -> Result<(), CliError> {
         let (ctx, progress @ DeploymentProgress { stack, version, .. }) = (&self.ctx, &self.report.progress);
-        let has_succeeded = follow::state(progress) == Some(model::RolloutState::Succeeded);
+        let has_succeeded = Verdict::of(progress) == Verdict::Succeeded;
         if !self.has_safe_defaults {
             // Scripts look for Docker's last line about each service.
             let ids = applied.services.iter().filter_map(|service| applied.ids.get(&service.spec.name));

@@ -1,11 +1,12 @@
 //! The `stack logs` and `logs` commands, which stream the output of a stack's services.
 
-use super::files::{FileFlags, Project};
-use super::status::{self, short_name};
+use super::files::{self, FileFlags};
+use super::status;
 use crate::client::{ClientError, escape};
 use crate::commands::service::logs::{LogFlags, LogSource, print};
 use crate::context::Context;
 use crate::error::CliError;
+use ::deploy::project::find_service;
 use ::deploy::stack_name;
 use clap::Args;
 
@@ -43,17 +44,13 @@ pub(super) async fn run(ctx: &Context, args: &StackLogsArgs) -> Result<(), CliEr
 /// Prints the output of the project's services.
 pub(crate) async fn run_project(ctx: &Context, args: &ProjectLogsArgs) -> Result<(), CliError> {
     let stack =
-        Project::open(ctx, &FileFlags::default()).await?.name(args.stack.as_deref(), "name the stack with --stack")?;
+        files::open(ctx, &FileFlags::default()).await?.name(args.stack.as_deref(), "name the stack with --stack")?;
     let mut services = Vec::new();
     if !args.services.is_empty() {
         let report = status::request(ctx, Some(&stack)).await?;
-        let known = || report.stacks.iter().flat_map(|stack| &stack.services).map(|service| service.name.as_str());
+        let known = Vec::from_iter(report.stacks.iter().flat_map(|stack| &stack.services).map(|s| s.name.as_str()));
         for name in &args.services {
-            let found = known().find(|known| short_name(&stack, known) == name).or(known().find(|known| known == name));
-            services.push(found.map(str::to_owned).ok_or_else(|| {
-                let known = Vec::from_iter(known().map(|known| short_name(&stack, known))).join(", ");
-                CliError::text(format!("stack {stack} has no service {name}: choose from {known}"))
-            })?);
+            services.push(find_service(&stack, &known, name)?.to_owned());
         }
     }
     print_stack(

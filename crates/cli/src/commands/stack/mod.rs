@@ -9,20 +9,18 @@ mod list;
 pub(crate) mod logs;
 mod relative_mounts;
 mod remove;
-mod route_check;
 mod secret_commands;
 pub(crate) mod status;
 
 use crate::client::ClientError;
 use crate::commands::LsArgs;
-use crate::commands::stop::{self, Scope};
+use crate::commands::service::stop::{self, Scope};
 use crate::commands::tasks::{self, PsFlags};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
 use ::deploy::stack_name;
 use clap::{Args, Subcommand};
-use serde::de::DeserializeOwned;
 
 /// Subcommands of `stack`.
 #[derive(Subcommand, Debug)]
@@ -110,15 +108,6 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
 fn with_stack(stack: &str, filters: &[(String, String)]) -> Vec<(String, String)> {
     let stack_filter = ("label".to_owned(), format!("{}={stack}", stack::STACK_LABEL));
     filters.iter().cloned().chain([stack_filter]).collect()
-}
-
-/// Lists the objects of a stack.
-pub(super) async fn list_in_stack<T: DeserializeOwned>(
-    ctx: &Context,
-    path: &str,
-    stack: &str,
-) -> Result<Vec<T>, ClientError> {
-    ctx.client.get(path, &opts::filters_query(&with_stack(stack, &[]))).await
 }
 
 async fn is_empty(ctx: &Context, path: &str, filters: &[(String, String)]) -> Result<bool, ClientError> {

@@ -1,12 +1,13 @@
 //! The `status` command.
 
-use super::files::{FileFlags, Project};
+use super::files::{self, FileFlags};
 use super::git;
 use crate::client::ClientError;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration;
 use clap::Args;
+use deploy::project::short_name;
 use deploy::stack_name;
 use docker_api::{GoTime, ServiceReport, StackReport, StatusReport};
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub(crate) struct StatusArgs {
 
 /// Prints the status, and exits with 1 if something is down.
 pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError> {
-    let name = Project::open(ctx, &FileFlags::default()).await?.find_name(args.stack.as_deref())?;
+    let name = files::open(ctx, &FileFlags::default()).await?.find_name(args.stack.as_deref())?;
     let report = request(ctx, name.as_deref()).await?;
     let text = match report.stacks.first().filter(|_| name.is_some()) {
         _ if args.format.is_some() => format!("{}\n", serde_json::json!(report)),
@@ -52,11 +53,6 @@ pub(super) async fn request(ctx: &Context, stack: Option<&str>) -> Result<Status
         ))),
         (result, _) => Ok(result?),
     }
-}
-
-/// Returns the name that an object has in the Compose file.
-pub(super) fn short_name<'a>(stack: &str, name: &'a str) -> &'a str {
-    name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
 }
 
 /// Aligns tab-separated rows below a header. Returns nothing if there are no rows.

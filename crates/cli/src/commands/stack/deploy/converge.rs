@@ -2,11 +2,10 @@
 
 use crate::client::ClientError;
 use crate::commands::service::{logs, progress};
-use crate::commands::stack::route_check;
 use crate::commands::why;
 use crate::context::{Context, each};
 use crate::error::CliError;
-use deploy::AppliedStack;
+use deploy::{AppliedStack, route_check};
 use docker_api::GoDuration;
 use stack::StackService;
 use std::collections::BTreeSet;

@@ -3,11 +3,12 @@
 use super::converge;
 use crate::client::{ClientError, escape};
 use crate::commands::service::progress::LiveLines;
-use crate::commands::stack::status::{service_table, short_name};
+use crate::commands::stack::status::service_table;
 use crate::context::Context;
 use crate::error::CliError;
+use deploy::project::short_name;
+use deploy::verdict::{self, Verdict};
 use docker_api::{DeploymentFailure, DeploymentProgress, ServiceRolloutProgress};
-use model::RolloutState;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -19,10 +20,6 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much longer than the leader the command waits for progress.
 const VERDICT_MARGIN: Duration = Duration::from_secs(30);
-
-pub(super) fn state(progress: &DeploymentProgress) -> Option<RolloutState> {
-    RolloutState::parse(&progress.state)
-}
 
 /// Updates `progress` until the deployment has ended or needs a user, or has made no progress for `timeout`.
 pub(super) async fn wait(
@@ -50,7 +47,7 @@ pub(super) async fn wait(
         if lines.show(ctx, rows)? {
             changed_at = Instant::now();
         }
-        if !state(progress).is_some_and(RolloutState::is_active) || !progress.awaiting_promotion.is_empty() {
+        if verdict::is_settled(progress) {
             return Ok(());
         }
         for failure in progress.progress.iter().flat_map(|service| &service.last_failure) {
@@ -91,26 +88,18 @@ pub(super) async fn check(ctx: &Context, progress: &DeploymentProgress, shows_se
     for name in &progress.awaiting_promotion {
         ctx.line(format!("Run `swarmlite service promote {name}` or `swarmlite service rollback {name}`."))?;
     }
-    let good = progress
-        .restored
-        .map(|number| if number == 0 { "its earlier state".to_owned() } else { format!("version {number}") });
-    let summary = match (state(progress), good) {
-        (Some(RolloutState::Succeeded | RolloutState::InProgress), _) => return Ok(()),
-        (Some(RolloutState::Superseded), _) => {
-            "was superseded by another deployment before it had an outcome".to_owned()
-        }
-        (Some(RolloutState::RolledBack), Some(good)) => format!("failed, and the stack was rolled back to {good}"),
-        (_, Some(good)) => format!("failed, and so did the rollback to {good}"),
-        (_, None) => format!("failed, and the stack was not rolled back: see `swarmlite logs --stack {stack}`"),
+    let good = |number| if number == 0 { "its earlier state".to_owned() } else { format!("version {number}") };
+    let summary = match Verdict::of(progress) {
+        Verdict::Succeeded | Verdict::InProgress => return Ok(()),
+        Verdict::Superseded => "was superseded by another deployment before it had an outcome".to_owned(),
+        Verdict::RolledBack(to) => format!("failed, and the stack was rolled back to {}", good(to)),
+        Verdict::RollbackFailed(to) => format!("failed, and so did the rollback to {}", good(to)),
+        Verdict::Failed => format!("failed, and the stack was not rolled back: see `swarmlite logs --stack {stack}`"),
     };
     for failure in &progress.failures {
         ctx.note("");
         print_failure(ctx, failure);
-        // After a rollback, the service's log ends with the lines of the good version.
-        let source =
-            if failure.task_id.is_empty() && progress.restored.is_none() { &failure.service } else { &failure.task_id };
-        let exists = progress.services.iter().any(|service| service.name == failure.service);
-        if failure.lines.is_empty() && exists && !source.is_empty() {
+        if let Some(source) = verdict::log_source(progress, failure) {
             converge::print_logs(ctx, &failure.service, source).await;
         }
     }
@@ -118,8 +107,7 @@ pub(super) async fn check(ctx: &Context, progress: &DeploymentProgress, shows_se
     for kept in &progress.kept {
         message += &format!("\n{} was not rolled back: {}.", kept.name, kept.reason);
     }
-    let has_kept_service = progress.kept.iter().any(|kept| progress.services.iter().any(|s| s.name == kept.name));
-    if let Some(number) = progress.restored.filter(|number| *number > 0 && has_kept_service) {
+    if let Some(number) = verdict::partly_restored(progress) {
         message += &format!("\nTo roll that back too, run `swarmlite rollback --to {number} {stack}`.");
     }
     if shows_services && !progress.services.is_empty() {

@@ -1,18 +1,13 @@
 //! The removal of a stack copy. The leader deletes the copy, so a user who may only deploy it can remove it too.
 
-use super::POLL_INTERVAL;
 use crate::client::{ClientError, escape};
 use crate::commands::volume::get_with_retries;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::whole_seconds;
+use deploy::removal::{self, POLL_INTERVAL};
 use docker_api::{GoDuration, StackCopy};
 use tokio::time::Instant;
-
-/// Returns the stack's record if the stack is a copy, or the name of an expired one.
-pub(super) async fn find(ctx: &Context, stack: &str) -> Result<Option<StackCopy>, ClientError> {
-    unless_missing(ctx.client.get(&path(stack), &[("expired", "1".to_owned())]).await)
-}
 
 /// Makes the copy expire, and waits until nothing of it remains.
 pub(super) async fn remove(ctx: &Context, stack: &str, found: &StackCopy, timeout: GoDuration) -> Result<(), CliError> {
@@ -42,7 +37,7 @@ pub(super) async fn remove(ctx: &Context, stack: &str, found: &StackCopy, timeou
 
 /// Says how long the volumes stay if the stack is a copy.
 pub(super) async fn note_remaining_volumes(ctx: &Context, stack: &str) {
-    let Ok(Some(copy)) = find(ctx, stack).await else { return };
+    let Ok(Some(copy)) = removal::find_copy(ctx, stack).await else { return };
     if copy.phase == "expired" {
         ctx.note(format_args!(
             "Note: stack {stack} is an expired copy. To free its name, run `swarmlite stack rm --volumes {stack}`."

@@ -1,0 +1,157 @@
+//! The `stop` and `start` commands of stacks and services.
+
+use crate::client::escape;
+use crate::commands::plan::{self, PlanFlag};
+use crate::commands::service::{self, progress};
+use crate::commands::why;
+use crate::context::Context;
+use crate::error::{CliError, until_interrupted};
+use crate::opts;
+use clap::Args;
+use docker_api::{GoDuration, Node, Service, StopRequest, Task};
+use futures::{StreamExt as _, future, stream};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of services that are watched at a time.
+const WAITS_MAX: usize = 8;
+
+/// The kind of object that a command names.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope {
+    Service,
+    Stack,
+}
+
+/// The arguments that both commands have.
+#[derive(Args, Debug)]
+struct CommonArgs {
+    /// Exit immediately instead of waiting for the tasks
+    #[arg(short, long)]
+    detach: bool,
+    #[command(flatten)]
+    plan: PlanFlag,
+    /// Maximum time to wait for each service
+    #[arg(long, default_value = "10m", value_parser = opts::duration, value_name = "duration")]
+    timeout: GoDuration,
+    /// Name of the stack (for `stack`) or of the service (for `service`)
+    name: String,
+}
+
+/// Arguments of `stack stop` and `service stop`.
+#[derive(Args, Debug)]
+pub(crate) struct StopArgs {
+    #[command(flatten)]
+    common: CommonArgs,
+    /// HTML file with which the routes answer until the start, instead of the default maintenance page
+    #[arg(long, value_name = "FILE")]
+    page: Option<PathBuf>,
+}
+
+/// Arguments of `stack start` and `service start`.
+#[derive(Args, Debug)]
+pub(crate) struct StartArgs {
+    #[command(flatten)]
+    common: CommonArgs,
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+pub(crate) async fn stop(ctx: &Context, scope: Scope, args: &StopArgs) -> Result<(), CliError> {
+    let page = match &args.page {
+        Some(path) => Some(ctx.read_text(path).await?),
+        None => None,
+    };
+    let wait = async |service: &Service| wait_until_stopped(ctx, service).await;
+    args.common.run(ctx, scope, "stop", &StopRequest { page }, wait).await
+}
+
+pub(crate) async fn start(ctx: &Context, scope: Scope, args: &StartArgs) -> Result<(), CliError> {
+    let wait = async |service: &Service| {
+        // The progress bars of several services would overwrite each other.
+        let is_stack = matches!(scope, Scope::Stack);
+        progress::wait_for_all(ctx, &service.id, args.quiet || is_stack).await?;
+        let now = service::get(ctx, &service.id).await?;
+        let is_rolled_back = now.update_status.is_some_and(|status| status.state.starts_with("rollback"))
+            && now.spec.task_template != service.spec.task_template;
+        match (&service.spec.name, now.is_stopped) {
+            (name, true) => Err(CliError::text(format!("another command stopped service {name} again"))),
+            (name, _) if is_rolled_back => Err(CliError::text(format!(
+                "service {name} was rolled back to its previous spec: run `swarmlite service ps {name}` to see what failed"
+            ))),
+            (name, _) if is_stack && !args.quiet => ctx.line(format!("Service {name} started")),
+            _ => Ok(()),
+        }
+    };
+    args.common.run(ctx, scope, "start", &StopRequest::default(), wait).await
+}
+
+/// Waits until the service runs no task, except on nodes that are down.
+async fn wait_until_stopped(ctx: &Context, service: &Service) -> Result<(), CliError> {
+    let (name, filter) = (&service.spec.name, opts::filters_query(&[("service".to_owned(), service.id.clone())]));
+    loop {
+        let mut tasks: Vec<Task> = ctx.client.get("/tasks", &filter).await?;
+        if !service::get(ctx, &service.id).await?.is_stopped {
+            return Err(CliError::text(format!("another command started service {name} again")));
+        }
+        tasks.retain(|task| task.desired_state != "ready" && deploy::is_alive(task));
+        let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
+        let is_up = |task: &Task| nodes.iter().all(|node| node.id != task.node_id || node.status.state != "down");
+        if !tasks.iter().any(is_up) {
+            if !tasks.is_empty() {
+                ctx.note(format_args!(
+                    "Note: tasks of service {name} on nodes that are down stop when those nodes return"
+                ));
+            }
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+// === impl CommonArgs ===
+
+impl CommonArgs {
+    /// Sends or plans the request `verb`, and waits for each service.
+    async fn run(
+        &self,
+        ctx: &Context,
+        scope: Scope,
+        verb: &str,
+        body: &StopRequest,
+        wait: impl AsyncFn(&Service) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let (kind, mut services) = match scope {
+            Scope::Service => ("services", vec![service::get(ctx, &self.name).await?]),
+            Scope::Stack => ("stacks", deploy::list_in_stack(ctx, "/services", &self.name).await?),
+        };
+        let path = format!("/swarmlite/{kind}/{}/{verb}", escape(&self.name));
+        if self.plan.plan {
+            return plan::post(ctx, &path, &[], body, &[]).await;
+        }
+        ctx.client.post(&path, &[], body).await?;
+        ctx.line(&self.name)?;
+        for command in services.iter().filter(|service| !service.one_off_of.is_empty()) {
+            ctx.note(format_args!("Note: the one-off command {} keeps running", command.spec.name));
+        }
+        services.retain(|service| !self.detach && service.one_off_of.is_empty());
+        services.sort_by_cached_key(|s| (s.spec.labels.contains_key(labels::DEPENDS_ON), s.spec.name.clone()));
+        let wait_or_explain = async |service: &Service| {
+            if let Ok(result) = tokio::time::timeout(self.timeout.to_std().unwrap_or_default(), wait(service)).await {
+                return result;
+            }
+            let name = &service.spec.name;
+            let why = why::request_summary(&ctx.client, &service.id).await;
+            let why = why.unwrap_or_else(|| format!("see `swarmlite service ps {name}`"));
+            Err(CliError::text(format!("service {name} did not {verb} within {}: {why}", self.timeout)))
+        };
+        let waits = stream::iter(&services).map(&wait_or_explain).buffer_unordered(WAITS_MAX);
+        until_interrupted(async {
+            let failures = waits.filter_map(|result| future::ready(result.err())).inspect(|error| ctx.note(error));
+            if failures.count().await == 0 { Ok(()) } else { Err(CliError::Silent(1)) }
+        })
+        .await
+    }
+}
