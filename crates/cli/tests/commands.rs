@@ -403,6 +403,7 @@ async fn update_sends_the_version_it_read() {
             Reply::error(500, "rpc error: code = Unknown desc = update out of sequence"),
         )
         .on(&format!("GET /nodes/{NODE}"), Reply::json(leader()))
+        .on("GET /info", Reply::json(json!({"Swarm": {"NodeID": NODE, "ControlAvailable": false}})))
         .on(&format!("POST /nodes/{NODE}/update"), Reply::raw(200, "text/plain", ""));
     let run = daemon.run(&["service", "update", "-d", "--env-add", "A=1", "web"]).await;
     assert_eq!((run.stderr.as_str(), run.code), ("Error response from daemon: update out of sequence\n", Some(1)));
@@ -413,6 +414,33 @@ async fn update_sends_the_version_it_read() {
     let run = daemon.run(&["node", "demote", NODE]).await;
     assert_eq!(run.stdout, format!("Manager {NODE} demoted in the swarm.\n"));
     assert_eq!(daemon.body_of("POST /v1.52/nodes")["Role"], "worker");
+}
+
+#[tokio::test]
+async fn repeated_promotion_waits_until_the_node_votes() {
+    let info = |spare: u64| Reply::json(json!({"Swarm": {"ManagersMayFail": spare}}));
+    let daemon = FakeDaemon::start()
+        .on(&format!("GET /nodes/{NODE}"), Reply::json(leader()))
+        .on("GET /nodes", Reply::json(json!([leader(), leader(), leader()])))
+        .on("GET /info", info(0))
+        .on("GET /info", info(1));
+    let run = daemon.run(&["node", "promote", NODE]).await;
+    assert_eq!(run.stdout, format!("Node {NODE} is already a manager.\n"));
+    assert_eq!(daemon.requests().iter().filter(|(line, _)| line.ends_with("/info")).count(), 2);
+}
+
+#[tokio::test]
+async fn same_tag_keeps_digest_if_no_stored_login_works() {
+    let mut web = service(1);
+    web["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = json!("nginx:1@sha256:aa");
+    let daemon = FakeDaemon::start()
+        .on("GET /services/web", Reply::json(web))
+        .on("GET /distribution/nginx:1/json", Reply::error(401, "unauthorized"))
+        .on("POST /swarmlite/images/resolve", Reply::json(json!([])))
+        .on(&format!("POST /services/{SERVICE}/update"), Reply::json(json!({"Warnings": null})));
+    let run = daemon.run(&["service", "update", "-d", "--image", "nginx:1", "web"]).await;
+    assert!(run.stderr.contains("keeps its current digest") && run.code == Some(0), "{run:?}");
+    assert_eq!(daemon.body_of("POST /v1.52/services")["TaskTemplate"]["ContainerSpec"]["Image"], "nginx:1@sha256:aa");
 }
 
 #[tokio::test]

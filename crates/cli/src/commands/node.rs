@@ -2,6 +2,7 @@
 
 mod add;
 mod remove;
+mod role_change;
 mod upgrade;
 
 use super::LsArgs;
@@ -285,16 +286,20 @@ async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
 }
 
 /// Applies `change` to a node's spec and sends the update. With `--plan`, prints the effect of the update instead. If
-/// `change` returns `false`, sends nothing and returns `false`.
+/// `change` returns `false`, sends nothing and returns `false`. With `sets_role`, waits until the role is in effect.
 async fn modify_node(
     ctx: &Context,
     name: &str,
     plan: PlanFlag,
+    sets_role: bool,
     change: impl FnOnce(&mut NodeSpec) -> Result<bool, CliError>,
 ) -> Result<bool, CliError> {
     let mut node: Node = ctx.client.get(&format!("/nodes/{}", escape(&resolve(ctx, name).await?)), &[]).await?;
     let (availability, labels) = (node.spec.availability.clone(), node.spec.labels.clone());
     if !change(&mut node.spec)? {
+        if sets_role && !plan.plan {
+            role_change::confirm(ctx, &node).await?;
+        }
         return Ok(false);
     }
     let (path, version) = (format!("/nodes/{}/update", node.id), [("version", node.version.index.to_string())]);
@@ -307,7 +312,11 @@ async fn modify_node(
             let report = deploy::plan::request(ctx, &path, &version, &node.spec, &[]).await.unwrap_or_default();
             report.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
         }
-        ctx.client.post(&path, &version, &node.spec).await?;
+        let query = Vec::from_iter(version.into_iter().chain(sets_role.then(|| ("confirm", "1".to_owned()))));
+        let confirmation = ctx.client.post(&path, &query, &node.spec).await?;
+        if sets_role && confirmation.is_empty() {
+            role_change::confirm(ctx, &node).await?;
+        }
         if becomes("drain") {
             note_volumes(ctx, &node).await;
         }
@@ -332,14 +341,17 @@ async fn note_volumes(ctx: &Context, node: &Node) {
 }
 
 async fn change_role(ctx: &Context, args: &RoleChangeArgs, role: &str) -> Result<(), CliError> {
-    let mut planned = Ok(());
-    for name in &args.nodes {
+    let (mut planned, mut names) = (Ok(()), args.nodes.clone());
+    if role == "worker" && names.len() > 1 && !args.plan.plan {
+        role_change::put_own_node_last(ctx, &mut names).await?;
+    }
+    for name in &names {
         let set = |spec: &mut NodeSpec| {
             let already = spec.role == role;
             spec.role = role.to_owned();
             Ok(!already)
         };
-        let changed = match modify_node(ctx, name, args.plan, set).await {
+        let changed = match modify_node(ctx, name, args.plan, true, set).await {
             Err(changes @ CliError::Silent(_)) if args.plan.plan => {
                 planned = Err(changes);
                 continue;
@@ -359,7 +371,7 @@ async fn change_role(ctx: &Context, args: &RoleChangeArgs, role: &str) -> Result
 }
 
 async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
-    modify_node(ctx, &args.node, args.plan, |spec| {
+    modify_node(ctx, &args.node, args.plan, args.role.is_some(), |spec| {
         if let Some(role) = &args.role {
             let role = role.to_ascii_lowercase();
             if role != "worker" && role != "manager" {

@@ -1,0 +1,91 @@
+//! Confirms that a promotion or a demotion is complete.
+//!
+//! A manager delays its response to a role change until then. That covers neither a repeated command, which changes
+//! nothing, nor managers of releases up to 0.4.0.
+
+use crate::client::escape;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::client::{ClientError, filters_query};
+use docker_api::{Node, SwarmInfo};
+use serde::Deserialize;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+struct Info {
+    #[serde(rename = "Swarm")]
+    swarm: SwarmInfo,
+}
+
+/// Waits until the quorum reflects the role in the node's spec.
+pub(super) async fn confirm(ctx: &Context, node: &Node) -> Result<(), CliError> {
+    let (name, is_promotion) = (&node.description.hostname, node.spec.role == "manager");
+    if is_promotion && matches!(node.status.state.as_str(), "down" | "disconnected") {
+        let state = &node.status.state;
+        ctx.note(format_args!("Warning: node {name} is {state}, and cannot replace another manager until it returns."));
+        return Ok(());
+    }
+    if !is_promotion && node.manager_status.is_none() {
+        return Ok(());
+    }
+    let pending = if is_promotion { "it is not a reachable manager" } else { "it still counts toward the quorum" };
+    let mut reason = pending.to_owned();
+    let poll = async {
+        loop {
+            let result = if is_promotion { is_promoted(ctx, &node.id).await } else { is_demoted(ctx, &node.id).await };
+            reason = match result {
+                Ok(true) => return,
+                Ok(false) => pending.to_owned(),
+                // The change can cause an election.
+                Err(error) => format!("its state is unknown ({error})"),
+            };
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let outcome = tokio::time::timeout(TIMEOUT, poll).await;
+    outcome.map_err(|_| {
+        let change = if is_promotion { "promotion" } else { "demotion" };
+        CliError::text(format!(
+            "the {change} of node {name} is not complete: after {TIMEOUT:?}, {reason}; run `swarmlite doctor`, and stop \
+             no manager until `swarmlite node ls` shows the new number of reachable managers"
+        ))
+    })
+}
+
+async fn is_promoted(ctx: &Context, id: &str) -> Result<bool, ClientError> {
+    let Info { swarm } = ctx.client.get("/info", &[]).await?;
+    let nodes: Vec<Node> = ctx.client.get("/nodes", &filters_query(&[("role".into(), "manager".into())])).await?;
+    let is_reachable = |node: &&Node| node.manager_status.as_ref().is_some_and(|m| m.reachability == "reachable");
+    // Earlier releases list a manager as reachable before it votes, but derive the fault tolerance from the voters.
+    let quorum = nodes.iter().filter(|node| node.manager_status.is_some()).count() / 2 + 1;
+    let spare = nodes.iter().filter(is_reachable).count().saturating_sub(quorum);
+    Ok(nodes.iter().filter(is_reachable).any(|node| node.id == id)
+        && swarm.managers_may_fail.is_none_or(|tolerated| tolerated >= spare as u64))
+}
+
+async fn is_demoted(ctx: &Context, id: &str) -> Result<bool, ClientError> {
+    let Info { swarm } = ctx.client.get("/info", &[]).await?;
+    if swarm.node_id == id {
+        return Ok(!swarm.control_available);
+    }
+    match ctx.client.get::<Node>(&format!("/nodes/{}", escape(id)), &[]).await {
+        Err(ClientError::Daemon { status: 404, .. }) => Ok(true),
+        node => Ok(node?.manager_status.is_none()),
+    }
+}
+
+/// Moves the connected manager to the end of the nodes to demote, because it accepts no change after its own.
+pub(super) async fn put_own_node_last(ctx: &Context, names: &mut [String]) -> Result<(), CliError> {
+    let Info { swarm } = ctx.client.get("/info", &[]).await?;
+    for at in 0..names.len() {
+        let path = format!("/nodes/{}", escape(&names[at]));
+        if names[at] == "self" || ctx.client.get::<Node>(&path, &[]).await.is_ok_and(|node| node.id == swarm.node_id) {
+            names[at..].rotate_left(1);
+            break;
+        }
+    }
+    Ok(())
+}
