@@ -80,6 +80,8 @@ pub(crate) struct AdaptiveClock {
     has_leader: bool,
     /// The running time of the last sign of a leader.
     last_leader_contact: Duration,
+    /// Whether the last update found the heartbeats on time.
+    is_calm: bool,
 }
 
 // === impl AdaptiveInstant ===
@@ -113,6 +115,7 @@ impl AdaptiveClock {
             term: 0,
             has_leader: false,
             last_leader_contact: now,
+            is_calm: false,
         }
     }
 
@@ -145,6 +148,11 @@ impl AdaptiveClock {
             }
         }
         self.now
+    }
+
+    /// Returns whether the last [update](AdaptiveClock::update) found no need for the election timer.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.is_calm
     }
 
     /// Records the start of a timer.
@@ -222,7 +230,8 @@ impl AdaptiveClock {
         let has_heartbeats = status.has_leader && (status.needs_others || status.confirmed.is_some());
         // Also enable the timer while the clock is slowed down, which indicates a busy host. The timer reads the
         // clock often, so stalls are detected more precisely.
-        !has_heartbeats || silence > self.heartbeat * 3 / 2 || self.factor > 1.2
+        self.is_calm = has_heartbeats && silence <= self.heartbeat * 3 / 2 && self.factor <= 1.2;
+        !self.is_calm
     }
 
     /// Moves to a new term, and slows the clock down if the previous term ended without a leader. An election starts

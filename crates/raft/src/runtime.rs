@@ -102,6 +102,20 @@ impl ClockHandle {
         self.clone().sleep_until::<RT>(self.now()).await;
     }
 
+    /// Like [`ClockHandle::sleep_until`], but takes one long step if the member is calm. openraft does not cancel the
+    /// deadline of a confirmed read, so short steps would wake an idle leader 33 times per second. A read that is still
+    /// pending has a timer of its own.
+    async fn sleep_until_deadline<RT: AsyncRuntime>(self: Arc<Self>, at: AdaptiveInstant) {
+        let step = {
+            let mut clock = self.clock.lock();
+            if clock.is_calm() { clock.remaining((self.elapsed)(), at) } else { Duration::ZERO }
+        };
+        if !step.is_zero() {
+            RT::sleep(step).await;
+        }
+        self.sleep_until::<RT>(at).await;
+    }
+
     /// Sleeps until `at`. The clock treats a long gap between two readings as a process stall, so this method sleeps in
     /// short steps and reads the clock after each.
     async fn sleep_until<RT: AsyncRuntime>(self: Arc<Self>, at: AdaptiveInstant) {
@@ -243,15 +257,19 @@ impl<RT: AsyncRuntime> AsyncRuntime for AdaptiveRuntime<RT> {
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
         let now = AdaptiveInstant::now();
         let wait = CLOCK.try_get().ok().map(|clock| (clock, now, duration));
-        Timeout { wait, ..Self::timeout_at(now + duration, future) }
+        Timeout { future: Box::pin(future), end: Self::sleep_until(now + duration), wait }
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: AdaptiveInstant,
         future: F,
     ) -> Self::Timeout<R, F> {
+        let end: BoxFuture<'static, ()> = match CLOCK.try_get() {
+            Ok(clock) => Box::pin(clock.sleep_until_deadline::<RT>(deadline)),
+            Err(_) => Self::sleep(deadline.adaptive),
+        };
         // openraft uses deadlines for its own timers, whose duration says nothing about a peer.
-        Timeout { future: Box::pin(future), end: Self::sleep_until(deadline), wait: None }
+        Timeout { future: Box::pin(future), end, wait: None }
     }
 
     fn select2<A, B>(a: A, b: B) -> impl Future<Output = Select2<A::Output, B::Output>> + OptionalSend
@@ -315,5 +333,48 @@ impl<RT: AsyncRuntime> AsyncRuntime for AdaptiveRuntime<RT> {
         T: Send + 'static,
     {
         RT::spawn_blocking(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft_rt_tokio::TokioRuntime;
+
+    const WAIT: Duration = Duration::from_secs(2);
+
+    /// Waits for one of openraft's deadlines on a follower, and returns how often the task was polled.
+    async fn polls_until_deadline(has_leader: bool) -> u32 {
+        let config = RaftConfig::default();
+        let clock = ClockHandle::start::<TokioRuntime>(&config);
+        let (tasks, ticking) = (seams::Tasks::new(), clock.clone());
+        tasks.spawn("tick", async move {
+            loop {
+                ticking.on_leader_message(1);
+                ticking.update(MemberStatus { term: 1, has_leader, needs_others: true, confirmed: None });
+                tokio::time::sleep(config.heartbeat).await;
+            }
+        });
+        tokio::time::sleep(WAIT).await;
+        let (started, deadline, mut polls) = (tokio::time::Instant::now(), clock.now() + WAIT, 0);
+        let counting = std::future::poll_fn(|_| {
+            polls += 1;
+            Poll::<()>::Pending
+        });
+        let wait = async move { AdaptiveRuntime::<TokioRuntime>::timeout_at(deadline, counting).await };
+        assert!(clock.scope(wait).await.is_err());
+        assert!((WAIT..WAIT + Duration::from_millis(5)).contains(&started.elapsed()));
+        tasks.stop();
+        polls
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deadline_wakes_a_calm_member_once() {
+        assert_eq!(polls_until_deadline(true).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deadline_watches_for_stalls_without_a_leader() {
+        assert!(polls_until_deadline(false).await > 60);
     }
 }
