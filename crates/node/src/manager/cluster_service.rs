@@ -46,13 +46,14 @@ impl ClusterService {
     }
 
     /// Updates a node in the store. If its manager status changes, the leader's membership loop changes the Raft group.
+    /// `state` must come from a linearizable read.
     async fn update_node(
         &self,
+        mut state: Snapshot,
         node_id: &NodeId,
         change: impl Fn(&mut model::Node) -> Result<bool, String>,
     ) -> Result<(), String> {
         loop {
-            let state = self.store.current().await.map_err(|e| e.to_string())?;
             let before =
                 state.node(node_id).ok_or_else(|| format!("this node ({node_id}) is not part of this swarm"))?;
             let mut node = model::Node::clone(before);
@@ -71,7 +72,7 @@ impl ClusterService {
             tx.update(node);
             match self.store.propose(tx).await {
                 Ok(_) => return Ok(()),
-                Err(ProposeError::Conflict(_)) => {}
+                Err(ProposeError::Conflict(_)) => state = self.store.current().await.map_err(|e| e.to_string())?,
                 Err(e) => return Err(e.to_string()),
             }
         }
@@ -101,7 +102,7 @@ impl ClusterService {
         if is_raft_id_taken(&state, member.as_deref(), node_id, raft_id) {
             return Err(format!("Raft id {raft_id} belongs or belonged to another node, and ids are never reused"));
         }
-        self.update_node(node_id, |node| {
+        self.update_node(state, node_id, |node| {
             if node.spec.role != Role::Manager {
                 return Err(format!("this node ({}) is a worker, and only managers can join the Raft group", node.id));
             }
@@ -132,7 +133,7 @@ impl ClusterService {
         if !force && self.raft.failures_tolerated() == 0 && self.raft.view().voters.len() > 2 {
             return Err("can't remove member from the raft: this would result in a loss of quorum".into());
         }
-        self.update_node(node_id, |node| {
+        self.update_node(state, node_id, |node| {
             let changed = node.spec.role != Role::Worker;
             node.spec.role = Role::Worker;
             Ok(changed)
@@ -241,7 +242,8 @@ impl Cluster for ClusterService {
                     node.status.disk_incident.replace((DiskIncident::Cloned { addr: caller_addr.clone() }, now));
                 Ok(!matches!(before, Some((DiskIncident::Cloned { .. }, at)) if now.since(at) < CLONE_RECORD_INTERVAL))
             };
-            self.update_node(&node_id, record).await.map_err(Status::unavailable)?;
+            let state = self.store.current().await.map_err(|e| Status::unavailable(e.to_string()))?;
+            self.update_node(state, &node_id, record).await.map_err(Status::unavailable)?;
         }
         let instances = self.instances.find(&node_id, &self.raft.view(), &self.store.local()).await;
         Ok(Response::new(pb::Instances { instances, caller_addr }))
