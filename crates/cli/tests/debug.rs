@@ -140,6 +140,7 @@ impl Bundle {
         assert!(error.contains(reason) && !self.files.contains_key(name), "{name}: {index}");
         let reason = format!(" not collected: {error}");
         assert_eq!(self.stderr.matches(&format!("{reason}\n")).count(), 1, "{}", self.stderr);
+        assert!(self.stdout.split_once("It lacks: ").is_some_and(|(_, names)| names.contains(name)), "{}", self.stdout);
         let mut warnings = self.stderr.split("WARNING: ");
         assert!(warnings.any(|warning| warning.contains(name) && warning.contains(&reason)), "{}", self.stderr);
     }
@@ -237,6 +238,7 @@ fn bundle_describes_a_worker_and_a_swarm_without_quorum() {
     let worker = fixture.bundle("worker1", "debug bundle");
     worker.has("info.json", r#""ControlAvailable": false"#);
     worker.failed("nodes.json", "not a swarm manager");
+    worker.failed("hosts/others", "the list of nodes is unavailable");
     let alone = fixture.bundle("manager1", "debug bundle --no-ssh");
     assert!(!alone.files["index.json"].contains("hosts/ssh-"), "{}", alone.files["index.json"]);
 

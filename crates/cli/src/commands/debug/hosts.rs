@@ -51,6 +51,7 @@ pub(super) async fn collect(ctx: &Context, from_api: &[Part], visits_others: boo
     let is_tls = matches!(host, Host::Tls { .. });
     let own_id = response(from_api, api::INFO).and_then(|info| info["Swarm"]["NodeID"].as_str());
     let nodes = response(from_api, api::NODES).and_then(|nodes| Vec::<Node>::deserialize(nodes).ok());
+    let lacks_nodes = visits_others && nodes.is_none();
     let mut nodes = nodes.filter(|_| visits_others).unwrap_or_default();
     nodes.retain(|node| is_tls || Some(node.id.as_str()) != own_id);
     // The limits should spare the managers and the nodes that have a problem.
@@ -73,6 +74,8 @@ pub(super) async fn collect(ctx: &Context, from_api: &[Part], visits_others: boo
         parts.push(Part::new("hosts/others", Err(reason)));
     } else if is_tls && destinations.is_empty() {
         parts.push(Part::new("hosts", Err(format!("the API does not serve the daemon's log and settings. {advice}"))));
+    } else if lacks_nodes {
+        parts.push(Part::new("hosts/others", Err(format!("the list of nodes is unavailable. {advice}"))));
     }
 
     let deadline = Instant::now() + LOGIN_PERIOD;

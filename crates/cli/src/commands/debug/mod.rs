@@ -126,7 +126,14 @@ async fn bundle(ctx: &Context, args: BundleArgs) -> Result<(), CliError> {
         let verb = if names.len() == 1 { "was" } else { "were" };
         ctx.note(format_args!("WARNING: {} {verb} not collected: {error}", names.join(", ")));
     }
-    let summary = format!("{} of {}", files.len(), count(parts.len(), "part"));
+    let mut summary = format!("{} of {}.", files.len(), count(parts.len(), "part"));
+    let lacking = Vec::from_iter(parts.iter().filter(|part| part.content.is_err()).map(|part| part.name.as_str()));
+    if !lacking.is_empty() {
+        summary.push_str(&format!(
+            "\nThe bundle is incomplete (its index.json says why). It lacks: {}",
+            lacking.join(", ")
+        ));
+    }
     let client = json!({
         "Version": env!("CARGO_PKG_VERSION"), "ApiVersion": API_VERSION, "Os": std::env::consts::OS,
         "Arch": std::env::consts::ARCH, "HasDaemon": cfg!(daemon),
@@ -138,7 +145,7 @@ async fn bundle(ctx: &Context, args: BundleArgs) -> Result<(), CliError> {
     write_archive(temporary.as_file(), &files, now.as_secs()).map_err(cannot_write)?;
     temporary.persist_noclobber(&path).map_err(|failure| cannot_write(failure.error))?;
     ctx.line(format_args!(
-        "Wrote {} with {summary}.\n\
+        "Wrote {} with {summary}\n\
          Secrets, environment values, commands and most label values were removed. The file still contains host\n\
          names, addresses, user names, paths, the names of objects and images, and error messages.\n\
          Review it before you share it: `tar -xzOf FILE | less` shows all of it.",
