@@ -275,6 +275,38 @@ async fn exec_forwards_stdin() {
 }
 
 #[tokio::test]
+#[allow(clippy::disallowed_methods)] // the test writes its own Compose file
+async fn short_name_ranks_between_an_exact_name_and_an_id_prefix() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("compose.yaml"), "name: shop\nservices: {db: {image: postgres}}\n").unwrap();
+    let named = |name: &str, stack: &str| {
+        Reply::json(object(json!({"Name": name, "Labels": {"com.docker.stack.namespace": stack}})))
+    };
+    for (by_name, stack, expected) in [
+        (Reply::error(404, "not found"), "shop", "shop_db"),
+        (named("db", ""), "shop", "db"),
+        (named("by-prefix", ""), "shop", "shop_db"),
+        (Reply::error(400, "ambiguous"), "shop", "shop_db"),
+        (named("by-prefix", ""), "other", "by-prefix"),
+    ] {
+        let daemon = FakeDaemon::start()
+            .on("GET /services/db", by_name)
+            .on("GET /services/shop_db", named("shop_db", stack))
+            .on("GET /tasks", Reply::json(json!([])))
+            .on(
+                &format!("POST /swarmlite/services/{expected}/run"),
+                Reply::error(409, &format!("service {expected} has")),
+            );
+        for verb in ["exec", "run"] {
+            let mut command = daemon.command(&["service", verb, "db", "true"]);
+            command.current_dir(dir.path());
+            let stderr = finish(command).await.stderr;
+            assert!(stderr.contains(&format!("service {expected} has")), "{verb} {expected}: {stderr}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn exec_accepts_service_slot_or_task() {
     for (name, container) in [("web", "c1"), ("web.2", "c2"), ("t2", "c2")] {
         let daemon = with_exec(0, Vec::new(), false);

@@ -3,12 +3,14 @@
 
 use super::{get, list::find_task};
 use crate::client::{ClientError, decode, escape};
+use crate::commands::disk_files::DiskFiles;
 use crate::context::{Context, map_write_error};
 use crate::error::CliError;
 use crate::opts;
 use crate::terminal::{self, RawModeGuard};
 use clap::Args;
 use compact::Sort;
+use deploy::project::Project;
 use docker_api::stdcopy::{Decoder, Stream as From};
 use docker_api::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecStartRequest, Service, Task};
 use std::path::Path;
@@ -111,7 +113,7 @@ async fn environment(ctx: &Context, args: &ExecArgs) -> Result<Vec<String>, CliE
 pub(super) async fn find_container(ctx: &Context, name: &str, allows_stopped: bool) -> Result<String, CliError> {
     if let Some(service) = find_service(ctx, name).await? {
         let tasks = tasks_of(ctx, &service).await?;
-        let running = first_running(&tasks, None);
+        let (name, running) = (&service.spec.name, first_running(&tasks, None));
         return running.ok_or_else(|| {
             CliError::text(format!(
                 "service {name} has no running task; run `swarmlite service why {name}` for the reason"
@@ -127,7 +129,8 @@ pub(super) async fn find_container(ctx: &Context, name: &str, allows_stopped: bo
         let tasks = tasks_of(ctx, &service).await?;
         return first_running(&tasks, Some(slot)).ok_or_else(|| {
             CliError::text(format!(
-                "no running task is named {name}; run `swarmlite service ps {service_name}` to list the tasks"
+                "no running task is named {name}; run `swarmlite service ps {}` to list the tasks",
+                service.spec.name
             ))
         });
     }
@@ -140,7 +143,33 @@ pub(super) async fn find_container(ctx: &Context, name: &str, allows_stopped: bo
     }
 }
 
+/// Finds a service by its exact name or ID, or else by its name in the Compose project of the working directory, or
+/// else by an ID prefix. Prefixes come last, because any ID may start with a name such as `db`.
 pub(super) async fn find_service(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
+    let found = look_up(ctx, name).await;
+    let is_inexact = match &found {
+        Ok(found) => {
+            found.as_ref().is_none_or(|service| service.id != name && !service.spec.name.eq_ignore_ascii_case(name))
+        }
+        // Several IDs have this prefix.
+        Err(error) => matches!(error, CliError::Client(ClientError::Daemon { status: 400, .. })),
+    };
+    if is_inexact
+        && let Some(stack) = project_name()
+        && let Some(own) = look_up(ctx, &format!("{stack}_{name}")).await?
+        && own.spec.labels.get(model::STACK_LABEL) == Some(&stack)
+    {
+        return Ok(Some(own));
+    }
+    found
+}
+
+/// Returns the project of the working directory. A broken Compose file must not prevent the use of task names and IDs.
+fn project_name() -> Option<String> {
+    Project::new(Vec::new(), Vec::new(), Box::new(DiskFiles::default())).find_name(None).ok().flatten()
+}
+
+async fn look_up(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
     match get(ctx, name).await {
         Ok(service) => Ok(Some(service)),
         Err(CliError::Client(ClientError::Daemon { status: 404, .. })) => Ok(None),

@@ -92,6 +92,8 @@ pub(super) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
         open_stdin: args.interactive,
         shared_volumes: args.shared_volumes,
     };
+    let found = exec::find_service(ctx, service).await?;
+    let service = found.as_ref().map_or(service, |found| &found.spec.name);
     let path = format!("/swarmlite/services/{}/run", escape(service));
     if args.plan.plan {
         return plan::post(ctx, &path, &[], &request, &[]).await;
