@@ -135,6 +135,11 @@ impl GrpcNetwork {
         })
     }
 
+    /// Drops the channels to former members, whose Raft IDs are never used again. Calls in flight continue.
+    pub(super) fn retain_channels(&self, is_member: impl Fn(&u64) -> bool) {
+        self.channels.open.lock().retain(|(id, _), _| is_member(id));
+    }
+
     /// Connects to a member, unless the connections already exist.
     pub(super) async fn connect(&self, target: u64, member: &Member) -> ConnectOutcome {
         for lane in [Lane::Bulk, Lane::Heartbeat] {

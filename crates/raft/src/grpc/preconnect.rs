@@ -20,6 +20,7 @@ pub(crate) async fn maintain_connections(network: GrpcNetwork, mut metrics: Watc
             let m = metrics.borrow_watched();
             (m.id, m.membership_config.clone())
         };
+        network.retain_channels(|id| members.membership().get_node(id).is_some());
         let mut calls = Vec::new();
         for (id, member) in members.membership().nodes().filter(|(id, _)| **id != own_id) {
             calls.push(network.connect(*id, member));
