@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod backend;
+mod cache;
 mod directory;
 mod error;
 mod output;
@@ -145,6 +146,7 @@ impl Restic {
             let session = self.session(repository)?;
             let size = if version(&session).await?.restores_sparse_files() { BYTES } else { APPARENT_BYTES };
             let all = snapshots(&session, subject).await?;
+            drop(clean_cache(&session).await);
             Ok(all.iter().filter(|snapshot| snapshot.is_complete).map(|snapshot| snapshot.info(size)).collect())
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
@@ -404,6 +406,16 @@ async fn snapshots(session: &Session, subject: &Subject) -> Result<Vec<Snapshot>
     Snapshot::parse_list(&session.run(&args, Settings::default()).await?)
 }
 
+/// Removes deleted snapshots from the cache, if that is due. After a failure, it stays due for the next operation.
+async fn clean_cache(session: &Session) -> Result<(), Error> {
+    if !on_directory("read", session.cache_dir(), cache::needs_cleanup).await? {
+        return Ok(());
+    }
+    let all = Snapshot::parse_list(&session.run(&["snapshots", "--json", "--no-lock"], Settings::default()).await?)?;
+    let existing: BTreeSet<String> = all.into_iter().map(|snapshot| snapshot.id).collect_set();
+    on_directory("clean up", session.cache_dir(), move |dir| cache::clean_up(dir, &existing)).await
+}
+
 /// Returns the backup that was just saved with this ID. Also checks that the backup is marked as complete, because
 /// `restic tag` exits with 0 even if it fails to remove the `PRELIMINARY` tag.
 async fn saved_backup(session: &Session, subject: &Subject, id: &str) -> Result<BackupInfo, Error> {
@@ -435,6 +447,7 @@ async fn restore(session: &Session, id: &str, dir: &Path, progress: &AtomicU64) 
         session.run(&args, Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() }).await?;
     }
     progress.fetch_max(snapshot.number(BYTES).unwrap_or(0), Ordering::Relaxed);
+    drop(clean_cache(session).await);
     let root = snapshot.root();
     on_directory("restore the metadata of", dir, move |dir| {
         root.map_or(Ok(()), |root| root.apply(dir))?;
@@ -520,6 +533,7 @@ async fn expire(
     retention: BackupRetention,
 ) -> Result<(), Error> {
     let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
+    drop(clean_cache(session).await);
     let all = resolve_preliminary(session, subject, swarm, settings).await?;
 
     // Skip `forget` if there is only one snapshot, because every policy keeps the latest.

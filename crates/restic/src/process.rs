@@ -133,6 +133,10 @@ impl Session {
         Ok(Session { backend, cache_dir })
     }
 
+    pub(crate) fn cache_dir(&self) -> &Path {
+        &self.cache_dir
+    }
+
     /// Returns the repository's directory, if it is on this node.
     pub(crate) fn repository_dir(&self) -> Option<&Path> {
         self.backend.dir.as_deref()

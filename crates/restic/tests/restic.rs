@@ -133,6 +133,19 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 
 #[tokio::test]
 #[ignore = "requires restic and root"]
+async fn snapshots_that_another_node_deleted_leave_the_cache() {
+    let f = Fixture::new();
+    f.init();
+    let backup = f.backup(options(1)).await.unwrap();
+    f.sh("mkdir -p outside/snapshots/00; for n in $(seq 16); do touch outside/snapshots/00/$(printf %064d $n); done
+          cp -r outside/snapshots/00 cache/*/snapshots; ln -s ../outside cache/$(printf %064d 0)");
+    f.list().await.unwrap();
+    assert_eq!(f.sh("find cache -path '*/snapshots/*' -type f -printf %f"), backup.id);
+    assert_eq!(f.sh("ls outside/snapshots/00").lines().count(), 16);
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
 async fn restore_returns_the_content_and_the_root_directory() {
     let f = Fixture::new();
     f.sh("cd data; mkdir sub; echo one >sub/file; ln sub/file hard; ln -s sub link; mkfifo pipe; echo x >./--help
