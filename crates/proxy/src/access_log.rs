@@ -128,6 +128,12 @@ impl AccessLog {
         }
     }
 
+    /// Frees all entries. The numbering continues, so that cursors stay valid.
+    pub(crate) fn clear(&self) {
+        let mut buffer = self.buffer.lock();
+        (buffer.entries, buffer.bytes) = (VecDeque::new(), 0);
+    }
+
     pub(crate) fn read(&self, query: &AccessLogQuery) -> AccessLogPage {
         let matches = |entry: &&AccessLogEntry| {
             query.since.is_none_or(|since| entry.time >= since)
@@ -181,6 +187,15 @@ mod tests {
             });
         }
         log
+    }
+
+    #[test]
+    fn cleared_entries_count_as_missed() {
+        let log = log_with(5, "/");
+        log.clear();
+        let cursor = Some(AccessLogCursor { log_id: 7, next: 3 });
+        let page = log.read(&AccessLogQuery { cursor, ..AccessLogQuery::default() });
+        assert_eq!((page.entries.len(), page.missed, page.cursor.next), (0, 2, 5));
     }
 
     #[test]

@@ -193,6 +193,9 @@ impl Proxy {
 
     /// Replaces the configuration. Calls must not overlap.
     pub fn configure(&self, config: Config) {
+        if !config.access_log {
+            self.connections.forwarder.access_log.clear();
+        }
         // Building a snapshot takes time, during which requests use the previous one.
         let before = Arc::clone(&self.snapshot.borrow());
         self.snapshot.send_replace(Arc::new(RoutingSnapshot::update(&before, config)));
