@@ -15,8 +15,6 @@ use std::time::Duration;
 pub const CONTROL_PORT: u16 = 2377;
 /// The environment variable with the path of the binary under test. `cargo xtask` sets it.
 pub const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
-/// The systemd unit, whose environment each daemon gets.
-const UNIT: &str = include_str!("../../crates/cli/contrib/swarmlite.service");
 /// The directory for the files of tasks, with one subdirectory per node ID.
 pub const RUN_DIR: &str = "/run/swarmlite";
 /// How long a daemon may take until its API responds.
@@ -139,7 +137,6 @@ impl Node {
             .args(engine_args)
             // The default reserve is too expensive for many short-lived managers.
             .env("SWARMLITE_RAFT_RESERVE", "8")
-            .envs(UNIT.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('=')))
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)

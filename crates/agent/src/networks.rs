@@ -26,13 +26,6 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// If a write takes time `t`, the agent waits at least `t * SAVE_INTERVAL_FACTOR` before the next write. This limits
 /// the time spent on writing, because the file can reach tens of megabytes.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
-/// A state with more endpoints than this is encoded into a buffer of [`LARGE_BUFFER_BYTES`].
-const LARGE_STATE_ENDPOINTS: usize = 1000;
-/// The initial capacity for encoding a large state. Only the pages that are written occupy memory. The value exceeds 32
-/// MiB, glibc's maximum `M_MMAP_THRESHOLD`, so that freeing the buffer returns its memory to the kernel. Freeing a
-/// smaller buffer would make glibc raise its mmap and trim thresholds. It would then hold on to freed memory, up to
-/// twice the buffer's size (see `man 3 mallopt`).
-const LARGE_BUFFER_BYTES: usize = 33 << 20;
 
 /// The file format version. Fields are only ever added, each with a default. A file from a newer release is ignored,
 /// and the managers resend the state.
@@ -356,9 +349,7 @@ async fn write(disk: &dyn Disk, path: &Path, state: &ReceivedNetworks) -> std::i
         encryption: desired.encryption,
         encryption_index: state.encryption_index,
     };
-    let is_large = saved.endpoints.len() > LARGE_STATE_ENDPOINTS;
-    let buffer: Vec<u8> = Vec::with_capacity(if is_large { LARGE_BUFFER_BYTES } else { 0 });
-    let bytes = persisted::encode_into(buffer, &saved).map_err(std::io::Error::other)?;
+    let bytes = persisted::encode(&saved).map_err(std::io::Error::other)?;
     disk.write_atomic(path, Bytes::from(bytes), 0o600).await
 }
 

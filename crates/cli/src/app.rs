@@ -205,7 +205,11 @@ pub(crate) fn main(args: Vec<OsString>) -> ExitCode {
         .try_get_matches_from_mut(&args)
         .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|e| e.with_cmd(&command)));
     match parsed {
-        Ok(cli) => run(cli),
+        Ok(cli) => {
+            // A server would otherwise keep the definitions of all commands.
+            drop(command);
+            run(cli)
+        }
         Err(error) => usage::report(&error, &mut command, &args),
     }
 }
@@ -240,7 +244,22 @@ fn check_target(cli: &Cli, env: impl Fn(&str) -> Option<String>) -> Result<(), C
     }
 }
 
+#[cfg(daemon)]
+fn configure_allocator(command: &Command) -> std::io::Result<()> {
+    use crate::allocator::{Threads, configure};
+    match command {
+        Command::Daemon(_) | Command::DataPath(_) => configure(Threads::MostlyIdle),
+        Command::Proxy(_) => configure(Threads::Busy),
+        _ => Ok(()),
+    }
+}
+
 fn run(cli: Cli) -> ExitCode {
+    #[cfg(daemon)]
+    if let Err(error) = configure_allocator(&cli.command) {
+        eprintln!("failed to initialize swarmlite: {error}");
+        return ExitCode::FAILURE;
+    }
     if let Err(error) = check_target(&cli, environment) {
         eprintln!("{error}");
         return ExitCode::from(error.code());

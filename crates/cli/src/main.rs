@@ -7,6 +7,8 @@
 //! available to `docker` through the same socket.
 #![forbid(unsafe_code)]
 
+#[cfg(daemon)]
+mod allocator;
 mod app;
 mod client;
 mod commands;

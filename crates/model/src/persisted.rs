@@ -1,7 +1,7 @@
 //! The persisted format: MessagePack with field names (see docs/internals/architecture.md). Nodes also exchange it
 //! inside protobuf messages, so the input is untrusted.
 
-pub use msgpack::{DEPTH_MAX, Error, decode, encode, encode_into, encoded_len};
+pub use msgpack::{DEPTH_MAX, Error, decode, encode, encoded_len};
 
 /// The newest store format that this release can read. The first release used format 1.
 pub const FORMAT: u32 = 6;

@@ -29,15 +29,7 @@ pub struct Error(Box<String>);
 /// # Errors
 /// Fails if the value refuses to be serialized, as a path does that is not UTF-8.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Error> {
-    encode_into(Vec::with_capacity(128), value)
-}
-
-/// Like [`encode`], but appends to `buffer`.
-///
-/// # Errors
-/// As for [`encode`].
-pub fn encode_into<T: Serialize + ?Sized>(buffer: Vec<u8>, value: &T) -> Result<Vec<u8>, Error> {
-    let mut writer = encoder::Writer::new(buffer);
+    let mut writer = encoder::Writer::new(Vec::with_capacity(128));
     writer.value(value)?;
     Ok(writer.into_bytes())
 }
