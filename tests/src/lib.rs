@@ -21,7 +21,6 @@ pub mod history;
 pub mod http;
 pub mod image;
 pub mod laptop;
-pub mod memory_trend;
 pub mod network;
 pub mod node;
 pub mod panics;
@@ -34,6 +33,7 @@ pub mod router;
 pub mod s3;
 pub mod shop;
 pub mod ssh;
+pub mod trend;
 pub mod volumes;
 pub mod wait;
 

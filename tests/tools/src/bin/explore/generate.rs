@@ -59,6 +59,17 @@ pub(crate) fn scenario(seed: u64, is_embedded: bool, soak_size: Option<SwarmSize
     Scenario { size, settings, stacks, steps }
 }
 
+/// Returns a scenario that makes each host create the objects that stay after their first use, such as Docker's gateway
+/// bridge and the file system for secrets.
+pub(crate) fn first_use(size: SwarmSize) -> Scenario {
+    let (stack, service, features) = (STACKS[0], SERVICES[0], Features::from([Global, Secret, Config, Port]));
+    let services = vec![Service { name: service.into(), features, node: 0, release: 0, is_broken: false }];
+    let stacks = vec![Stack { name: stack.into(), features: Features::new(), services, secret_revision: 0 }];
+    let action =
+        Action { kind: Deploy, stack: stack.into(), service: service.into(), node: 0, variant: 0, toggled: None };
+    Scenario { size, settings: Features::new(), stacks, steps: vec![Step { action, timing: None }] }
+}
+
 /// Returns a scenario whose only step is [`RivalDeployments`].
 pub(crate) fn rivals(seed: u64) -> Scenario {
     let mut random = Random(seed);

@@ -8,37 +8,31 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use swarmlite_tests::http::percent_encode;
 use swarmlite_tests::{ApiClient, Cluster, Outcome};
 
-/// How often the content of each history is replaced. Memory still grows for a while after the first time, until the
-/// allocator has served snapshots of the full size.
-const PASSES: usize = 2;
 /// The number of concurrent clients.
 const CLIENTS: usize = 16;
 /// The number of times that each client repeats its requests between two checks.
 const REPETITIONS: usize = 50;
-/// The timeout for one pass.
-const TIMEOUT: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Returns once the histories are full. The evidence is that they have dropped all their earlier entries, so the test
 /// does not depend on their limits.
 pub(crate) async fn fill(cluster: &Cluster) -> Outcome<()> {
     let api = cluster.nodes[0].api();
-    for _ in 0..PASSES {
-        add_entries(&api, 0, 1).await?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(|error| error.to_string())?;
-        let (until, started) = (format!("{}.{:09}", now.as_secs(), now.subsec_nanos()), Instant::now());
-        let mut kept = earlier_entries(cluster, &until).await?;
-        if kept.contains(&0) {
-            return Err(format!("expected events and audit entries until {until}, but found {kept:?}"));
-        }
-        while kept != [0, 0] {
-            if started.elapsed() > TIMEOUT {
-                return Err(format!("the histories did not fill: they still have {kept:?} events and audit entries"));
-            }
-            futures::future::try_join_all((0..CLIENTS).map(|client| add_entries(&api, client, REPETITIONS))).await?;
-            kept = earlier_entries(cluster, &until).await?;
-        }
-        println!("replaced all events and audit entries in {} s", started.elapsed().as_secs());
+    add_entries(&api, 0, 1).await?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(|error| error.to_string())?;
+    let (until, started) = (format!("{}.{:09}", now.as_secs(), now.subsec_nanos()), Instant::now());
+    let mut kept = earlier_entries(cluster, &until).await?;
+    if kept.contains(&0) {
+        return Err(format!("expected events and audit entries until {until}, but found {kept:?}"));
     }
+    while kept != [0, 0] {
+        if started.elapsed() > TIMEOUT {
+            return Err(format!("the histories did not fill: they still have {kept:?} events and audit entries"));
+        }
+        futures::future::try_join_all((0..CLIENTS).map(|client| add_entries(&api, client, REPETITIONS))).await?;
+        kept = earlier_entries(cluster, &until).await?;
+    }
+    println!("replaced all events and audit entries in {} s", started.elapsed().as_secs());
     Ok(())
 }
 

@@ -19,6 +19,8 @@ mod faults;
 mod features;
 mod finding;
 mod generate;
+mod growth;
+mod heap;
 mod histories;
 mod https;
 mod neighbors;

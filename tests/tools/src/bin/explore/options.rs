@@ -16,7 +16,7 @@ pub(crate) const USAGE: &str = "cargo xtask explore [OPTION…]
   --replay FILE       run a saved scenario instead of generating any
   --output DIR        where findings are saved (default: target/explore)
   --rivals            generate only concurrent runs of `swarmlite deploy` that lose a client or the leader
-  --soak              run all scenarios on one swarm of five nodes, and check its memory too";
+  --soak              run all scenarios on one swarm of five nodes, and check its memory and disks too";
 
 pub(crate) struct Options {
     pub(crate) seed: u64,

@@ -406,7 +406,6 @@ impl Run<'_> {
         self.traces.collect(&now);
         self.swarm.managers =
             (0..now.nodes.len()).filter(|n| now.nodes[*n].json["Spec"]["Role"] == "manager").collect();
-        self.swarm.past_managers.extend(&self.swarm.managers);
         Ok(now)
     }
 

@@ -47,8 +47,6 @@ pub(crate) struct Swarm {
     /// The memory of a node, in bytes.
     pub(crate) memory: u64,
     pub(crate) managers: BTreeSet<usize>,
-    /// The nodes that have been seen as managers at any time.
-    pub(crate) past_managers: BTreeSet<usize>,
     pub(crate) proxy_on_managers: bool,
     /// At most one fault lasts at a time, so that the managers keep their quorum.
     pub(crate) fault: Option<Fault>,
@@ -111,7 +109,6 @@ impl Swarm {
             is_embedded: engine.is_embedded,
             memory,
             managers: (0..size.managers).collect(),
-            past_managers: BTreeSet::new(),
             proxy_on_managers: false,
             fault: None,
             has_had_fault: false,
@@ -186,7 +183,8 @@ impl Swarm {
         let manager = &self.cluster.nodes[0];
         if !self.is_embedded {
             let policies = "--policy backup-repository= --policy backup-secret= --policy encryption=per-network";
-            shell.require(manager, &format!("swarm update {policies} --skip-port-check --route-nodes all")).await?;
+            let routes = "--route-nodes all --route-log off";
+            shell.require(manager, &format!("swarm update {policies} --skip-port-check {routes}")).await?;
             shell.require(manager, "secret rm backup").await?;
         }
         if scenario.stacks.iter().any(|stack| stack.has(SharedNetwork)) {
