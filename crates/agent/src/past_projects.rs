@@ -22,8 +22,8 @@ async fn read(context: &AgentContext) -> Vec<ForeignContainer> {
 
 /// Records the bind mounts of the containers that exist now. Compose does not return to an anonymous volume after
 /// `down`, and a named one has its own labels.
-pub(crate) async fn remember(context: &AgentContext) {
-    let (Ok(listed), known) = (context.engine.foreign_containers().await, read(context).await) else { return };
+pub(crate) async fn remember(context: &AgentContext, listed: Vec<engine::ForeignSummary>) {
+    let known = read(context).await;
     let members = listed.into_iter().filter(|found| !found.is_one_off && found.project().is_some());
     let mut all = Vec::from_iter(members.map(|found| ForeignContainer { is_running: false, ..found.container }));
     for container in &mut all {

@@ -14,6 +14,9 @@ const VERSION_LABEL: &str = "com.docker.compose.version";
 pub(crate) const SWARM_LABELS: [&str; 2] = ["com.docker.swarm.task.id", labels::CONTAINER_NODE];
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 
+/// Receives each result of [`crate::Engine::watch_foreign_use`], with the containers that it is based on.
+pub type ForeignUseReport<'a> = dyn Fn(model::ForeignUse, Vec<ForeignSummary>) + Sync + 'a;
+
 /// An entry of the list of foreign containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForeignSummary {

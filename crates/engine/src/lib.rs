@@ -33,7 +33,7 @@ pub use embedded::EmbeddedEngine;
 pub use error::EngineError;
 pub use exec::{Archive, EXEC_CHUNK_BYTES, ExecIo, ExecStart, ExecState, Execs, ExtractOptions, NewExec, TerminalSize};
 pub use files::{FileMount, FileSetId, HostFile, HostFiles};
-pub use host::{ForeignSettings, ForeignSummary, Host, VolumePlace, bind_options};
+pub use host::{ForeignSettings, ForeignSummary, ForeignUseReport, Host, VolumePlace, bind_options};
 pub use images::{DiskSpace, ImageState, Images};
 pub use log_filter::{InvalidLogPattern, LogFilter};
 pub use networks::{NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
@@ -97,8 +97,8 @@ pub trait Engine: Execs + Host + Images + Networks + Plugins + Usage + Volumes +
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError>;
     /// Reports the Compose projects and the ports of foreign containers: at once, and again whenever they may have
     /// changed. Returns when the connection to the engine is lost. By default, there are none.
-    async fn watch_foreign_use(&self, report: &(dyn Fn(model::ForeignUse) + Sync)) -> Result<(), EngineError> {
-        report(model::ForeignUse::default());
+    async fn watch_foreign_use(&self, report: &ForeignUseReport<'_>) -> Result<(), EngineError> {
+        report(model::ForeignUse::default(), Vec::new());
         std::future::pending().await
     }
 

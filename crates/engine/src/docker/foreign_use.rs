@@ -4,7 +4,7 @@ mod ssh;
 
 use super::{DockerEngine, READ_TIMEOUT, label_filters, observe};
 use crate::host::SWARM_LABELS;
-use crate::{EngineError, ForeignSummary, Host as _};
+use crate::{EngineError, ForeignSummary, ForeignUseReport, Host as _};
 use bollard::Docker;
 use bollard::models::{EventMessage, EventMessageTypeEnum};
 use bollard::query_parameters as query;
@@ -35,7 +35,7 @@ struct Scanner {
 }
 
 /// See [`crate::Engine::watch_foreign_use`].
-pub(super) async fn watch(engine: &DockerEngine, report: &(dyn Fn(ForeignUse) + Sync)) -> Result<(), EngineError> {
+pub(super) async fn watch(engine: &DockerEngine, report: &ForeignUseReport<'_>) -> Result<(), EngineError> {
     let client = engine.client().await?;
     let info = engine.call_with_timeout("report its time", READ_TIMEOUT, client.info()).await?;
     let filters = [("type", vec!["container", "volume"]), ("event", ACTIONS.to_vec())].into();
@@ -54,12 +54,12 @@ pub(super) async fn watch(engine: &DockerEngine, report: &(dyn Fn(ForeignUse) + 
         let (mut scanner, mut paid_until) = (Scanner::default(), Instant::now());
         let mut ssh = ssh::Finder::default();
         loop {
-            let mut found = match scanner.scan(engine, &client).await {
-                Ok(found) => found,
+            let (mut found, containers) = match scanner.scan(engine, &client).await {
+                Ok(scanned) => scanned,
                 Err(error) => return error,
             };
             found.ssh_listeners = ssh.listeners().await;
-            report(found.clone());
+            report(found.clone(), containers);
             let now = Instant::now();
             paid_until = paid_until.max(now) + SCAN_INTERVAL;
             sleep_until(now + (paid_until - now).saturating_sub(SCAN_INTERVAL * SCAN_BURST).max(SCAN_PAUSE)).await;
@@ -101,9 +101,14 @@ fn add(found: &mut ForeignUse, listed: &ForeignSummary, ports: &[PortConfig]) {
 }
 
 impl Scanner {
-    async fn scan(&mut self, engine: &DockerEngine, client: &Docker) -> Result<ForeignUse, EngineError> {
+    async fn scan(
+        &mut self,
+        engine: &DockerEngine,
+        client: &Docker,
+    ) -> Result<(ForeignUse, Vec<ForeignSummary>), EngineError> {
         let (mut found, mut known) = (ForeignUse::default(), std::mem::take(&mut self.ports));
-        for listed in engine.foreign_containers().await? {
+        let containers = engine.foreign_containers().await?;
+        for listed in &containers {
             let ports = match known.remove(&listed.id) {
                 Some(ports) => ports,
                 None => match engine.foreign_settings(&listed.id).await {
@@ -112,8 +117,8 @@ impl Scanner {
                     settings => settings.ok().flatten().unwrap_or_default().host_ports,
                 },
             };
-            add(&mut found, &listed, &ports);
-            self.ports.insert(listed.id, ports);
+            add(&mut found, listed, &ports);
+            self.ports.insert(listed.id.clone(), ports);
         }
         let filters = label_filters(ComposeMember::PROJECT_LABEL).into_iter().collect();
         let call = client.list_volumes(Some(query::ListVolumesOptionsBuilder::new().filters(&filters).build()));
@@ -124,7 +129,7 @@ impl Scanner {
                 volumes.filter_map(|mut own| own.labels.remove(ComposeMember::PROJECT_LABEL)).collect();
         }
         found.projects.extend(self.volume_projects.iter().cloned());
-        Ok(found)
+        Ok((found, containers))
     }
 }
 

@@ -418,12 +418,8 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         tmpfs::label_for_container(self, id).await?;
         // bollard treats "Not Modified" (already running) as success.
-        self.call_with_timeout(
-            "start a container",
-            CREATE_START_TIMEOUT,
-            client.start_container(id, None::<query::StartContainerOptions>),
-        )
-        .await
+        let call = client.start_container(id, None::<query::StartContainerOptions>);
+        self.call_with_timeout("start a container", CREATE_START_TIMEOUT, call).await.map(drop)
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError> {
@@ -433,7 +429,7 @@ impl Engine for DockerEngine {
         let call = client.stop_container(id, Some(options));
         match self.call_with_timeout("stop a container", grace.saturating_add(STOP_MARGIN), call).await {
             Err(EngineError::NotFound(_)) => Ok(()),
-            done => done,
+            done => done.map(drop),
         }
     }
 
@@ -506,7 +502,7 @@ impl Engine for DockerEngine {
         Ok(observe::events(&client, label, since).chain(reset_client).boxed())
     }
 
-    async fn watch_foreign_use(&self, report: &(dyn Fn(model::ForeignUse) + Sync)) -> Result<(), EngineError> {
+    async fn watch_foreign_use(&self, report: &crate::ForeignUseReport<'_>) -> Result<(), EngineError> {
         foreign_use::watch(self, report).await
     }
 

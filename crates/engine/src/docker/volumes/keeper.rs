@@ -41,7 +41,8 @@ impl DockerEngine {
 
     async fn create_and_start_keeper(&self, name: &str, owner: &str, volume: &VolumeName) -> Result<(), EngineError> {
         let client = self.client().await?;
-        match self.call_with_timeout("inspect an image", READ_TIMEOUT, client.inspect_image(IMAGE)).await {
+        let call = client.inspect_image(IMAGE, None::<query::InspectImageOptions>);
+        match self.call_with_timeout("inspect an image", READ_TIMEOUT, call).await {
             Err(EngineError::NotFound(_)) => self.import_keeper_image().await?,
             found => drop(found?),
         }
