@@ -102,7 +102,7 @@ jobs:
           mkdir client
           tar -xzf "release/swarmlite-client-$version-$ARCH-macos.tar.gz" -C client --strip-components 1
           test "$(client/swarmlite --version)" = "swarmlite $version"
-          client/swarmlite stack config -c examples/web.yml
+          client/swarmlite stack config -c examples/hello/compose.yml
 
   publish:
     needs: [test, advisories, run-on-macos]
