@@ -154,10 +154,12 @@ fn replacement_must_listen_in_either_order() {
 #[test]
 fn replacement_need_not_listen_if_a_replica_has_long_run_without_the_port() {
     for order in ORDERS {
-        for (age, must_listen) in [(limits::DRAIN_TIMEOUT / 2, true), (limits::DRAIN_TIMEOUT, false)] {
-            let mut case = Case::new(2, order, image("v1"));
+        // If two of three replicas listen, the third is hung rather than passive.
+        let long = limits::DRAIN_TIMEOUT;
+        for (replicas, age, must_listen) in [(2, long / 2, true), (2, long, false), (3, long, true)] {
+            let mut case = Case::new(replicas, order, image("v1"));
             for task in case.serving() {
-                let ports = (task.slot == 1).then_some(80).into_iter().collect();
+                let ports = (task.slot != 2).then_some(80).into_iter().collect();
                 let open = Listeners { ports, ..Listeners::default() };
                 case.world.set_status_with(&task.id, TaskState::Running, |status| status.listeners = Some(open.into()));
             }

@@ -300,20 +300,26 @@ impl Slot {
     }
 
     /// Returns the ports on which a task receives the service's traffic. Returns `None` if an equal replica has run
-    /// without them for longer than a drain waits: the service then listens only in some replicas, such as the holder
-    /// of a lock, and a replacement may never be one of them.
+    /// without them for longer than a drain waits, and no other has them: the service then listens in only one replica,
+    /// such as the holder of a lock, and a replacement may never be that one.
     pub(crate) fn served_ports(context: &ServiceContext<'_>, task: &Task) -> Option<PortCheck> {
         let (spec, listeners) = (&context.service.spec, task.status.listeners.as_ref()?);
         let mut check = port_check(&entrances(spec), listeners, spec, |_| true);
         check.needs_any_port = !listeners.ports.is_empty();
-        let is_passive = |other: &Task| {
-            other.status.listeners.as_ref().is_some_and(|open| check.fault(open).is_some())
-                && context.now.since(other.status.at.max(other.meta.created_at)) >= limits::DRAIN_TIMEOUT
-                && other.spec == task.spec
-        };
-        let is_required = (check.needs_any_port || !check.ports.is_empty())
-            && !serving_tasks(context.snapshot, context.service).any(is_passive);
-        is_required.then_some(check)
+        if !check.needs_any_port && check.ports.is_empty() {
+            return None;
+        }
+        let mut has_passive_replica = false;
+        for other in serving_tasks(context.snapshot, context.service).filter(|other| other.id != task.id) {
+            let Some(open) = &other.status.listeners else { continue };
+            if check.fault(open).is_none() {
+                return Some(check);
+            }
+            let age = context.now.since(other.status.at.max(other.meta.created_at));
+            has_passive_replica |= age >= limits::DRAIN_TIMEOUT
+                && (other.spec == task.spec || context.is_up_to_date(other) && context.is_up_to_date(task));
+        }
+        (!has_passive_replica).then_some(check)
     }
 
     /// Derives the next task's ID from its predecessor. After a clock jump the wrong predecessor may be chosen, which
