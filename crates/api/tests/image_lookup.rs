@@ -136,6 +136,24 @@ async fn docker_client_resolves_a_tag_with_the_stored_login_of_its_repository() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn update_takes_no_digest_that_only_the_login_of_another_service_can_pull() {
+    let pinned = |digit: &str| format!("r.test/web:1@sha256:{}", digit.repeat(64));
+    let (expired, old, chosen) = ("eyJ1c2VybmFtZSI6ImIifQ==", pinned("7"), pinned("8"));
+    let moved = format!("r.test/web:1@{DIGEST}");
+    for (login, sent, expected) in [(expired, &moved, &old), (expired, &chosen, &chosen), (LOGIN, &moved, &moved)] {
+        let (world, _) = manager().await;
+        create(&world, "web", &old, login).await;
+        create(&world, "staging", &moved, LOGIN).await;
+        let mut spec = support::minimal("web", 1);
+        spec["TaskTemplate"]["ContainerSpec"]["Image"] = json!(sent);
+        let version = world.version_of("/services/web").await;
+        world.post(&format!("/services/web/update?version={version}"), &spec).await.ok(200);
+        let stored = world.get("/services/web").await.ok(200).json();
+        assert_eq!(stored["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"], json!(expected), "{login} {sent}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn update_keeps_the_digest_of_a_private_tag_that_no_login_resolves() {
     let (expired, pinned) = ("eyJ1c2VybmFtZSI6ImIifQ==", format!("r.test/web:1@{DIGEST}"));
     for (login, sent, force, expected) in [

@@ -98,13 +98,38 @@ pub(crate) async fn resolve_deployed(api: &Api, name: &str, auth: Option<&Regist
     }
     // Only a few logins are tried, and older ones may have expired.
     services.sort_compact_by_key(|service| std::cmp::Reverse(service.meta.version));
+    Some(resolve_for(api, &view, services, name, auth).await)
+}
+
+/// Returns whether a client got the digest in `image` through another service's login, so that the tasks of `service`
+/// cannot pull it.
+pub(crate) async fn needs_other_login(api: &Api, view: &Snapshot, service: &Service, image: &str) -> bool {
+    let (Some((tag, digest)), Some(own)) = (image.split_once('@'), service.spec.task.container()) else { return false };
+    let has_other_login = view.services().filter_map(|other| other.spec.task.container()).any(|other| {
+        other.registry_auth.is_some()
+            && other.registry_auth != own.registry_auth
+            && image_name(&other.image) == image_name(tag)
+    });
+    has_other_login
+        && resolve_deployed(api, tag, None).await.is_some_and(|found| found.digest == digest)
+        && resolve_for(api, view, vec![service], tag, None).await.is_denied
+}
+
+/// Looks up an image in its registry, with the logins of `services` and of the nodes.
+async fn resolve_for(
+    api: &Api,
+    view: &Snapshot,
+    services: Vec<&Service>,
+    name: &str,
+    auth: Option<&RegistryAuth>,
+) -> ResolvedImage {
     let deadline = Instant::now() + REGISTRIES_TIMEOUT;
-    let lookup = Lookup { api, view: &view, services, deadline, timeouts: Mutex::default() };
+    let lookup = Lookup { api, view, services, deadline, timeouts: Mutex::default() };
     let (mut evidence, nodes) = (lookup.ask_manager(name, auth).await, lookup.ready_nodes());
     if !evidence.is_resolved() {
         let _timed_out = timeout(NODES_TIMEOUT, lookup.ask_nodes(&nodes, vec![&mut evidence])).await;
     }
-    Some(evidence.conclude(nodes.len()))
+    evidence.conclude(nodes.len())
 }
 
 impl Lookup<'_> {

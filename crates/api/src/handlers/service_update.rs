@@ -95,8 +95,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     Ok(json(&ServiceUpdateResponse { warnings }))
 }
 
-/// Restores the digest that a client has removed from a private image because it could not resolve the tag, and returns
-/// a warning. Without the digest, the update would replace every task with one that cannot pull its image.
+/// Keeps the current version of a private image if the service's logins cannot resolve its tag, and returns a warning.
+/// The client has then removed the digest, or got one through another service's login. Either would replace every task
+/// with one that cannot pull its image.
 async fn keep_digest(
     api: &Api,
     id: &str,
@@ -104,19 +105,31 @@ async fn keep_digest(
     auth: Option<&RegistryAuth>,
 ) -> Option<String> {
     let task = &mut sent.task_template;
-    let container = task.container_spec.as_mut().filter(|container| !container.image.contains('@'))?;
+    let container = task.container_spec.as_mut()?;
     let view = api.local_view(Purpose::Listing).await.ok()?;
-    let spec = &lookup::service(&view, id).ok()?.spec;
-    let current =
-        spec.task.container().filter(|current| current.registry_auth.is_some() && !current.is_image_pushed)?;
-    let (tag, digest) = current.image.split_once('@')?;
-    if container.image != tag || task.force_update != spec.task.force_update || image::find(&view, tag).is_some() {
+    let service = lookup::service(&view, id).ok()?;
+    let spec = &service.spec;
+    let current = spec.task.container().filter(|now| !now.is_image_pushed && now.image != container.image)?;
+    let (tag, digest) = current.image.split_once('@').unwrap_or((&current.image, ""));
+    let is_same_tag = container.image.split('@').next() == Some(tag);
+    if !is_same_tag || task.force_update != spec.task.force_update || image::find(&view, tag).is_some() {
         return None;
     }
-    let found = image_lookup::resolve_deployed(api, tag, auth).await?;
-    // If the client could have resolved the tag, it has removed the digest on purpose.
-    if !found.digest.is_empty() && (auth.is_none() || found.is_login_accepted || found.digest != digest) {
-        return None;
+    let mut reason = "the registry rejected the login".to_owned();
+    if container.image != tag {
+        if auth.is_some() || !image_lookup::needs_other_login(api, &view, service, &container.image).await {
+            return None;
+        }
+    } else {
+        current.registry_auth.as_ref()?;
+        let found = image_lookup::resolve_deployed(api, tag, auth).await?;
+        // If the client could have resolved the tag, it has removed the digest on purpose.
+        if !found.digest.is_empty() && (auth.is_none() || found.is_login_accepted || found.digest != digest) {
+            return None;
+        }
+        if !found.error.is_empty() {
+            reason = found.error;
+        }
     }
     container.image.clone_from(&current.image);
     if let Some(placement) = &spec.task.placement {
@@ -124,7 +137,6 @@ async fn keep_digest(
         task.placement.get_or_insert_default().platforms =
             platforms.map(|model::Platform { architecture, os }| Platform { architecture, os }).collect();
     }
-    let reason = if found.error.is_empty() { "the registry rejected the login" } else { &found.error };
     Some(format!(
         "service {} keeps its current digest, because image {tag} could not be checked for a newer version ({reason}); \
          run `docker login`, and try again with --with-registry-auth",
