@@ -58,7 +58,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
         convert::check_public_addresses(node, &spec)?;
         // A demotion needs no help from the node, but a promotion cannot start until the node returns.
         let is_offline = matches!(node.status.state, model::NodeState::Down | model::NodeState::Disconnected);
-        awaited = (node.spec.role != spec.role && (spec.role == Role::Worker || !is_offline))
+        // An unchanged spec may be the retry of a change that timed out.
+        let sets_role = node.spec.role != spec.role || node.spec == spec;
+        awaited = (sets_role && (spec.role == Role::Worker || !is_offline))
             .then(|| (node.id.clone(), convert::node_with_hostname(state, &node.id, "").hostname));
         let update = NodeUpdate { version, spec: spec.clone() };
         Ok(node::update(state, node, update, group_of(api, node).as_ref(), now)?)
