@@ -33,6 +33,8 @@ pub struct Deployment<'a> {
 pub struct Search<'a> {
     /// The state before the change.
     before: &'a Snapshot,
+    /// The services that the change stores, including those without data.
+    changed: Vec<&'a Service>,
     services: Vec<ServiceMounts<'a>>,
     deployment: Option<Deployment<'a>>,
     /// The grant of a limited user.
@@ -72,10 +74,11 @@ impl<'a> Search<'a> {
         grant: Option<&'a Grant>,
     ) -> Option<Search<'a>> {
         // A stack copy has its own check that no node has its volumes.
-        let services = services.into_iter().filter(|service| !before.is_of_stack_copy(service));
+        let changed = Vec::from_iter(services.into_iter().filter(|service| !before.is_of_stack_copy(service)));
         let directories = deployment.map(|deployment| deployment.directories);
-        let services = services.filter_map(|service| ServiceMounts::of(before, service, directories, grant.is_none()));
-        let search = Search { before, services: services.collect(), deployment, grant };
+        let services =
+            changed.iter().filter_map(|service| ServiceMounts::of(before, service, directories, grant.is_none()));
+        let search = Search { before, services: services.collect(), changed, deployment, grant };
         (!search.services.is_empty() && before.supports(Feature::DataSearch)).then_some(search)
     }
 

@@ -64,7 +64,8 @@ impl Search<'_> {
         });
         services.into_iter().for_each(|own| decision.decide_service(own));
         decision.check_silent_nodes();
-        decision.note_other_projects();
+        decision.check_other_projects();
+        decision.check_other_stacks();
         decision.check_limited_user();
         Adoption { volumes: decision.volumes.into_values().collect(), ..decision.result }
     }

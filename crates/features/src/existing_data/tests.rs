@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Store, Transaction};
 
-/// The first deployment of stack `shop` with the service `db`. Node `a` is known to have the Compose project.
+/// The first deployment of stack `shop` with the service `db`. Node `a` is known to have the Compose project, and
+/// the project `blog` has port 80 on node `b`.
 struct Case {
     service: Service,
     findings: Findings,
     directories: BTreeMap<String, Vec<String>>,
     records: Vec<Volume>,
+    others: Vec<Service>,
     is_strict: bool,
     grant: Option<Grant>,
 }
@@ -34,7 +36,8 @@ impl Case {
         let mount = Mount { kind, source: source.into(), target: "/data".into(), ..Mount::default() };
         Arc::make_mut(&mut service.spec.task).container_mut().unwrap().mounts.push(mount);
         let findings = ["a", "b", "c"].map(|name| (id(name), DataFindings::default())).into();
-        Case { service, findings, directories: BTreeMap::new(), records: Vec::new(), is_strict: true, grant: None }
+        let (directories, records, others) = Default::default();
+        Case { service, findings, directories, records, others, is_strict: true, grant: None }
     }
 
     fn on(&mut self, node: &str) -> &mut DataFindings {
@@ -62,8 +65,11 @@ impl Case {
             let description = node.description.as_mut().unwrap();
             description.reads_format = persisted::FORMAT;
             description.compose_projects.extend((name == "a").then(|| "shop".to_owned()));
+            let port = ForeignPort { port: 80, project: Some("blog".into()), ..ForeignPort::default() };
+            description.foreign_ports.extend((name == "b").then_some(port));
             tx.create(node);
         }
+        self.others.iter().for_each(|other| _ = tx.create(other.clone()));
         self.records.iter().for_each(|record| _ = tx.create(record.clone()));
         store.apply(1, &tx).unwrap();
         let deployment = Deployment { stack: "shop", is_strict: self.is_strict, directories: &self.directories };
@@ -96,6 +102,36 @@ impl Case {
 }
 
 const SOURCES: [&str; 2] = ["shop_rows", "/srv/rows"];
+
+#[test]
+fn empty_stack_does_not_take_the_port_of_another_project() {
+    let mut case = Case::mounting("shop_rows");
+    let publishing = |port| Some(EndpointSpec { ports: vec![testing::port(port)], ..EndpointSpec::default() });
+    case.service.spec.endpoint = publishing(81);
+    assert_eq!(case.home(), None);
+    case.service.spec.endpoint = publishing(80);
+    case.assert_refused("set `name: blog`");
+    case.is_strict = false;
+    assert_eq!(case.home(), None);
+    case.is_strict = true;
+    case.data("b", "shop_rows");
+    assert_eq!(case.home(), Some(id("b")));
+}
+
+#[test]
+fn empty_stack_does_not_repeat_the_route_of_another_stack() {
+    let (mut case, mut other) = (Case::mounting("shop_rows"), testing::service("store_web"));
+    let route = |text: &str| vec![text.parse::<NativeRoute>().unwrap()];
+    other.spec.labels.insert(STACK_LABEL.into(), "store".into());
+    other.spec.routes = route("shop.test=80");
+    case.others.push(other);
+    case.service.spec.routes = route("shop.test/api");
+    assert_eq!(case.home(), None);
+    case.service.spec.routes = route("shop.test=8000");
+    case.assert_refused("set `name: store`");
+    case.data("b", "shop_rows");
+    case.assert_warned("set `name: store`");
+}
 
 #[test]
 fn only_node_with_data_is_used() {

@@ -48,7 +48,8 @@ pub(super) async fn request(ctx: &Context, stack: Option<&str>) -> Result<Status
             "this command needs a manager of Swarmlite 0.5.0 or later: upgrade it, or use the `swarmlite service` commands",
         )),
         (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(CliError::text(format!(
-            "stack {stack} is not deployed at {}: run `swarmlite deploy`, or list the stacks with `swarmlite stack ls`",
+            "stack {stack} is not deployed at {}: if `swarmlite stack ls` shows it under another name, set that `name` \
+             in the Compose file; otherwise run `swarmlite deploy`",
             ctx.client.host()
         ))),
         (result, _) => Ok(result?),

@@ -3,7 +3,7 @@
 use super::{CHOOSE_NODE, Decision, NAMES_MAX};
 use crate::existing_data::mounts::VolumeMount;
 use control::change::stop::services_of;
-use model::{ComposeMember, Feature, FoundData, Mount, Node, Service, VolumeName};
+use model::{ComposeMember, Feature, FoundData, Mount, NativeRoute, Node, NodeState, STACK_LABEL, Service, VolumeName};
 use std::collections::BTreeSet;
 
 impl<'a> Decision<'a> {
@@ -148,12 +148,31 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// A clone's directory, and so its stack, may have another name than the project on the server.
-    pub(super) fn note_other_projects(&mut self) {
+    /// A clone's directory, and so its stack, may have another name than the project on the server. Such a stack must
+    /// not replace the project's site with an empty one.
+    pub(super) fn check_other_projects(&mut self) {
         let has_adopted = self.containers().next().is_some() || !self.volumes.is_empty();
         let applies = self.is_strict() && self.search.grant.is_none() && self.starts_empty.is_some() && !has_adopted;
         let Some(stack) = self.new_stack().filter(|_| applies) else { return };
         let before = self.search.before;
+        for node in before.nodes().filter(|node| node.status.state != NodeState::Down) {
+            for foreign in node.description.iter().flat_map(|own| &own.foreign_ports) {
+                let takes_port = |service: &&Service| service.spec.mesh_ports().any(|port| foreign.overlaps(port));
+                if let Some(project) = foreign.project.as_ref().filter(|project| *project != stack)
+                    && let Some(service) = self.search.changed.iter().copied().find(takes_port)
+                {
+                    let message = format!(
+                        "the new stack {stack} has no data, and would take port {} from Compose project {project} on \
+                         {}: to take that project over, set `name: {project}` in the Compose file; otherwise publish \
+                         another port, or run `{}` there",
+                        foreign.port,
+                        self.names([&node.id]),
+                        foreign.stop_command()
+                    );
+                    return self.report(service, true, message);
+                }
+            }
+        }
         let projects = before.nodes().flat_map(|node| &node.description).flat_map(|own| &own.compose_projects);
         let projects: BTreeSet<&str> = projects.map(String::as_str).collect();
         let others = projects.into_iter().filter(|name| *name != stack && services_of(before, name).next().is_none());
@@ -164,6 +183,29 @@ impl<'a> Decision<'a> {
                  `swarmlite deploy PROJECT`",
                 others.join(", ")
             ));
+        }
+    }
+
+    /// A project that is deployed under a second name would report a URL at which its first stack answers.
+    pub(super) fn check_other_stacks(&mut self) {
+        let applies = self.is_strict() && self.search.grant.is_none() && self.is_first_deployment();
+        let search = self.search;
+        let Some(stack) = search.deployment.filter(|_| applies).map(|deployment| deployment.stack) else { return };
+        for service in search.changed.iter().filter(|service| !service.spec.routes.is_empty()) {
+            let is_shared = |route: &&NativeRoute| {
+                service.spec.routes.iter().any(|own| own.host == route.host && own.path == route.path)
+            };
+            let mut others = search.before.services().map(|other| &other.spec);
+            let shared =
+                others.find_map(|other| other.labels.get(STACK_LABEL).zip(other.routes.iter().find(is_shared)));
+            if let Some((other, NativeRoute { host, path, .. })) = shared {
+                let message = format!(
+                    "stack {other} already has the route {host}{path} of the new stack {stack}: to update that stack, \
+                     set `name: {other}` in the Compose file; otherwise remove the route from one of them"
+                );
+                // A stack without data can be renamed without downtime, by running under both names for a while.
+                return self.report(service, self.starts_empty.is_some(), message);
+            }
         }
     }
 }
