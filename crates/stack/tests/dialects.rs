@@ -34,6 +34,16 @@ fn compose_rejects_all_significant_keys_at_once() {
 }
 
 #[test]
+fn compose_rejects_a_route_or_backup_label_on_the_container() {
+    for label in ["swarmlite.route: a.test", "swarmlite.backup.schedule: '@daily'"] {
+        let labels = format!("labels: {{{label}}}");
+        assert!(compose(&web(&labels)).unwrap_err().contains("move it to `deploy.labels`"), "{label}");
+        assert!(read_file(&web(&labels)).unwrap().1.contains("move it to `deploy.labels`"), "{label}");
+        compose(&web(&format!("{labels}, deploy: {{{labels}}}"))).unwrap();
+    }
+}
+
+#[test]
 fn compose_passes_variables_as_written() {
     let env = container("environment: {A: '{{.Title}}', B: '{{.Task.Slot}}', PROXY: ''}").env;
     assert_eq!(env, [r#"A={{"{{"}}.Title}}"#, "B={{.Task.Slot}}", "PROXY="]);

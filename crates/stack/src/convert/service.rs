@@ -97,8 +97,14 @@ pub(super) fn service(
     let protects_data =
         |label: &str| label.starts_with(labels::BACKUP_PREFIX) || label.starts_with(labels::VOLUME_PREFIX);
     let misplaced_data = container.labels.keys().find(|label| protects_data(label) && !labels.contains_key(*label));
-    if let Some(label) = misplaced_data.or(misplaced_route) {
-        field.note(format_args!("the label `{label}` has no effect on the container: move it to `deploy.labels`"));
+    let lost_route = container.labels.keys().find(|label| *label == labels::ROUTE && !labels.contains_key(*label));
+    let advice =
+        |label: &String| format!("the label `{label}` has no effect on the container: move it to `deploy.labels`");
+    // `deploy` does not report success for a site that is offline, or for data without backups.
+    if let Some(label) = misplaced_data.or(lost_route).filter(|_| is_compose) {
+        field.error(advice(label));
+    } else if let Some(label) = misplaced_data.or(misplaced_route) {
+        field.note(advice(label));
     }
     labels.extend(gpus.or(all_gpus).map(|gpus| (labels::GPUS.to_owned(), gpus)));
     labels.extend(access_labels);
