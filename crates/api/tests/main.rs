@@ -42,6 +42,7 @@ mod route_health;
 mod secrets;
 mod services;
 mod stats;
+mod status;
 mod streams;
 mod strict_fields;
 mod support;

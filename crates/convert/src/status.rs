@@ -68,7 +68,9 @@ fn problems(
         let (kind, subject) = (AlertKind::parse(&condition.key.kind), &condition.key.subject);
         let is_of_health =
             matches!(kind, Some(AlertKind::ServiceDegraded | AlertKind::RouteFailing | AlertKind::JobFailed));
-        (is_whole_swarm || subjects.contains(subject)) && !(is_of_health && unhealthy.contains_key(subject))
+        // A restored disk can hold the volumes of any stack.
+        let is_relevant = is_whole_swarm || subjects.contains(subject) || kind == Some(AlertKind::StateMismatch);
+        is_relevant && !(is_of_health && unhealthy.contains_key(subject))
     });
     let more = conditions.len().saturating_sub(PROBLEMS_MAX);
     let of_services = unhealthy.iter().map(|(name, problem)| format!("{name}: {problem}"));

@@ -82,7 +82,7 @@ fn disk_incident(snapshot: &Snapshot, node: &Node, now: Timestamp) -> Option<Con
     let summary = match incident {
         DiskIncident::Healed { cause } => format!(
             "manager {name} has taken the state from the other managers, because {cause}; any old files are in \
-             raft/set-aside in its data directory"
+             raft/set-aside in its data directory; if its volumes went back in time too, run `swarmlite volume restore`"
         ),
         DiskIncident::Cloned { addr } => format!(
             "a clone of node {name} started at {addr}, and has stopped itself; `swarmlite info` there says how to \

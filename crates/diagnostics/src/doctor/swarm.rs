@@ -157,7 +157,10 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
                 "Read the log of {subject}. For the errors of its tasks, see `swarmlite node ps --no-trunc {subject}`."
             )
         }
-        Some(Kind::StateMismatch) => "See \"Restored and cloned machines\" in the recovery guide.".to_owned(),
+        Some(Kind::StateMismatch) => {
+            "See \"Restore a manager from a disk snapshot\" and \"Restored and cloned machines\" in the recovery guide."
+                .to_owned()
+        }
         Some(Kind::DiskFull) => FREE_SPACE.to_owned(),
         Some(Kind::WebhookFailing) => "Correct the webhook's URL, and run `swarmlite alert test`.".to_owned(),
         Some(Kind::StateFull) => "Remove what you do not need. `swarmlite info` shows the state's size.".to_owned(),
