@@ -257,7 +257,8 @@ impl std::fmt::Display for InUse {
             return write!(
                 f,
                 "secret '{}' holds the credentials of the backup repository: first name another secret with `swarmlite swarm \
-                 update --policy backup-secret=SECRET`, or remove the backup settings",
+                 update --policy backup-secret=SECRET`, or remove the backup settings; to correct its data, use `swarmlite \
+                 secret update`",
                 self.name
             );
         }
