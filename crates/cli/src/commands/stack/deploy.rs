@@ -310,12 +310,12 @@ impl<'a> Invocation<'a> {
         if waits && is_judged {
             // The leader also allows for an update's delay and for canary analysis, unlike `stack deploy --timeout`.
             let limit = (!self.has_safe_defaults).then(|| timeout.to_std().unwrap_or_default());
-            follow::wait(ctx, &mut self.report.progress, limit, quiet).await?;
+            let printed = follow::wait(ctx, &mut self.report.progress, limit, quiet).await?;
             // Like Docker's, `stack deploy` waits for whatever the services run by now.
             if !self.has_safe_defaults && Verdict::of(&self.report.progress) == Verdict::Superseded {
                 converge::wait(ctx, stack, timeout, quiet).await?;
             } else {
-                follow::check(ctx, &self.report.progress, self.has_safe_defaults).await?;
+                follow::check(ctx, &self.report.progress, &printed, self.has_safe_defaults).await?;
             }
         } else if waits {
             converge::wait(ctx, stack, timeout, quiet).await?;

@@ -21,13 +21,14 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much longer than the leader the command waits for progress.
 const VERDICT_MARGIN: Duration = Duration::from_secs(30);
 
-/// Updates `progress` until the deployment has ended or needs a user, or has made no progress for `timeout`.
+/// Updates `progress` until the deployment has ended or needs a user, or has made no progress for `timeout`. Returns
+/// the failures whose log lines it has printed.
 pub(super) async fn wait(
     ctx: &Context,
     progress: &mut DeploymentProgress,
     timeout: Option<Duration>,
     quiet: bool,
-) -> Result<(), CliError> {
+) -> Result<Vec<DeploymentFailure>, CliError> {
     let (stack, version) = (progress.stack.clone(), [("version", progress.version.to_string())]);
     let path = format!("/swarmlite/stacks/{}/deployment", escape(&stack));
     let undecided = |reason: String| {
@@ -36,6 +37,7 @@ pub(super) async fn wait(
     let (mut lines, mut reported, mut is_rolling_back) = (LiveLines::new(ctx, quiet), BTreeSet::new(), false);
     let [started, mut answered_at, mut changed_at] = [Instant::now(); 3];
     let mut pending = ServiceRolloutProgress::default();
+    let mut printed: Vec<DeploymentFailure> = Vec::new();
     loop {
         if progress.restored.is_some() && !std::mem::replace(&mut is_rolling_back, true) {
             lines.interrupt();
@@ -48,12 +50,13 @@ pub(super) async fn wait(
             changed_at = Instant::now();
         }
         if verdict::is_settled(progress) {
-            return Ok(());
+            return Ok(printed);
         }
         for failure in progress.progress.iter().flat_map(|service| &service.last_failure) {
             if reported.insert((failure.service.clone(), is_rolling_back)) {
                 lines.interrupt();
-                print_failure(ctx, failure);
+                ctx.note(describe(failure, &printed));
+                printed.push(failure.clone());
             }
         }
         let listed = progress.progress.iter().find(|service| !service.is_ready).or(progress.progress.first());
@@ -74,15 +77,22 @@ pub(super) async fn wait(
     }
 }
 
-fn print_failure(ctx: &Context, failure: &DeploymentFailure) {
-    ctx.note(&failure.cause);
-    if !failure.lines.is_empty() {
-        ctx.note(format_args!("Last log lines of {}:\n  {}", failure.service, failure.lines.join("\n  ")));
+/// Returns the cause and the log lines of a failure, without repeating the lines of one that was `printed`.
+fn describe(failure: &DeploymentFailure, printed: &[DeploymentFailure]) -> String {
+    let DeploymentFailure { service, cause, lines, .. } = failure;
+    if lines.is_empty() || printed.iter().any(|earlier| earlier.service == *service && earlier.lines == *lines) {
+        return cause.clone();
     }
+    format!("{cause}\nLast log lines of {service}:\n  {}", lines.join("\n  "))
 }
 
 /// Prints the warnings, and fails with the cause unless the deployment has succeeded or waits for a promotion.
-pub(super) async fn check(ctx: &Context, progress: &DeploymentProgress, shows_services: bool) -> Result<(), CliError> {
+pub(super) async fn check(
+    ctx: &Context,
+    progress: &DeploymentProgress,
+    printed: &[DeploymentFailure],
+    shows_services: bool,
+) -> Result<(), CliError> {
     let DeploymentProgress { stack, version, .. } = progress;
     progress.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
     for name in &progress.awaiting_promotion {
@@ -98,7 +108,7 @@ pub(super) async fn check(ctx: &Context, progress: &DeploymentProgress, shows_se
     };
     for failure in &progress.failures {
         ctx.note("");
-        print_failure(ctx, failure);
+        ctx.note(describe(failure, printed));
         if let Some(source) = verdict::log_source(progress, failure) {
             converge::print_logs(ctx, &failure.service, source).await;
         }
@@ -114,4 +124,23 @@ pub(super) async fn check(ctx: &Context, progress: &DeploymentProgress, shows_se
         message += &format!("\n\n{}", service_table(stack, &progress.services).trim_end());
     }
     Err(CliError::Text(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_log_lines_are_printed() {
+        let failure = |service: &str, line: &str| DeploymentFailure {
+            service: service.into(),
+            cause: "failed".into(),
+            lines: vec![line.into()],
+            ..DeploymentFailure::default()
+        };
+        let printed = [failure("web", "a")];
+        assert_eq!(describe(&failure("web", "a"), &printed), "failed");
+        assert_eq!(describe(&failure("web", "b"), &printed), "failed\nLast log lines of web:\n  b");
+        assert_eq!(describe(&failure("db", "a"), &printed), "failed\nLast log lines of db:\n  a");
+    }
 }
