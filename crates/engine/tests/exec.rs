@@ -155,10 +155,7 @@ async fn make_image(host: &str) {
     let tar = Command::new("sh").arg("-c").arg(script).output().unwrap();
     assert!(tar.status.success(), "{}", String::from_utf8_lossy(&tar.stderr));
     let (name, tag) = IMAGE.split_once(':').unwrap();
-    let client = match host.strip_prefix("tcp://") {
-        Some(_) => Docker::connect_with_http(host, 60, bollard::API_DEFAULT_VERSION).unwrap(),
-        None => Docker::connect_with_unix(host, 60, bollard::API_DEFAULT_VERSION).unwrap(),
-    };
+    let client = Docker::connect_with_host(host).unwrap();
     let options = CreateImageOptionsBuilder::new().from_src("-").repo(name).tag(tag).build();
     let mut import = client.create_image(Some(options), Some(bollard::body_full(tar.stdout.into())), None);
     while let Some(progress) = import.next().await {

@@ -67,12 +67,7 @@ pub(crate) async fn make_image() {
 }
 
 pub(crate) fn client() -> Docker {
-    let host = host();
-    match host.strip_prefix("tcp://") {
-        Some(_) => Docker::connect_with_http(&host, 60, bollard::API_DEFAULT_VERSION),
-        None => Docker::connect_with_unix(&host, 60, bollard::API_DEFAULT_VERSION),
-    }
-    .unwrap()
+    Docker::connect_with_host(&host()).unwrap()
 }
 
 // === impl Fixture ===
