@@ -105,23 +105,24 @@ async fn nodes_are_promoted_and_demoted_and_leave() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn manager_can_stop_as_soon_as_a_role_change_is_complete() {
     let mut hosts = cluster(1, 2).await;
-    let change_role = async |by: &Host, of: &Host, role: Role| {
+    let ids = Vec::from_iter(hosts.iter().map(Host::id));
+    let change_role = async |by: &Host, of: usize, role: Role| {
         until("the role to be written", async || {
-            let mut node = model::Node::clone(state(by).await.node(&of.id())?);
+            let mut node = model::Node::clone(state(by).await.node(&ids[of])?);
             node.spec.role = role;
             let mut tx = Transaction::new(Timestamp(1));
             tx.update(node);
             by.store().propose(tx).await.ok()
         })
         .await;
-        by.node().wait_for_role(&of.id(), role).await.expect("the change completes");
+        by.node().wait_for_role(&ids[of], role).await.expect("the change completes");
     };
-    change_role(&hosts[0], &hosts[1], Role::Manager).await;
-    change_role(&hosts[0], &hosts[2], Role::Manager).await;
+    change_role(&hosts[0], 1, Role::Manager).await;
+    change_role(&hosts[0], 2, Role::Manager).await;
     hosts[0].halt().await;
     // The first demotion is that of a stopped node, and the second that of the manager that reports it.
-    change_role(&hosts[1], &hosts[0], Role::Worker).await;
-    change_role(&hosts[1], &hosts[1], Role::Worker).await;
+    change_role(&hosts[1], 0, Role::Worker).await;
+    change_role(&hosts[1], 1, Role::Worker).await;
     hosts[1].halt().await;
     create(&hosts[2], "web", 1).await;
     hosts[2].halt().await;
