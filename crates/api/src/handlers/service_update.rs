@@ -11,8 +11,10 @@ use convert::lookup;
 use convert::registry_auth::keeps_repository;
 use docker_api::{Failure, Platform, ServiceUpdateResponse};
 use features::access::Purpose;
-use model::RegistryAuth;
+use model::{RegistryAuth, Service};
 use store::Transaction;
+
+const LOGIN_REJECTED: &str = "the registry rejected the login";
 
 /// `POST /services/{id}/update`
 pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
@@ -106,7 +108,13 @@ async fn keep_digest(
 ) -> Option<String> {
     let task = &mut sent.task_template;
     let container = task.container_spec.as_mut()?;
-    let view = api.local_view(Purpose::Listing).await.ok()?;
+    let state = api.store().ok()?.local();
+    // Most updates keep the image, and need no view.
+    let has_image = |service: &Service| service.spec.task.container().is_some_and(|now| now.image == container.image);
+    if lookup::service(&state, id).is_ok_and(|service| has_image(service)) {
+        return None;
+    }
+    let view = api.view(state, Purpose::Listing).await.ok()?;
     let service = lookup::service(&view, id).ok()?;
     let spec = &service.spec;
     let current = spec.task.container().filter(|now| !now.is_image_pushed && now.image != container.image)?;
@@ -115,22 +123,14 @@ async fn keep_digest(
     if !is_same_tag || task.force_update != spec.task.force_update || image::find(&view, tag).is_some() {
         return None;
     }
-    let mut reason = "the registry rejected the login".to_owned();
-    if container.image != tag {
-        if auth.is_some() || !image_lookup::needs_other_login(api, &view, service, &container.image).await {
-            return None;
-        }
-    } else {
+    let reason = if container.image == tag {
         current.registry_auth.as_ref()?;
-        let found = image_lookup::resolve_deployed(api, tag, auth).await?;
-        // If the client could have resolved the tag, it has removed the digest on purpose.
-        if !found.digest.is_empty() && (auth.is_none() || found.is_login_accepted || found.digest != digest) {
-            return None;
-        }
-        if !found.error.is_empty() {
-            reason = found.error;
-        }
-    }
+        lookup_failure(api, tag, digest, auth).await?
+    } else if auth.is_none() && image_lookup::needs_other_login(api, &view, service, &container.image).await {
+        LOGIN_REJECTED.to_owned()
+    } else {
+        return None;
+    };
     container.image.clone_from(&current.image);
     if let Some(placement) = &spec.task.placement {
         let platforms = placement.platforms.iter().cloned();
@@ -142,6 +142,15 @@ async fn keep_digest(
          run `docker login`, and try again with --with-registry-auth",
         spec.name
     ))
+}
+
+/// Returns why the client could not resolve a tag. If it could have, it has removed `digest` on purpose.
+async fn lookup_failure(api: &Api, tag: &str, digest: &str, auth: Option<&RegistryAuth>) -> Option<String> {
+    let found = image_lookup::resolve_deployed(api, tag, auth).await?;
+    if !found.digest.is_empty() && (auth.is_none() || found.is_login_accepted || found.digest != digest) {
+        return None;
+    }
+    Some(if found.error.is_empty() { LOGIN_REJECTED.to_owned() } else { found.error })
 }
 
 /// `POST /swarmlite/services/{id}/registry-auth?version=N`
