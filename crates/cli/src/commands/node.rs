@@ -203,7 +203,7 @@ async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)?;
     // Printed to stderr, so that scripts that parse stdout are not affected.
     if !args.quiet && args.format.is_none() && args.filter.is_empty() {
-        ctx.note(format!("\n{}", quorum_summary(&nodes)));
+        ctx.note(format!("\n{}", quorum_summary(&nodes, info.swarm.managers_may_fail)));
         if !info.swarm.error.is_empty() {
             ctx.note(format!("Warning: {}.", info.swarm.error));
         }
@@ -240,16 +240,18 @@ fn node_row(node: &Node, own_id: &str, root: Option<&docker_api::TlsInfo>) -> Ro
 }
 
 /// Describes how many more managers the cluster can lose without losing quorum.
-pub(crate) fn quorum_summary(nodes: &[Node]) -> String {
+/// `tolerated` is the manager's own figure, which ignores a manager that was lost before it got a vote.
+fn quorum_summary(nodes: &[Node], tolerated: Option<u64>) -> String {
     let managers: Vec<_> = nodes.iter().filter_map(|n| n.manager_status.as_ref()).collect();
     let count_of = |reachability: &str| managers.iter().filter(|m| m.reachability == reachability).count();
-    format_quorum_summary(managers.len(), count_of("reachable"), count_of("unknown"))
+    format_quorum_summary(managers.len(), count_of("reachable"), count_of("unknown"), tolerated)
 }
 
-fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize) -> String {
+fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize, tolerated: Option<u64>) -> String {
     let quorum = managers / 2 + 1;
     let count = format!("{managers} manager{}, {reachable} reachable", if managers == 1 { "" } else { "s" });
-    match reachable.checked_sub(quorum) {
+    // The manager's figure assumes that voters with unknown status are reachable.
+    match tolerated.filter(|_| unknown == 0).or(reachable.checked_sub(quorum).map(|spare| spare as u64)) {
         // The manager that responded has just started and has no status for its peers yet.
         None if reachable + unknown >= quorum => {
             format!("{count}, {unknown} with unknown status: try again in a moment.")
@@ -257,7 +259,7 @@ fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize) -> S
         None => {
             format!("{count}: fewer than the {quorum} needed for quorum. Bring the missing managers back online.")
         }
-        Some(spare) => format!("{count}: the cluster can lose {}.", format_spare_managers(spare as u64)),
+        Some(spare) => format!("{count}: the cluster can lose {}.", format_spare_managers(spare)),
     }
 }
 
@@ -524,7 +526,7 @@ cxxxxxxxxxxxxxxxxxxxxxxxx     host3      Ready     Active                       
 ";
         assert_eq!(VIEW.render(&rows, None, false).unwrap(), want);
         assert_eq!(
-            quorum_summary(&[leader, other, worker]),
+            quorum_summary(&[leader, other, worker], None),
             "2 managers, 1 reachable: fewer than the 2 needed for quorum. Bring the missing managers back online."
         );
     }
@@ -543,14 +545,15 @@ cxxxxxxxxxxxxxxxxxxxxxxxx     host3      Ready     Active                       
     // Promise: cli-quorum
     #[test]
     fn summary_reports_fault_tolerance() {
-        for (managers, reachable, unknown, want) in [
-            (1, 1, 0, "1 manager, 1 reachable: the cluster can lose no more managers."),
-            (3, 3, 0, "3 managers, 3 reachable: the cluster can lose 1 more manager."),
-            (5, 5, 0, "5 managers, 5 reachable: the cluster can lose 2 more managers."),
-            (5, 3, 0, "5 managers, 3 reachable: the cluster can lose no more managers."),
-            (3, 1, 2, "3 managers, 1 reachable, 2 with unknown status: try again in a moment."),
+        for (managers, reachable, unknown, tolerated, want) in [
+            (1, 1, 0, Some(0), "1 manager, 1 reachable: the cluster can lose no more managers."),
+            (2, 1, 0, Some(0), "2 managers, 1 reachable: the cluster can lose no more managers."),
+            (3, 3, 0, Some(1), "3 managers, 3 reachable: the cluster can lose 1 more manager."),
+            (5, 5, 0, None, "5 managers, 5 reachable: the cluster can lose 2 more managers."),
+            (5, 3, 0, None, "5 managers, 3 reachable: the cluster can lose no more managers."),
+            (3, 1, 2, Some(1), "3 managers, 1 reachable, 2 with unknown status: try again in a moment."),
         ] {
-            assert_eq!(format_quorum_summary(managers, reachable, unknown), want);
+            assert_eq!(format_quorum_summary(managers, reachable, unknown, tolerated), want);
         }
     }
 }

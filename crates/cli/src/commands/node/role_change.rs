@@ -4,21 +4,15 @@
 //! nothing, nor managers of releases up to 0.4.0.
 
 use crate::client::escape;
+use crate::commands::swarm::Info;
 use crate::context::Context;
 use crate::error::CliError;
+use docker_api::Node;
 use docker_api::client::{ClientError, filters_query};
-use docker_api::{Node, SwarmInfo};
-use serde::Deserialize;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-#[derive(Deserialize)]
-struct Info {
-    #[serde(rename = "Swarm")]
-    swarm: SwarmInfo,
-}
 
 /// Waits until the quorum reflects the role in the node's spec.
 pub(super) async fn confirm(ctx: &Context, node: &Node) -> Result<(), CliError> {
