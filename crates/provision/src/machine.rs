@@ -31,6 +31,9 @@ const TOKEN_TTL: GoDuration = GoDuration(600_000_000_000);
 /// The timeout for one script, including an upload and the wait for locks.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
+/// An inspection that takes longer is probably waiting for the lock in [`COMMON`].
+const SLOW_INSPECTION: Duration = Duration::from_secs(30);
+
 /// The beginning of every script.
 pub(crate) const COMMON: &str = include_str!("scripts/common.sh");
 /// Installs Docker Engine and nftables.
@@ -76,7 +79,14 @@ impl Machine {
 
     /// Inspects the machine and returns the results as [`Facts`].
     pub(crate) async fn inspect(&self, ctx: &dyn Context) -> Result<Facts, CommandError> {
-        let output = self.run("inspect the machine", INSPECT, &[], b"").await?;
+        let mut script = std::pin::pin!(self.run("inspect the machine", INSPECT, &[], b""));
+        let output = if let Ok(output) = tokio::time::timeout(SLOW_INSPECTION, &mut script).await {
+            output?
+        } else {
+            let cause = "another `node add`, `node upgrade` or `migrate` may still be running on it";
+            ctx.warn(&format!("{}: waiting for the machine; {cause}", self.destination));
+            script.await?
+        };
         Ok(Facts::parse(&output, ctx.unix_now()))
     }
 
