@@ -146,7 +146,7 @@ impl Restic {
             let session = self.session(repository)?;
             let size = if version(&session).await?.restores_sparse_files() { BYTES } else { APPARENT_BYTES };
             let all = snapshots(&session, subject).await?;
-            drop(clean_cache(&session).await);
+            clean_cache(&session).await;
             Ok(all.iter().filter(|snapshot| snapshot.is_complete).map(|snapshot| snapshot.info(size)).collect())
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
@@ -407,7 +407,15 @@ async fn snapshots(session: &Session, subject: &Subject) -> Result<Vec<Snapshot>
 }
 
 /// Removes deleted snapshots from the cache, if that is due. After a failure, it stays due for the next operation.
-async fn clean_cache(session: &Session) -> Result<(), Error> {
+async fn clean_cache(session: &Session) {
+    if let Err(error) = try_clean_cache(session).await {
+        // The details can quote a key of the repository.
+        let directory = session.cache_dir().display();
+        tracing::warn!(%directory, cause = ?error.cause, "failed to clean up restic's cache; the next backup tries again");
+    }
+}
+
+async fn try_clean_cache(session: &Session) -> Result<(), Error> {
     if !on_directory("read", session.cache_dir(), cache::needs_cleanup).await? {
         return Ok(());
     }
@@ -447,7 +455,7 @@ async fn restore(session: &Session, id: &str, dir: &Path, progress: &AtomicU64) 
         session.run(&args, Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() }).await?;
     }
     progress.fetch_max(snapshot.number(BYTES).unwrap_or(0), Ordering::Relaxed);
-    drop(clean_cache(session).await);
+    clean_cache(session).await;
     let root = snapshot.root();
     on_directory("restore the metadata of", dir, move |dir| {
         root.map_or(Ok(()), |root| root.apply(dir))?;
@@ -533,7 +541,7 @@ async fn expire(
     retention: BackupRetention,
 ) -> Result<(), Error> {
     let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
-    drop(clean_cache(session).await);
+    clean_cache(session).await;
     let all = resolve_preliminary(session, subject, swarm, settings).await?;
 
     // Skip `forget` if there is only one snapshot, because every policy keeps the latest.
