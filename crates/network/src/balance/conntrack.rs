@@ -15,6 +15,13 @@ const GET_COUNT: u16 = 0x105;
 const DESTROY_SOCKET: u16 = 21;
 /// The status bit that is set once a reply has been seen.
 const SEEN_REPLY: u32 = 2;
+/// The TCP states `TIME_WAIT` and `CLOSE`.
+const CLOSED_STATES: [u8; 2] = [7, 8];
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
+/// The nested attributes `CTA_PROTOINFO`, `CTA_PROTOINFO_TCP` and `CTA_PROTOINFO_TCP_STATE`.
+const TCP_STATE_PATH: [u16; 3] = [4, 1, 1];
 
 /// A conntrack entry: a connection, or a UDP flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +36,16 @@ pub struct Flow {
     pub backend: SocketAddr,
     /// Whether a reply has been seen.
     pub has_reply: bool,
+}
+
+/// A flow as the kernel listed it. Most listed connections are closed, and a client may use the same port for a
+/// connection to another backend before the entry is deleted.
+struct Entry {
+    flow: Flow,
+    /// Identifies the entry for deletion. Unlike the original tuple, it contains the backend.
+    reply_tuple: Vec<u8>,
+    /// Whether a TCP client may still be waiting for the backend.
+    is_open: bool,
 }
 
 /// Returns the IP protocol number.
@@ -49,30 +66,28 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
     }
     let mut chosen = Vec::new();
     table.dump(GET_FLOWS, &[0; NFGENMSG_BYTES], |body| {
-        chosen.extend(body.get(NFGENMSG_BYTES..).and_then(Flow::parse).filter(|(flow, _)| should_delete(flow)));
+        chosen.extend(body.get(NFGENMSG_BYTES..).and_then(Entry::parse).filter(|entry| should_delete(&entry.flow)));
     })?;
     if chosen.is_empty() {
         return Ok(0);
     }
     let sockets = NetlinkSocket::open(netlink::SOCK_DIAG)?;
-    for (flow, key) in &chosen {
+    for Entry { flow, reply_tuple, is_open } in &chosen {
         // Close only established connections. A client that is still connecting retransmits its SYN, which then goes to
         // another backend.
-        if flow.protocol == protocol_number(Protocol::Tcp) && flow.has_reply {
+        if *is_open && flow.has_reply {
             // If the client is in this namespace, destroy its socket, so that a blocked read fails immediately. Errors
             // are harmless: either the socket is already closed, or the client gets a reset when it next sends a
             // packet.
             let _ = sockets.request(DESTROY_SOCKET, &flow.sock_diag_request());
         }
         let family = if flow.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
-        let body = [&[family, 0, 0, 0], attribute(NESTED | 1, key).as_slice()].concat();
+        let body = [&[family, 0, 0, 0], attribute(NESTED | CTA_TUPLE_REPLY, reply_tuple).as_slice()].concat();
         match table.request(DELETE_FLOW, &body) {
             Err(error) if error.raw_os_error() != Some(Errno::NOENT.raw_os_error()) => return Err(error),
             _ => {}
         }
-        if flow.protocol == protocol_number(Protocol::Tcp)
-            && let (SocketAddr::V4(client), SocketAddr::V4(server)) = (flow.source, flow.destination)
-        {
+        if *is_open && let (SocketAddr::V4(client), SocketAddr::V4(server)) = (flow.source, flow.destination) {
             // Reset a remote client that is waiting for data. If this attempt fails, the client gets a reset when it
             // next sends a packet.
             let _ = provoke_reset(client, server);
@@ -81,23 +96,29 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
     Ok(chosen.len())
 }
 
+// === impl Entry ===
+
+impl Entry {
+    fn parse(attributes: &[u8]) -> Option<Entry> {
+        let (source, destination, protocol) = parse_tuple(find_attribute(attributes, CTA_TUPLE_ORIG)?)?;
+        let reply_tuple = find_attribute(attributes, CTA_TUPLE_REPLY)?;
+        let (backend, ..) = parse_tuple(reply_tuple)?;
+        let status = find_attribute(attributes, CTA_STATUS).and_then(|status| status.first_chunk());
+        let has_reply = status.is_some_and(|status| u32::from_be_bytes(*status) & SEEN_REPLY != 0);
+        let tcp_state = TCP_STATE_PATH.into_iter().try_fold(attributes, find_attribute).and_then(|state| state.first());
+        Some(Entry {
+            flow: Flow { protocol, source, destination, backend, has_reply },
+            reply_tuple: reply_tuple.to_vec(),
+            // A connection that is offloaded to a flow table has no state.
+            is_open: protocol == protocol_number(Protocol::Tcp)
+                && tcp_state.is_none_or(|state| !CLOSED_STATES.contains(state)),
+        })
+    }
+}
+
 // === impl Flow ===
 
 impl Flow {
-    /// Parses an entry. Also returns its raw tuple, which identifies it for deletion.
-    fn parse(attributes: &[u8]) -> Option<(Flow, Vec<u8>)> {
-        // The attribute types are 1 (`CTA_TUPLE_ORIG`), 2 (`CTA_TUPLE_REPLY`) and 3 (`CTA_STATUS`).
-        let key = find_attribute(attributes, 1)?;
-        let (from, to, protocol) = parse_tuple(key)?;
-        let (at, ..) = parse_tuple(find_attribute(attributes, 2)?)?;
-        let state =
-            find_attribute(attributes, 3).and_then(|state| state.first_chunk()).map_or(0, |s| u32::from_be_bytes(*s));
-        Some((
-            Flow { protocol, source: from, destination: to, backend: at, has_reply: state & SEEN_REPLY != 0 },
-            key.to_vec(),
-        ))
-    }
-
     /// Returns true for an established TCP or SCTP connection, which cannot move to another backend.
     pub fn is_established(&self) -> bool {
         [Protocol::Tcp, Protocol::Sctp].map(protocol_number).contains(&self.protocol) && self.has_reply
@@ -136,4 +157,51 @@ fn parse_tuple(tuple: &[u8]) -> Option<(SocketAddr, SocketAddr, u8)> {
     };
     let protocol = *find_attribute(rest, 1)?.first()?;
     Some((SocketAddr::new(address(1, 3)?, port(2)), SocketAddr::new(address(2, 4)?, port(3)), protocol))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use socket2::{Domain, Socket, Type};
+    use std::cell::OnceCell;
+    use std::io::Write as _;
+    use std::net::TcpListener;
+    use std::process::Command;
+    use std::time::Duration;
+
+    #[test]
+    #[ignore = "requires root"]
+    #[allow(clippy::disallowed_methods)] // tests the kernel's own sockets
+    fn connection_that_reuses_the_port_of_a_listed_flow_survives() {
+        #[allow(deprecated)] // unshares only this thread's network namespace
+        rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET).unwrap();
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        let at = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let connect_to_backend = |port: u16| {
+            let rules = format!(
+                "add table t; add chain t c {{ type nat hook output priority 0; }}; flush table t; \
+                 add rule t c tcp dport 80 dnat to {}",
+                at(port)
+            );
+            assert!(Command::new("nft").arg(rules).status().unwrap().success());
+            let backend = TcpListener::bind(at(port)).unwrap();
+            let client = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+            client.set_linger(Some(Duration::ZERO)).unwrap();
+            client.bind(&at(5000).into()).unwrap();
+            client.connect(&at(80).into()).unwrap();
+            (client, backend.accept().unwrap())
+        };
+        drop(connect_to_backend(81));
+        let second = OnceCell::new();
+        let listed = delete_matching(|flow| {
+            second.get_or_init(|| connect_to_backend(82));
+            flow.backend == at(81)
+        });
+        assert_eq!(listed.unwrap(), 1);
+        let mut client = &second.get().unwrap().0;
+        client.write_all(b"request").unwrap();
+
+        let delete_second = || delete_matching(|flow| flow.backend == at(82)).unwrap();
+        assert_eq!([delete_second(), delete_second()], [1, 0]);
+    }
 }
