@@ -60,6 +60,11 @@ impl<'a> ForeignPorts<'a> {
         })
     }
 
+    /// Returns the ports whose connections the service takes through the routing mesh.
+    pub fn taken_by(&self, service: &Service) -> impl Iterator<Item = (&'a Node, &'a ForeignPort)> {
+        self.ports.iter().copied().filter(|(_, foreign)| service.spec.mesh_ports().any(|port| foreign.overlaps(port)))
+    }
+
     /// Predicts the errors that the proxies report once they have the service's routes.
     fn of_routes(&self, service: &Service) -> Vec<PortConflict> {
         let Some(cluster) = self.snapshot.cluster().filter(|_| service.spec.has_routes()) else { return Vec::new() };

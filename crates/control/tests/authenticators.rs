@@ -204,3 +204,12 @@ fn new_config_data_applies_unless_it_breaks_a_route() {
     let parsed = routes::read(&routing::route_input(&state).1);
     assert_eq!(parsed[0].routes[0].middlewares.steps, [routes::MiddlewareStep::InFlightLimit(7)]);
 }
+
+#[test]
+fn service_that_loses_a_duplicate_route_is_warned() {
+    let mut world = world();
+    let ids = [("old", "a.org=80"), ("new", "a.org=8000"), ("api", "a.org/api=80")]
+        .map(|(name, route)| deploy(&mut world, name, "a", |spec| spec.routes = vec![route.parse().unwrap()]));
+    let expected = "requests for route a.org go to service old, which has the same route: remove it from one of them";
+    assert_eq!(ids.map(|id| routing::warnings(&world.snapshot(), &id)), [vec![], vec![expected], vec![]]);
+}

@@ -8,7 +8,8 @@ use crate::traffic_ports::{http_port, is_port_label};
 use compact::{Collect, Sort};
 use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec, StackCopy};
 use routes::{
-    Host, Labels, Override, ParsedLabels, Resolution, Resolutions, RouteInput, RouteSettings, RouteTable, ServiceInput,
+    Host, Labels, Override, ParsedLabels, Resolution, Resolutions, RouteConflict, RouteInput, RouteSettings,
+    RouteTable, ServiceInput,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -140,11 +141,26 @@ pub fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
         .collect()
 }
 
+/// Returns a warning for each route of the service `id` whose requests go to another service with the same route.
+fn duplicate_warnings(all: &[(&Arc<Service>, ParsedLabels)], id: &ServiceId) -> Vec<String> {
+    let Some(at) = all.iter().position(|(service, _)| service.id == *id) else { return Vec::new() };
+    let (_, conflicts) = RouteTable::new(all.iter().map(|(_, parsed)| parsed.clone()));
+    let lost = conflicts.into_iter().filter(|conflict| conflict.service == at && !conflict.is_shared);
+    let describe = |conflict: RouteConflict| {
+        let (route, other) = (conflict.route, &all.get(conflict.by_service)?.0.spec.name);
+        Some(format!(
+            "requests for route {route} go to service {other}, which has the same route: remove it from one of them"
+        ))
+    };
+    lost.filter_map(describe).take(OVERRIDES_MAX).collect()
+}
+
 /// Returns warnings, one sentence each, about a service's routing problems. They cover invalid and ignored labels,
 /// conflicts with other routes, and published ports that take traffic away from the proxy.
 pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let (own, others): (Vec<_>, Vec<_>) =
-        parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
+    let all = parsed_labels(snapshot);
+    let duplicates = duplicate_warnings(&all, id);
+    let (own, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|(service, _)| service.id == *id);
     let (table, _) = RouteTable::new(own.iter().map(|(_, parsed)| parsed.clone()));
     let bypassed = table.bypassed_routers().into_iter().map(|(native, router)| {
         format!(
@@ -177,6 +193,7 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     errors
         .chain(ignored_options(snapshot, id))
         .chain(override_warnings(snapshot, id))
+        .chain(duplicates)
         .chain(bypassed)
         .chain(ports)
         .chain(hidden)

@@ -130,7 +130,7 @@ fn empty_stack_does_not_repeat_the_route_of_another_stack() {
     case.service.spec.routes = route("shop.test=8000");
     case.assert_refused("set `name: store`");
     case.data("b", "shop_rows");
-    case.assert_warned("set `name: store`");
+    assert_eq!(case.home(), Some(id("b")));
 }
 
 #[test]

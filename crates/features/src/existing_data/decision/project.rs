@@ -3,7 +3,8 @@
 use super::{CHOOSE_NODE, Decision, NAMES_MAX};
 use crate::existing_data::mounts::VolumeMount;
 use control::change::stop::services_of;
-use model::{ComposeMember, Feature, FoundData, Mount, NativeRoute, Node, NodeState, STACK_LABEL, Service, VolumeName};
+use control::foreign_ports::ForeignPorts;
+use model::{ComposeMember, Feature, FoundData, Mount, NativeRoute, Node, STACK_LABEL, Service, VolumeName};
 use std::collections::BTreeSet;
 
 impl<'a> Decision<'a> {
@@ -155,12 +156,10 @@ impl<'a> Decision<'a> {
         let applies = self.is_strict() && self.search.grant.is_none() && self.starts_empty.is_some() && !has_adopted;
         let Some(stack) = self.new_stack().filter(|_| applies) else { return };
         let before = self.search.before;
-        for node in before.nodes().filter(|node| node.status.state != NodeState::Down) {
-            for foreign in node.description.iter().flat_map(|own| &own.foreign_ports) {
-                let takes_port = |service: &&Service| service.spec.mesh_ports().any(|port| foreign.overlaps(port));
-                if let Some(project) = foreign.project.as_ref().filter(|project| *project != stack)
-                    && let Some(service) = self.search.changed.iter().copied().find(takes_port)
-                {
+        let ports = ForeignPorts::new(before);
+        for service in self.search.changed.iter().copied() {
+            for (node, foreign) in ports.taken_by(service) {
+                if let Some(project) = foreign.project.as_ref().filter(|project| *project != stack) {
                     let message = format!(
                         "the new stack {stack} has no data, and would take port {} from Compose project {project} on \
                          {}: to take that project over, set `name: {project}` in the Compose file; otherwise publish \
@@ -186,9 +185,13 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// A project that is deployed under a second name would report a URL at which its first stack answers.
+    /// A project that is deployed under a second name would report a URL at which its first stack answers. A stack
+    /// that needs no new data may run under both names for a while, so that it can be renamed without downtime.
     pub(super) fn check_other_stacks(&mut self) {
-        let applies = self.is_strict() && self.search.grant.is_none() && self.is_first_deployment();
+        let applies = self.is_strict()
+            && self.search.grant.is_none()
+            && self.starts_empty.is_some()
+            && self.is_first_deployment();
         let search = self.search;
         let Some(stack) = search.deployment.filter(|_| applies).map(|deployment| deployment.stack) else { return };
         for service in search.changed.iter().filter(|service| !service.spec.routes.is_empty()) {
@@ -203,8 +206,7 @@ impl<'a> Decision<'a> {
                     "stack {other} already has the route {host}{path} of the new stack {stack}: to update that stack, \
                      set `name: {other}` in the Compose file; otherwise remove the route from one of them"
                 );
-                // A stack without data can be renamed without downtime, by running under both names for a while.
-                return self.report(service, self.starts_empty.is_some(), message);
+                return self.report(service, true, message);
             }
         }
     }
