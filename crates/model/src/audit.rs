@@ -41,7 +41,7 @@ pub struct AuditEntry {
 /// The stored form of an [`AuditEntry`]: its section, time, status and omitted count, and then its texts, one per line.
 /// Every snapshot contains the whole log, so the form is small and cheap to copy. A new field becomes another line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PackedAuditEntry(AuditSection, Timestamp, u16, u64, Arc<str>);
+pub struct PackedAuditEntry<Text = Arc<str>>(AuditSection, Timestamp, u16, u64, Text);
 
 /// A part of the audit log. Each part has its own limit, so that entries of one kind never displace another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -90,16 +90,21 @@ impl AuditEntry {
 
 // === impl PackedAuditEntry ===
 
-impl PackedAuditEntry {
+impl<Text: AsRef<str>> PackedAuditEntry<Text> {
     /// Returns the part of the log that keeps the entry.
     pub fn section(&self) -> AuditSection {
         self.0
     }
 
+    /// Returns the same entry with its text in another type, to borrow or to own it.
+    pub fn convert<'a, Other: From<&'a str>>(&'a self) -> PackedAuditEntry<Other> {
+        PackedAuditEntry(self.0, self.1, self.2, self.3, self.4.as_ref().into())
+    }
+
     /// Returns the entry with its fields.
     pub fn unpack(&self) -> AuditEntry {
         let &PackedAuditEntry(section, at, status, omitted, ref text) = self;
-        let mut lines = text.lines().map(str::to_owned);
+        let mut lines = text.as_ref().lines().map(str::to_owned);
         let [user, from, node, action, object, stack, detail] =
             std::array::from_fn(|_| lines.next().unwrap_or_default());
         AuditEntry { at, section, user, from, node, action, object, stack, detail, status, omitted }

@@ -25,6 +25,22 @@ impl AuditLog {
         section.enqueue_mut(entry);
     }
 
+    /// Returns a log with exactly `entries`. If they continue this log, as in a follower that installs a snapshot, both
+    /// logs share their common entries. A copy would take several megabytes, which the allocator then keeps.
+    pub(crate) fn replaced_with(&self, entries: &[PackedAuditEntry<&str>]) -> AuditLog {
+        let newest = [&self.changes, &self.commands, &self.rejections].map(|section| section.iter().last());
+        let is_known = |entry: &PackedAuditEntry<&str>| newest.iter().flatten().any(|own| own.convert() == *entry);
+        let mut log = self.clone();
+        for section in entries.chunk_by(|a, b| a.section() == b.section()) {
+            section.rsplit(is_known).take(1).flatten().for_each(|entry| log.push(entry.convert()));
+        }
+        if !log.iter().map(PackedAuditEntry::convert::<&str>).eq(entries.iter().cloned()) {
+            log = AuditLog::default();
+            entries.iter().for_each(|entry| log.push(entry.convert()));
+        }
+        log
+    }
+
     /// Returns the entries, section by section, each in log order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &PackedAuditEntry> {
         self.changes.iter().chain(&self.commands).chain(&self.rejections)
@@ -53,6 +69,36 @@ mod tests {
         restored.restore(&Store::encode(&store.snapshot())).unwrap();
         let times: Vec<u64> = restored.snapshot().audit_entries().map(|entry| entry.at.0).collect();
         assert_eq!(times, std::iter::once(1).chain(2 * kept + 1..=3 * kept).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn restore_yields_the_entries_of_the_snapshot_and_shares_those_that_it_has() {
+        let store_with = |times: &[u64]| {
+            let store = Store::new();
+            for (index, at) in (1..).zip(times) {
+                let section = if *at == 0 { AuditSection::Changes } else { AuditSection::Rejections };
+                store.apply(index, &recording(section, *at)).unwrap();
+            }
+            store
+        };
+        let overflowing: Vec<u64> = (0..=AuditSection::Rejections.capacity() as u64 + 1).collect();
+        for (times, shared) in [
+            (&[0, 1, 2][..], 3),
+            (&[0, 1, 2, 3], 3),
+            (&overflowing, 2),
+            (&[0, 1, 2, 2], 0),
+            (&[0, 7, 2, 3], 0),
+            (&[0, 1], 0),
+            (&[], 0),
+        ] {
+            let (follower, leader) = (store_with(&[0, 1, 2]), store_with(times).snapshot());
+            let before = follower.snapshot();
+            follower.restore(&Store::encode(&leader)).unwrap();
+            let after = follower.snapshot();
+            assert!(after.audit.iter().eq(leader.audit.iter()), "{times:?}");
+            let kept = before.audit.iter().filter(|old| after.audit.iter().any(|new| std::ptr::eq(*old, new)));
+            assert_eq!(kept.count(), shared, "{times:?}");
+        }
     }
 
     #[test]

@@ -36,15 +36,15 @@ pub enum RestoreError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct PersistedState {
+struct PersistedState<'a> {
     format: u32,
     index: u64,
     objects: Vec<Object>,
     /// The most recently allocated address of each network and IP family.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     newest_addresses: Vec<(NetworkId, IpAddr)>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    audit: Vec<PackedAuditEntry>,
+    #[serde(borrow, default, skip_serializing_if = "Vec::is_empty")]
+    audit: Vec<PackedAuditEntry<&'a str>>,
 }
 
 #[derive(Deserialize)]
@@ -143,7 +143,7 @@ impl Store {
                 .last_allocated_addresses()
                 .map(|(network, address)| (network.clone(), address))
                 .collect(),
-            audit: snapshot.audit.iter().cloned().collect(),
+            audit: snapshot.audit.iter().map(PackedAuditEntry::convert).collect(),
         };
         model::persisted::encode(&persisted).expect("a snapshot is plain data, which always encodes")
     }
@@ -156,7 +156,7 @@ impl Store {
         if !(1..=FORMAT).contains(&header.format) {
             return Err(RestoreError::Format { found: header.format });
         }
-        let persisted: PersistedState = model::persisted::decode(bytes).map_err(decode_error)?;
+        let persisted: PersistedState<'_> = model::persisted::decode(bytes).map_err(decode_error)?;
         let mut next = Snapshot::default();
         next.set_index(persisted.index);
         for object in persisted.objects {
@@ -166,7 +166,7 @@ impl Store {
         for (network, address) in persisted.newest_addresses {
             next.set_last_allocated_address(network, address);
         }
-        persisted.audit.into_iter().for_each(|entry| next.audit.push(entry));
+        next.audit = self.snapshot().audit.replaced_with(&persisted.audit);
         *self.history() = History::starting_at(&next);
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
