@@ -274,7 +274,12 @@ impl Snapshot {
 
     /// Returns the entries of the audit log. Only the entries of the same section are in order.
     pub fn audit_entries(&self) -> impl Iterator<Item = model::AuditEntry> {
-        self.audit.iter().map(model::PackedAuditEntry::unpack)
+        self.packed_audit_entries().map(model::PackedAuditEntry::unpack)
+    }
+
+    /// Like [`Snapshot::audit_entries`], for a caller that keeps many entries.
+    pub fn packed_audit_entries(&self) -> impl Iterator<Item = &model::PackedAuditEntry> {
+        self.audit.iter()
     }
 
     /// Returns a state with the cluster object, the nodes and `objects`. The nodes keep their resource usage, so the

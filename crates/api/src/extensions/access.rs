@@ -11,7 +11,8 @@ use convert::rejection::no_cluster;
 use docker_api::{AccessGrant, Failure, FullAuditPart};
 use features::access::grants::{self, GrantError};
 use http::StatusCode;
-use model::{AccessRole, AuditEntry, AuditSection, Feature, Grant, Timestamp};
+use model::{AccessRole, AuditEntry, AuditSection, Feature, Grant, PackedAuditEntry, Timestamp};
+use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use store::Snapshot;
 
@@ -107,6 +108,19 @@ fn with_hostname(state: &Snapshot, mut entry: AuditEntry) -> AuditEntry {
     entry
 }
 
+/// An audit entry that is unpacked only while it is serialized. All entries together would take as much memory as the
+/// rest of a manager, and the allocator would keep much of it.
+struct LazyRecord<'a> {
+    state: &'a Snapshot,
+    packed: &'a PackedAuditEntry,
+}
+
+impl Serialize for LazyRecord<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        audit_record(&with_hostname(self.state, self.packed.unpack())).serialize(serializer)
+    }
+}
+
 /// `GET /swarmlite/audit/full`
 pub(crate) async fn full_audit_parts(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
@@ -140,11 +154,15 @@ pub(crate) async fn audit(api: &Api, request: &Request) -> Result<Reply, Failure
                 && (stack.is_empty() || concerns_stack(entry, stack))
                 && (user.is_empty() || entry.user == user)
         };
-        let mut entries: Vec<AuditEntry> =
-            state.audit_entries().filter(is_selected).map(|entry| with_hostname(&state, entry)).collect();
-        entries.sort_compact_by_key(|entry| entry.at);
+        let time_if_selected =
+            |packed: &PackedAuditEntry| Some(packed.unpack()).filter(is_selected).map(|entry| entry.at);
+        let mut entries: Vec<(Timestamp, LazyRecord<'_>)> = state
+            .packed_audit_entries()
+            .filter_map(|packed| Some((time_if_selected(packed)?, LazyRecord { state: &state, packed })))
+            .collect();
+        entries.sort_compact_by_key(|(at, _)| *at);
         let skipped = entries.len().saturating_sub(limit);
-        json(&entries.iter().skip(skipped).map(audit_record).collect::<Vec<_>>())
+        json(&entries.iter().skip(skipped).map(|(_, record)| record).collect::<Vec<_>>())
     })
     .await
 }

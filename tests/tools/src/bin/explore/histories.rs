@@ -55,8 +55,7 @@ async fn add_entries(api: &ApiClient, client: usize, repetitions: usize) -> Outc
 async fn earlier_entries(cluster: &Cluster, until: &str) -> Outcome<[usize; 2]> {
     let path = format!("/events?since=1&until={until}&filters={}", percent_encode(r#"{"scope":{"swarm":true}}"#));
     let events = cluster.nodes[0].api().raw("GET", &path, "").await?;
-    // Reading the log takes much memory, so do not ask the manager whose memory is tracked.
-    let audit = cluster.nodes[2].api().get(&format!("/swarmlite/audit?until={until}&tail=100")).await?;
+    let audit = cluster.nodes[0].api().get(&format!("/swarmlite/audit?until={until}&tail=100")).await?;
     let entries = audit.as_array().into_iter().flatten().filter(|entry| entry["Result"] == "ok");
     Ok([String::from_utf8_lossy(&events).lines().count(), entries.count()])
 }
