@@ -16,10 +16,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use model::{
-    OperationOutcome, OperationPhase, Timestamp, VolumeCall, VolumeName, VolumeOperation, VolumeOperationId,
-    VolumeRequest, VolumeResponse,
-};
+use model::{OperationOutcome, OperationPhase, Timestamp, VolumeCall, VolumeName, VolumeOperation, VolumeOperationId};
 use seams::{Clock, Rand, RandExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -193,11 +190,9 @@ impl Driver {
 
     /// Returns true only if the node answers that it does not have the volume.
     async fn is_missing(&self, suspect: &deleted::SuspectCopy) -> bool {
-        let volumes = vec![suspect.volume.clone()];
-        let request = VolumeRequest::Inspect { volumes, allow_cached: true, allow_partial: false };
-        let call = self.executor.call(&suspect.node, VolumeCall { fence: None, request });
+        let call = self.executor.call(&suspect.node, VolumeCall { fence: None, request: suspect.request() });
         let answer = timeout(EXISTENCE_CHECK_INTERVAL, call).await;
-        matches!(answer, Ok(Ok(VolumeResponse::Usage { volumes, .. })) if volumes.is_empty())
+        matches!(answer, Ok(Ok(answer)) if deleted::is_missing(&answer))
     }
 
     /// Admits queued operations one at a time, and deletes old finished ones.

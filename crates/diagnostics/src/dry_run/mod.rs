@@ -16,6 +16,7 @@ mod what_if;
 pub use describe::{objects as describe_objects, service_changes, service_summary};
 pub use what_if::{WhatIfError, what_if};
 
+use features::volume_operations::deleted::SuspectCopy;
 use model::{TaskId, Timestamp, VolumeOperation};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -40,6 +41,8 @@ pub struct DryRun {
     pub placement: Vec<NodePlacement>,
     /// The volume moves that the change would start by draining a node.
     pub volume_moves: Vec<VolumeOperation>,
+    /// The copies of volumes for which the change would leave tasks waiting, unless a user has deleted them.
+    pub suspect_copies: Vec<SuspectCopy>,
     /// How the dry run ended.
     pub outcome: DryRunOutcome,
     /// Assumptions, limits and other remarks, one sentence each.

@@ -9,7 +9,7 @@ use compact::Collect;
 use control::volume_location::pinned_volumes;
 use control::volume_moves::require_reachable;
 use control::volumes::expects_data;
-use model::{NodeId, Timestamp, VolumeName};
+use model::{NodeId, Timestamp, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot, Transaction};
 
@@ -22,6 +22,18 @@ pub struct SuspectCopy {
     pub node: NodeId,
     /// The version of the volume's record.
     version: u64,
+}
+
+impl SuspectCopy {
+    /// Returns the question for the node.
+    pub fn request(&self) -> VolumeRequest {
+        VolumeRequest::Inspect { volumes: vec![self.volume.clone()], allow_cached: true, allow_partial: false }
+    }
+}
+
+/// Returns true if the answer to [`SuspectCopy::request`] says that the node does not have the copy.
+pub fn is_missing(answer: &VolumeResponse) -> bool {
+    matches!(answer, VolumeResponse::Usage { volumes, .. } if volumes.is_empty())
 }
 
 /// Returns the copies to ask the nodes about.
