@@ -13,7 +13,12 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
         return wrong("plans/refusal", format!("`{}` succeeded", output.line));
     }
     let has_no_effect = before.activity() == after.activity() && super::commands::changes(before, after).is_empty();
-    if plan.code == Some(2) && output.code != Some(0) && has_no_effect {
+    let unplaced = table(&plan.text, "NO PLACE FOR");
+    // A copy's volume is filled on the node of its task, so the plan predicts this failure with that task.
+    let is_predicted = unplaced.iter().filter_map(|row| row.first()?.split('.').next()).any(|service| {
+        output.text.contains("failed to fill volume") && output.text.contains(&format!("service {service} cannot run"))
+    });
+    if plan.code == Some(2) && output.code != Some(0) && has_no_effect && !is_predicted {
         return check_refusal(plan, output);
     }
     if plan.code == Some(0) {
@@ -25,7 +30,6 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
     let steps = table(&plan.text, "AT ");
     let is_in =
         |cell: Option<&&str>, service: &Service| cell.and_then(|task| task.split('.').next()) == Some(&service.name);
-    let unplaced = table(&plan.text, "NO PLACE FOR");
     // A plan for canaries ends at their promotion.
     let is_predictable = |service: &&Service| {
         let has_canaries = !service.label("swarmlite.update.canary").is_empty();
