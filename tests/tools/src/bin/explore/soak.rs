@@ -14,6 +14,9 @@ use swarmlite_tests::{Outcome, wait};
 use tokio::time::{Instant, sleep};
 
 const SIZE: SwarmSize = SwarmSize { managers: 3, workers: 2 };
+/// The number of entries between two snapshots, and the number that the log keeps after one: about one scenario. A
+/// longer log varies by megabytes with its content, which would hide a leak.
+const LOG_ENTRIES: u64 = 100;
 /// The number of scenarios that establish the baseline.
 const WARM_UP_SCENARIOS: usize = 5;
 /// The test ends after this many consecutive scenarios that it could not clean up or measure.
@@ -60,19 +63,17 @@ impl Soak<'_> {
     async fn prepare(&mut self) -> Outcome<()> {
         let fresh = self.measure().await?;
         self.limits.raise_baseline(&fresh);
-        self.limit_raft_log(500).await?;
+        // Set this first, because sled's file grows for a while after the log becomes shorter (ADR 10).
+        self.limit_raft_log().await?;
         histories::fill(&self.swarm.cluster).await?;
-        // About one scenario. A longer log varies by megabytes with its content, which would hide a leak.
-        self.limit_raft_log(100).await?;
         self.started = Instant::now();
         Ok(())
     }
 
-    /// Sets the number of entries between two snapshots, and the number that the log keeps after one.
-    async fn limit_raft_log(&self, entries: u64) -> Outcome<()> {
+    async fn limit_raft_log(&self) -> Outcome<()> {
         let api = self.swarm.cluster.nodes[0].api();
         let version = &api.get("/swarm").await?["Version"]["Index"];
-        let spec = json!({ "Raft": { "SnapshotInterval": entries, "LogEntriesForSlowFollowers": entries } });
+        let spec = json!({ "Raft": { "SnapshotInterval": LOG_ENTRIES, "LogEntriesForSlowFollowers": LOG_ENTRIES } });
         api.post(&format!("/swarm/update?version={version}"), &spec).await?;
         Ok(())
     }
