@@ -97,6 +97,8 @@ pub(crate) async fn remove_stacks(names: &[String], traces: &Traces, swarm: &Swa
     {
         shell.require(manager, &format!("volume rm --force {volume}")).await?;
     }
+    // A node that leaves keeps its anonymous volumes, and `node rm` names them.
+    let kept = |name: &str| kept(name) || shell.log.contains(&format!("has data in anonymous volume {name}"));
     let cleaned = wait::until_command("nothing remains of the stacks", CLEANUP_TIMEOUT, || async {
         let now = Snapshot::take(swarm).await?;
         let mut remains: Vec<String> =
@@ -112,7 +114,12 @@ pub(crate) async fn remove_stacks(names: &[String], traces: &Traces, swarm: &Swa
         }
         if remains.is_empty() { Ok(()) } else { Err(remains.join(", ")) }
     });
-    cleaned.await.or_else(|message| fail_finally("leaks/objects", message))?;
+    let checked = cleaned.await.or_else(|message| fail_finally("leaks/objects", message));
+    // In the soak test, a leaked volume would otherwise fail every later scenario too.
+    checked.and(delete_engine_volumes(swarm).await)
+}
+
+async fn delete_engine_volumes(swarm: &Swarm) -> Checked {
     for (engine, node) in swarm.cluster.private_engines.iter().zip(Snapshot::take(swarm).await?.nodes) {
         for volume in node.engine.iter().flat_map(|engine| &engine.volumes) {
             engine.api().delete(&format!("/volumes/{volume}")).await?;
