@@ -64,9 +64,10 @@ impl Traffic {
         let after = match tasks(cluster).await {
             Ok(after) => after,
             Err(error) => {
-                let logs = ["service", "logs", "--timestamps", "--tail", "3", "client"];
+                let logs = ["service", "logs", "--timestamps", "client"];
                 let logs = Cli::swarmlite().run(&cluster.nodes[0], &logs).await?;
-                return Err(format!("{error}\nlast log lines of the clients:\n{}{}", logs.stdout, logs.stderr));
+                let errors: Vec<&str> = logs.stdout.lines().filter(|line| !line.contains("| web 1 in ")).collect();
+                return Err(format!("{error}\nerrors of the clients:\n{}\n{}", errors.join("\n"), logs.stderr));
             }
         };
         if after != self.tasks {
