@@ -3,7 +3,6 @@
 use super::conn_reset::provoke_reset;
 use super::netlink::{NESTED, NFGENMSG_BYTES, NetlinkSocket, attribute, find_attribute};
 use model::Protocol;
-use rustix::io::Errno;
 use rustix::net::netlink;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -72,33 +71,48 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
         return Ok(0);
     }
     let sockets = NetlinkSocket::open(netlink::SOCK_DIAG)?;
-    for Entry { flow, reply_tuple, is_open } in &chosen {
+    let mut deleted = 0;
+    for listed in &chosen {
+        // A dump takes milliseconds, in which the backend may accept a connection that was listed as unanswered. The
+        // kernel cannot delete one entry conditionally, so read it again right before the deletion.
+        let key = listed.key();
+        let current = if_found(table.query(GET_FLOWS, &key, Entry::parse))?;
+        let Some(Entry { flow, is_open, .. }) = current.filter(|entry| should_delete(&entry.flow)) else { continue };
         // Close only established connections. A client that is still connecting retransmits its SYN, which then goes to
         // another backend.
-        if *is_open && flow.has_reply {
+        if is_open && flow.has_reply {
             // If the client is in this namespace, destroy its socket, so that a blocked read fails immediately. Errors
             // are harmless: either the socket is already closed, or the client gets a reset when it next sends a
             // packet.
             let _ = sockets.request(DESTROY_SOCKET, &flow.sock_diag_request());
         }
-        let family = if flow.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
-        let body = [&[family, 0, 0, 0], attribute(NESTED | CTA_TUPLE_REPLY, reply_tuple).as_slice()].concat();
-        match table.request(DELETE_FLOW, &body) {
-            Err(error) if error.raw_os_error() != Some(Errno::NOENT.raw_os_error()) => return Err(error),
-            _ => {}
-        }
-        if *is_open && let (SocketAddr::V4(client), SocketAddr::V4(server)) = (flow.source, flow.destination) {
+        if_found(table.request(DELETE_FLOW, &key))?;
+        deleted += 1;
+        if is_open && let (SocketAddr::V4(client), SocketAddr::V4(server)) = (flow.source, flow.destination) {
             // Reset a remote client that is waiting for data. If this attempt fails, the client gets a reset when it
-            // next sends a packet.
+            // next sends a packet. A Linux client that is still connecting retransmits its SYN at once.
             let _ = provoke_reset(client, server);
         }
     }
-    Ok(chosen.len())
+    Ok(deleted)
+}
+
+/// Returns `None` if the entry no longer exists.
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 // === impl Entry ===
 
 impl Entry {
+    /// Encodes the body of a request that reads or deletes this entry.
+    fn key(&self) -> Vec<u8> {
+        let family = if self.flow.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
+        [&[family, 0, 0, 0], attribute(NESTED | CTA_TUPLE_REPLY, &self.reply_tuple).as_slice()].concat()
+    }
     fn parse(attributes: &[u8]) -> Option<Entry> {
         let (source, destination, protocol) = parse_tuple(find_attribute(attributes, CTA_TUPLE_ORIG)?)?;
         let reply_tuple = find_attribute(attributes, CTA_TUPLE_REPLY)?;
@@ -160,6 +174,7 @@ fn parse_tuple(tuple: &[u8]) -> Option<(SocketAddr, SocketAddr, u8)> {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods)] // tests the kernel's own sockets
 mod tests {
     use super::*;
     use socket2::{Domain, Socket, Type};
@@ -169,21 +184,53 @@ mod tests {
     use std::process::Command;
     use std::time::Duration;
 
-    #[test]
-    #[ignore = "requires root"]
-    #[allow(clippy::disallowed_methods)] // tests the kernel's own sockets
-    fn connection_that_reuses_the_port_of_a_listed_flow_survives() {
+    fn enter_new_namespace() {
         #[allow(deprecated)] // unshares only this thread's network namespace
         rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET).unwrap();
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
-        let at = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    }
+
+    fn at(port: u16) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, port).into()
+    }
+
+    fn nft(rules: &str) {
+        assert!(Command::new("nft").arg(rules).status().unwrap().success());
+    }
+
+    fn forward_to(port: u16) {
+        nft("add table t; add chain t c { type nat hook output priority 0; }; flush table t");
+        nft(&format!("add rule t c tcp dport 80 dnat to {}", at(port)));
+    }
+
+    #[test]
+    #[ignore = "requires root"]
+    fn connection_that_is_accepted_during_the_dump_survives() {
+        enter_new_namespace();
+        forward_to(81);
+        nft("add table loss; add chain loss c { type filter hook input priority 0; policy drop; }");
+        let backend = TcpListener::bind(at(81)).unwrap();
+        let client = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        client.connect_timeout(&at(80).into(), Duration::from_millis(1)).unwrap_err();
+        let accepted = OnceCell::new();
+        let deleted = delete_matching(|flow| {
+            accepted.get_or_init(|| {
+                nft("delete table loss");
+                backend.accept().unwrap()
+            });
+            !flow.has_reply
+        });
+        assert!(accepted.get().is_some());
+        (&client).write_all(b"request").unwrap();
+        assert_eq!(deleted.unwrap(), 0);
+    }
+
+    #[test]
+    #[ignore = "requires root"]
+    fn connection_that_reuses_the_port_of_a_listed_flow_survives() {
+        enter_new_namespace();
         let connect_to_backend = |port: u16| {
-            let rules = format!(
-                "add table t; add chain t c {{ type nat hook output priority 0; }}; flush table t; \
-                 add rule t c tcp dport 80 dnat to {}",
-                at(port)
-            );
-            assert!(Command::new("nft").arg(rules).status().unwrap().success());
+            forward_to(port);
             let backend = TcpListener::bind(at(port)).unwrap();
             let client = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
             client.set_linger(Some(Duration::ZERO)).unwrap();
@@ -193,11 +240,11 @@ mod tests {
         };
         drop(connect_to_backend(81));
         let second = OnceCell::new();
-        let listed = delete_matching(|flow| {
+        let deleted = delete_matching(|flow| {
             second.get_or_init(|| connect_to_backend(82));
             flow.backend == at(81)
         });
-        assert_eq!(listed.unwrap(), 1);
+        assert_eq!(deleted.unwrap(), 0);
         let mut client = &second.get().unwrap().0;
         client.write_all(b"request").unwrap();
 

@@ -134,14 +134,20 @@ impl NetlinkSocket {
         self.exchange(kind, REQUEST | ACKNOWLEDGE, body, |_| {})
     }
 
-    /// Sends a request and returns attribute 1 of the response.
-    pub(super) fn request_u32(&self, kind: u16) -> io::Result<u32> {
+    /// Sends a netfilter request and parses the attributes of the response.
+    pub(super) fn query<T>(&self, kind: u16, body: &[u8], parse: impl Fn(&[u8]) -> Option<T>) -> io::Result<T> {
         let mut found = None;
-        self.exchange(kind, REQUEST | ACKNOWLEDGE, &[0; NFGENMSG_BYTES], |body| {
-            let number = body.get(NFGENMSG_BYTES..).and_then(|attributes| find_attribute(attributes, 1)?.first_chunk());
-            found = found.or(number.map(|number| u32::from_be_bytes(*number)));
+        self.exchange(kind, REQUEST | ACKNOWLEDGE, body, |body| {
+            found = found.take().or_else(|| parse(body.get(NFGENMSG_BYTES..)?));
         })?;
         found.ok_or_else(|| io::Error::other("the kernel sent an incomplete reply to an nftables or conntrack query"))
+    }
+
+    /// Sends a request and returns attribute 1 of the response.
+    pub(super) fn request_u32(&self, kind: u16) -> io::Result<u32> {
+        self.query(kind, &[0; NFGENMSG_BYTES], |attributes| {
+            Some(u32::from_be_bytes(*find_attribute(attributes, 1)?.first_chunk()?))
+        })
     }
 
     /// Sends a dump request and calls `each` for every message.
