@@ -173,16 +173,20 @@ impl ProgressWatcher {
             // The update has completed. Keep watching if a task has failed permanently, or if the caller requires all
             // tasks to be running.
             Some(Outcome::Converged) if finished.failed.is_some() || self.require_all_running => true,
+            Some(Outcome::Converged) => {
+                // With a short monitor period, the last task can start and the update complete between two polls.
+                if self.tracker.update(&mut self.lines, service, tasks, nodes, &finished, self.rolling_back) {
+                    self.show_converged(service);
+                }
+                return Outcome::Converged;
+            }
             Some(outcome) => return outcome,
             None => false,
         };
         // Do not report a failed task while an update is in progress. The update's failure action handles it.
         let lost = finished.failed.filter(|_| !modes::is_updating(service));
         if lost.is_none() && self.converged_at.is_some_and(|at| now.saturating_sub(at) >= monitor) {
-            self.lines.set("verify", format!("Service {} converged", service.id), None);
-            if let Some(message) = self.rollback_message.take() {
-                self.lines.set("rollback", message, None);
-            }
+            self.show_converged(service);
             return Outcome::Converged;
         }
         let before = self.lines.changed.len();
@@ -254,6 +258,14 @@ impl ProgressWatcher {
         let next = format!("Run `swarmlite service promote {name}` or `swarmlite service rollback {name}`.");
         self.lines.set("", next, None);
         Some(Outcome::Converged)
+    }
+
+    fn show_converged(&mut self, service: &Service) {
+        self.explain(None);
+        self.lines.set("verify", format!("Service {} converged", service.id), None);
+        if let Some(message) = self.rollback_message.take() {
+            self.lines.set("rollback", message, None);
+        }
     }
 
     fn verify(&mut self, up: bool, monitor: Duration) {

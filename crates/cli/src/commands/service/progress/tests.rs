@@ -127,6 +127,16 @@ fn canary_outcome_does_not_depend_on_the_message() {
 }
 
 #[test]
+fn update_that_completes_between_two_polls_shows_its_result() {
+    let poll = |update: &str, state: &str| (replicated(1, json!({"State": update})), vec![task(1, state, "")]);
+    for (state, end) in [("running", "1/1: running\nverify: Service svc converged\n"), ("pending", "1/1: pending\n")] {
+        let (text, outcome) = replay(&[poll("updating", "starting"), poll("completed", state)]);
+        assert!(text.ends_with(end), "{text}");
+        assert_eq!(outcome, Outcome::Converged);
+    }
+}
+
+#[test]
 fn deploy_waits_for_tasks_after_update() {
     let completed = replicated(1, json!({"State": "completed", "Message": "update completed"}));
     for (state, want) in [("pending", Outcome::InProgress), ("running", Outcome::Converged)] {
