@@ -10,6 +10,9 @@ use std::time::Duration;
 /// The default timeout for one command. It allows for commands that wait until a service converges.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// How much output the error of a command that timed out contains.
+const LINES_AFTER_TIMEOUT: usize = 30;
+
 /// A command-line client.
 #[derive(Debug, Clone)]
 pub struct Cli {
@@ -87,7 +90,7 @@ impl Cli {
 
     /// Like [`Cli::run_with`], against any API address.
     pub async fn run_at(&self, host: &str, args: &[&str], stdin: &str) -> Outcome<CommandOutput> {
-        use tokio::io::AsyncWriteExt;
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let mut all: Vec<OsString> = vec!["-H".into(), host.into()];
         all.extend(args.iter().map(OsString::from));
         let mut command = tokio::process::Command::new(&self.program);
@@ -100,16 +103,21 @@ impl Cli {
             // Ignore the error: a command that does not read its input may close the pipe.
             let _ = pipe.write_all(stdin.as_bytes()).await;
         }
-        let output = tokio::time::timeout(self.timeout, child.wait_with_output()).await;
-        let output = output
-            .map_err(|_| format!("`{command_line}` took longer than {:?}", self.timeout))?
-            .map_err(|error| error.to_string())?;
-        Ok(CommandOutput {
-            command: command_line,
-            code: output.status.code().unwrap_or(-1),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        })
+        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let mut pipes = child.stdout.take().zip(child.stderr.take()).ok_or("the command has no output pipes")?;
+        let finished = async {
+            tokio::try_join!(child.wait(), pipes.0.read_to_end(&mut stdout), pipes.1.read_to_end(&mut stderr))
+        };
+        let finished = tokio::time::timeout(self.timeout, finished).await;
+        let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let Ok(finished) = finished else {
+            // The summary of a test run keeps only the first lines of an error.
+            let newest: Vec<&str> = stdout.lines().chain(stderr.lines()).rev().take(LINES_AFTER_TIMEOUT).collect();
+            let (limit, newest) = (self.timeout, newest.join("\n"));
+            return Err(format!("`{command_line}` took longer than {limit:?}; its output, last line first:\n{newest}"));
+        };
+        let (status, ..) = finished.map_err(|error| error.to_string())?;
+        Ok(CommandOutput { command: command_line, code: status.code().unwrap_or(-1), stdout, stderr })
     }
 
     /// Runs a command that must succeed, and returns its standard output.
