@@ -502,26 +502,24 @@ impl Shared {
         }
         let mut wake = self.notifier.assignments(&node);
         let mut assignments = Assignments::new(node.clone(), have, &request, self.injected_bugs);
-        let mut last_sent: Option<Instant> = None;
+        // The end of the interval in which changes are batched. Only its timer ends it: if the clock were read instead,
+        // the interval could end between deferring a batch and setting the timer, and the batch would never be sent.
+        let mut batch_until: Option<Instant> = None;
         loop {
             wake.borrow_and_update();
-            if let Some(at) = self.send_changes(&node, &mut assignments, last_sent, sender).await {
-                match at {
-                    Ok(at) => last_sent = Some(at),
-                    Err(status) => return status,
-                }
+            match self.send_changes(&node, &mut assignments, batch_until.is_some(), sender).await {
+                Some(Ok(sent_at)) => batch_until = Some(sent_at + BATCH_INTERVAL),
+                Some(Err(status)) => return status,
+                None => {}
             }
-            // The time at which a delayed batch is due. If no batch is delayed, only a change or the stream's end wakes
-            // the loop.
-            let due = last_sent.map(|at| at + BATCH_INTERVAL).filter(|at| *at > Instant::now());
             tokio::select! {
                 biased;
                 () = ended.cancelled() => return session_invalid(),
                 () = sender.closed() => return Status::cancelled("the agent disconnected"),
+                () = sleep_until(batch_until) => batch_until = None,
                 changed = wake.changed() => if changed.is_err() {
                     return Status::unavailable("the manager is stopping");
                 },
-                () = sleep_until(due) => {}
             }
         }
     }
@@ -531,7 +529,7 @@ impl Shared {
         &self,
         node: &NodeId,
         assignments: &mut Assignments,
-        last_sent: Option<Instant>,
+        is_batching: bool,
         sender: &Sender<AssignmentsMessage>,
     ) -> Option<Result<Instant, Status>> {
         // Read the position, then the removals, then the snapshot. Each is then at least as new as the one before, so
@@ -541,8 +539,7 @@ impl Shared {
         let removals = self.notifier.removals(node, assignments.since());
         let snapshot = self.store.local();
         let batch = assignments.diff(&snapshot, removals, &self.notifier.networks(), position)?;
-        let quiet = last_sent.is_none_or(|at| at.elapsed() >= BATCH_INTERVAL);
-        if !quiet && !batch.is_complete() && batch.changes() < BATCH_CHANGES {
+        if is_batching && !batch.is_complete() && batch.changes() < BATCH_CHANGES {
             return None;
         }
         for message in assignments.send(batch, &self.encoder) {
