@@ -6,6 +6,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
 
 /// The default timeout for one command. It allows for commands that wait until a service converges.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
@@ -90,34 +92,12 @@ impl Cli {
 
     /// Like [`Cli::run_with`], against any API address.
     pub async fn run_at(&self, host: &str, args: &[&str], stdin: &str) -> Outcome<CommandOutput> {
-        use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let mut all: Vec<OsString> = vec!["-H".into(), host.into()];
         all.extend(args.iter().map(OsString::from));
-        let mut command = tokio::process::Command::new(&self.program);
+        let mut command = Command::new(&self.program);
         command.args(&all).env_remove("DOCKER_HOST").env_remove("DOCKER_CONTEXT").env("DOCKER_CONFIG", &self.config);
         command.envs(self.env.iter().map(|(name, value)| (name, value))).current_dir(&self.working_dir);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        let command_line = format!("{} {}", self.name(), args.join(" "));
-        let mut child = command.spawn().map_err(|error| format!("failed to start {command_line}: {error}"))?;
-        if let Some(mut pipe) = child.stdin.take() {
-            // Ignore the error: a command that does not read its input may close the pipe.
-            let _ = pipe.write_all(stdin.as_bytes()).await;
-        }
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        let mut pipes = child.stdout.take().zip(child.stderr.take()).ok_or("the command has no output pipes")?;
-        let finished = async {
-            tokio::try_join!(child.wait(), pipes.0.read_to_end(&mut stdout), pipes.1.read_to_end(&mut stderr))
-        };
-        let finished = tokio::time::timeout(self.timeout, finished).await;
-        let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        let Ok(finished) = finished else {
-            // The summary of a test run keeps only the first lines of an error.
-            let newest: Vec<&str> = stdout.lines().chain(stderr.lines()).rev().take(LINES_AFTER_TIMEOUT).collect();
-            let (limit, newest) = (self.timeout, newest.join("\n"));
-            return Err(format!("`{command_line}` took longer than {limit:?}; its output, last line first:\n{newest}"));
-        };
-        let (status, ..) = finished.map_err(|error| error.to_string())?;
-        Ok(CommandOutput { command: command_line, code: status.code().unwrap_or(-1), stdout, stderr })
+        CommandOutput::capture(command, format!("{} {}", self.name(), args.join(" ")), Some(stdin), self.timeout).await
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -162,6 +142,37 @@ impl Cli {
 // === impl CommandOutput ===
 
 impl CommandOutput {
+    /// Runs a command, and kills it after `limit`. Errors name it as `line`.
+    pub(crate) async fn capture(
+        mut command: Command,
+        line: String,
+        stdin: Option<&str>,
+        limit: Duration,
+    ) -> Outcome<Self> {
+        command.stdin(stdin.map_or_else(Stdio::null, |_| Stdio::piped()));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().map_err(|error| format!("failed to start `{line}`: {error}"))?;
+        if let Some((mut pipe, stdin)) = child.stdin.take().zip(stdin) {
+            // Ignore the error: a command that does not read its input may close the pipe.
+            let _ = pipe.write_all(stdin.as_bytes()).await;
+        }
+        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let mut pipes = child.stdout.take().zip(child.stderr.take()).ok_or("the command has no output pipes")?;
+        let finished = async {
+            tokio::try_join!(child.wait(), pipes.0.read_to_end(&mut stdout), pipes.1.read_to_end(&mut stderr))
+        };
+        let finished = tokio::time::timeout(limit, finished).await;
+        let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let Ok(finished) = finished else {
+            // The summary of a test run keeps only the first lines of an error.
+            let newest: Vec<&str> = stdout.lines().chain(stderr.lines()).rev().take(LINES_AFTER_TIMEOUT).collect();
+            let newest = newest.join("\n");
+            return Err(format!("`{line}` took longer than {limit:?}; its output, last line first:\n{newest}"));
+        };
+        let (status, ..) = finished.map_err(|error| error.to_string())?;
+        Ok(Self { command: line, code: status.code().unwrap_or(-1), stdout, stderr })
+    }
+
     /// Formats an error message with the command, the unmet expectation and the output.
     pub fn report(&self, expectation: &str) -> String {
         format!(

@@ -8,7 +8,6 @@ use futures::stream::FuturesUnordered;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -156,18 +155,8 @@ impl Laptop {
     }
 
     /// Runs a prepared command that must exit with `code`. Errors name it as `line`.
-    pub async fn run_command(&self, mut command: Command, line: String, code: i32) -> Outcome<CommandOutput> {
-        command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(self.timeout, command.output())
-            .await
-            .map_err(|_| format!("`{line}` took longer than {:?}", self.timeout))?
-            .map_err(|error| format!("failed to start `{line}`: {error}"))?;
-        let output = CommandOutput {
-            command: line,
-            code: output.status.code().unwrap_or(-1),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        };
+    pub async fn run_command(&self, command: Command, line: String, code: i32) -> Outcome<CommandOutput> {
+        let output = CommandOutput::capture(command, line, None, self.timeout).await?;
         if output.code == code { Ok(output) } else { Err(output.report(&format!("expected exit code {code}"))) }
     }
 }
