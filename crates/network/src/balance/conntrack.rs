@@ -113,6 +113,7 @@ impl Entry {
         let family = if self.flow.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
         [&[family, 0, 0, 0], attribute(NESTED | CTA_TUPLE_REPLY, &self.reply_tuple).as_slice()].concat()
     }
+
     fn parse(attributes: &[u8]) -> Option<Entry> {
         let (source, destination, protocol) = parse_tuple(find_attribute(attributes, CTA_TUPLE_ORIG)?)?;
         let reply_tuple = find_attribute(attributes, CTA_TUPLE_REPLY)?;
@@ -241,11 +242,14 @@ mod tests {
         drop(connect_to_backend(81));
         let second = OnceCell::new();
         let deleted = delete_matching(|flow| {
-            second.get_or_init(|| connect_to_backend(82));
-            flow.backend == at(81)
+            let is_old = flow.backend == at(81);
+            if is_old {
+                second.get_or_init(|| connect_to_backend(82));
+            }
+            is_old
         });
         assert_eq!(deleted.unwrap(), 0);
-        let mut client = &second.get().unwrap().0;
+        let mut client = &second.get().expect("the dump lists the old flow").0;
         client.write_all(b"request").unwrap();
 
         let delete_second = || delete_matching(|flow| flow.backend == at(82)).unwrap();
