@@ -116,6 +116,10 @@ impl<RT: AsyncRuntime> Maintenance<RT> {
             if let Err(error) = written.await {
                 tracing::error!(%error, "failed to write to the Raft log; check this manager's disk");
                 checks.disk.record_failure();
+                // The log accepts no more writes. The node reopens it once there is space, but only if Raft has stopped.
+                if self.raft.ran_out_of_space() {
+                    self.raft.abort().await;
+                }
                 return;
             }
             (saved, saved_at) = (floors, <RT::Instant as Instant>::now());

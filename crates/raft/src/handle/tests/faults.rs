@@ -1,7 +1,8 @@
-//! Tests of three members whose disks are slow, or whose states differ.
+//! Tests of three members whose disks are slow or full, or whose states differ.
 
 use super::*;
 use crate::log::SyncCallback;
+use std::io::ErrorKind;
 use std::ops::Range;
 
 /// The members that are up.
@@ -40,6 +41,8 @@ struct SlowLog {
     log: MemoryLog,
     sync_time: Duration,
     idle_at: Mutex<Instant>,
+    /// Once this is set, a synced write of metadata fails.
+    disk_full: DiskFull,
 }
 
 impl SlowLog {
@@ -52,6 +55,9 @@ impl SlowLog {
 
 #[async_trait::async_trait]
 impl LogStore for SlowLog {
+    fn disk_full(&self) -> DiskFull {
+        self.disk_full.clone()
+    }
     async fn bounds(&self) -> std::io::Result<Option<(u64, u64)>> {
         self.log.bounds().await
     }
@@ -74,6 +80,9 @@ impl LogStore for SlowLog {
     }
     async fn write_meta(&self, key: MetaKey, value: Bytes) -> std::io::Result<()> {
         self.sync().await;
+        if self.disk_full.is_set() {
+            return Err(ErrorKind::StorageFull.into());
+        }
         self.log.write_meta(key, value).await
     }
     async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> std::io::Result<()> {
@@ -85,7 +94,8 @@ impl LogStore for SlowLog {
 async fn start_group(digests: [u64; 3], sync_time: Duration) -> Vec<Raft> {
     let group = Arc::new(Group::default());
     for (digest, raft_id) in digests.into_iter().zip(1..) {
-        let log = Arc::new(SlowLog { log: MemoryLog::new(), sync_time, idle_at: Mutex::new(Instant::now()) });
+        let (idle_at, disk_full) = (Mutex::new(Instant::now()), DiskFull::default());
+        let log = Arc::new(SlowLog { log: MemoryLog::new(), sync_time, idle_at, disk_full });
         let (machine, disk) = (Arc::new(FixedState(digest)), Arc::new(seams::MemoryDisk::default()));
         let parts = RaftParts { raft_id, config: RaftConfig::default(), log, machine, disk, snapshot_dir: "/s".into() };
         let raft = Raft::start_with_transport(parts, group.clone()).await.unwrap();
@@ -109,6 +119,19 @@ async fn only_a_member_that_differs_from_a_majority_has_lost_state() {
                 assert_eq!(member.differs_from_leader(), digests[1] == 8 && member.leading_term().is_none());
             }
         }
+    }
+}
+
+// Promise: raft-reserve
+#[tokio::test(start_paused = true)]
+async fn idle_member_stops_when_its_disk_is_full() {
+    let members = start_group([7; 3], Duration::ZERO).await;
+    // A follower, and then the leader. A leader that stopped first would make the others write their votes.
+    for leads in [false, true] {
+        let member = members.iter().find(|member| member.leading_term().is_some() == leads).unwrap();
+        member.disk_full.record(&ErrorKind::StorageFull.into());
+        sleep(LIMIT * 20).await;
+        assert_eq!(member.view().role, Role::Stopped, "leads: {leads}");
     }
 }
 
