@@ -1,7 +1,7 @@
 //! Lists and deletes the conntrack entries of the current thread's network namespace.
 
 use super::conn_reset::provoke_reset;
-use super::netlink::{NESTED, NFGENMSG_BYTES, NetlinkSocket, attribute, find_attribute};
+use super::netlink::{NESTED, NFGENMSG_BYTES, NetlinkSocket, attribute, find_attribute, if_found};
 use model::Protocol;
 use rustix::net::netlink;
 use std::io;
@@ -97,21 +97,12 @@ pub(super) fn delete_matching(should_delete: impl Fn(&Flow) -> bool) -> io::Resu
     Ok(deleted)
 }
 
-/// Returns `None` if the entry no longer exists.
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 // === impl Entry ===
 
 impl Entry {
     /// Encodes the body of a request that reads or deletes this entry.
     fn key(&self) -> Vec<u8> {
-        let family = if self.flow.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
-        [&[family, 0, 0, 0], attribute(NESTED | CTA_TUPLE_REPLY, &self.reply_tuple).as_slice()].concat()
+        [&[self.flow.family(), 0, 0, 0], attribute(NESTED | CTA_TUPLE_REPLY, &self.reply_tuple).as_slice()].concat()
     }
 
     fn parse(attributes: &[u8]) -> Option<Entry> {
@@ -134,6 +125,11 @@ impl Entry {
 // === impl Flow ===
 
 impl Flow {
+    /// Returns `AF_INET` or `AF_INET6`.
+    fn family(&self) -> u8 {
+        if self.destination.is_ipv4() { 2 } else { 10 }
+    }
+
     /// Returns true for an established TCP or SCTP connection, which cannot move to another backend.
     pub fn is_established(&self) -> bool {
         [Protocol::Tcp, Protocol::Sctp].map(protocol_number).contains(&self.protocol) && self.has_reply
@@ -145,8 +141,7 @@ impl Flow {
             IpAddr::V4(v4) => Ipv6Addr::from_bits(u128::from(v4.to_bits()) << 96).octets(),
             IpAddr::V6(v6) => v6.octets(),
         };
-        let family = if self.destination.is_ipv4() { 2 } else { 10 }; // AF_INET or AF_INET6
-        let mut bytes = vec![family, self.protocol, 0, 0];
+        let mut bytes = vec![self.family(), self.protocol, 0, 0];
         bytes.extend(u32::MAX.to_ne_bytes());
         bytes.extend(self.source.port().to_be_bytes());
         bytes.extend(self.destination.port().to_be_bytes());

@@ -50,9 +50,14 @@ pub enum Family {
 /// Returns true if this thread's network namespace has an nftables table with this name.
 pub(super) fn has_table(family: Family, name: &str) -> io::Result<bool> {
     let body = [&[family as u8, 0, 0, 0][..], &attribute(1, &[name.as_bytes(), &[0]].concat())].concat();
-    match NetlinkSocket::open(netlink::NETFILTER)?.request(GET_TABLE, &body) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        result => result.map(|()| true),
+    Ok(if_found(NetlinkSocket::open(netlink::NETFILTER)?.request(GET_TABLE, &body))?.is_some())
+}
+
+/// Returns `None` if the object of a request does not exist.
+pub(super) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
 }
 
