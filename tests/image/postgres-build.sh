@@ -8,7 +8,8 @@ version=${server#postgresql-}
 # Libraries that the host already has are copied from the host. LLVM and Z3 serve only the JIT compiler.
 missing=$(apt-get --simulate --no-install-recommends install "$server" |
     awk '$1 == "Inst" && $2 ~ /^lib/ && $2 !~ /llvm|z3|perl/ { print $2 }')
-apt-get --quiet=2 download "$server" "postgresql-client-$version" busybox-static $missing
+# An installed version may be newer than the mirror's.
+apt-get -o Dir::State::status=/dev/null --quiet=2 download "$server" "postgresql-client-$version" busybox-static $missing
 for package in *.deb; do dpkg-deb --extract "$package" unpacked; done
 
 home=usr/lib/postgresql/$version

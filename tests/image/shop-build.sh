@@ -3,10 +3,11 @@
 # examples/shop. The arguments are the example's requirements.txt, the layer from postgres-build.sh, and an entrypoint.
 set -eu
 
-# With an empty status file, APT also lists the packages that the host has.
-packages=$(apt-get -o Dir::State::status=/dev/null --simulate --no-install-recommends install python3-pip busybox-static |
+# With an empty status file, APT also lists the packages that the host has, and ignores their installed versions.
+clean_apt() { apt-get -o Dir::State::status=/dev/null "$@"; }
+packages=$(clean_apt --simulate --no-install-recommends install python3-pip busybox-static |
     awk '$1 == "Inst" { print $2 }')
-apt-get --quiet=2 download $packages
+clean_apt --quiet=2 download $packages
 for dir in bin lib lib64; do mkdir -p "python/usr/$dir" && ln -s "usr/$dir" python/; done
 for package in *.deb; do dpkg-deb --fsys-tarfile "$package" | tar -C python --keep-directory-symlink -xf -; done
 rm -rf python/usr/share/doc python/usr/share/locale python/usr/share/man python/usr/lib/*/gconv \
@@ -25,7 +26,7 @@ printf '[global]\nno-index = true\nfind-links = /wheels\n' > python/etc/pip.conf
 mkdir postgres
 tar -C postgres -xf "$2"
 version=$(ls postgres/usr/lib/postgresql)
-apt-get --quiet=2 download "postgresql-client-$version"
+clean_apt --quiet=2 download "postgresql-client-$version"
 dpkg-deb --extract postgresql-client-*.deb client
 cp "client/usr/lib/postgresql/$version/bin/pg_isready" postgres/bin/
 install "$3" postgres/entrypoint

@@ -27,7 +27,9 @@ pub fn python_packages(name: &str, packages: &[&str]) -> Outcome<PathBuf> {
 /// Downloads and unpacks a Debian package without starting its services. Returns the directory of its programs.
 pub fn from_debian(package: &str) -> Outcome<PathBuf> {
     fetch(package, |into| {
-        run(Command::new("apt-get").args(["--quiet=2", "download", package]).current_dir(into))?;
+        // An installed version may be newer than the mirror's.
+        let download = ["-o", "Dir::State::status=/dev/null", "--quiet=2", "download", package];
+        run(Command::new("apt-get").args(download).current_dir(into))?;
         let files = std::fs::read_dir(into).map_err(|error| error.to_string())?.flatten().map(|entry| entry.path());
         let deb = files.into_iter().find(|path| path.extension().is_some_and(|kind| kind == "deb"));
         run(Command::new("dpkg-deb").arg("--extract").arg(deb.ok_or("apt-get did not download a package")?).arg(into))
