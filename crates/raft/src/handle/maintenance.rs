@@ -70,8 +70,10 @@ impl<RT: AsyncRuntime> Maintenance<RT> {
             {
                 return;
             }
+            // A leader's election timer runs only during a leadership transfer, and ends one that has failed. The clock
+            // does not ask for it in a leader without other voters, which misses no heartbeats.
             let leads_alone = leads && !status.needs_others;
-            let may_campaign = clock.update(status) && !leads_alone;
+            let may_campaign = clock.update(status) || leads_alone;
             if raft.runtime_config().is_elect_enabled() != may_campaign {
                 raft.runtime_config().elect(may_campaign);
             }

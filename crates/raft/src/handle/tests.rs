@@ -95,6 +95,15 @@ async fn busy_proposers_come_to_share_one_batch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_voter_leads_again_after_a_transfer_to_a_removed_member() {
+    let leader = leader_of_two().await;
+    leader.remove_member(2, LIMIT).await.unwrap();
+    leader.inner.trigger().transfer_leader(2).await.unwrap();
+    sleep(LIMIT * 2).await;
+    leader.propose(Bytes::new(), LIMIT).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn late_snapshot_does_not_keep_later_entries_from_being_applied() {
     let (follower, vote) = (start(2, Nothing).await, Vote::<TokioRuntime>::new_committed(1, 1));
     let id = |index| LogId::<TokioRuntime>::new_term_index(1, index);
