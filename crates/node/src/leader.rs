@@ -240,7 +240,8 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
     // The steps that have failed since a step last succeeded.
     let (mut failed_steps, mut log) = (BTreeSet::new(), RetryLog::default());
     loop {
-        let group = members(&views.borrow_and_update());
+        let lagging = leader.raft.lagging_members();
+        let group = members(&views.borrow_and_update(), lagging);
         let Some(step) = next_step(&store.local(), &group, &deferred) else {
             // An interrupted promotion leaves no step, because the view already lists the new voter.
             if leader.raft.resume_interrupted_change(STEP_TIMEOUT).await {
@@ -270,6 +271,8 @@ async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
             if let MembershipChange::Promote { raft_id } = step {
                 deferred.insert(raft_id);
             }
+            // The step may need a member that is reachable only at its new address.
+            update_addresses(leader, store).await;
             tokio::time::sleep(STEP_RETRY_DELAY).await;
         } else if let Some(outage) = log.succeeded() {
             failed_steps.clear();
@@ -311,8 +314,8 @@ fn describe_step(step: &MembershipChange, view: &RaftView) -> String {
     }
 }
 
-fn members(view: &RaftView) -> RaftMembers {
-    RaftMembers { own_id: view.raft_id, voters: view.voters.clone(), learners: view.learners.clone() }
+fn members(view: &RaftView, lagging: BTreeSet<u64>) -> RaftMembers {
+    RaftMembers { own_id: view.raft_id, voters: view.voters.clone(), learners: view.learners.clone(), lagging }
 }
 
 /// Returns the leader's view of the managers. An unresponsive or stalled voter counts as unreachable.

@@ -18,6 +18,8 @@ pub struct RaftMembers {
     pub voters: BTreeSet<u64>,
     /// The non-voting members.
     pub learners: BTreeSet<u64>,
+    /// The members that are unresponsive or stalled.
+    pub lagging: BTreeSet<u64>,
 }
 
 /// One step that brings the Raft group and the store into agreement.
@@ -63,8 +65,9 @@ pub fn next_step(state: &Snapshot, group: &RaftMembers, deferred: &BTreeSet<u64>
     let member = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
     // If the store has no managers, the group is still being bootstrapped and nothing may be removed.
     if !desired.is_empty() {
-        let extra = group.voters.iter().chain(&group.learners).find(|id| !desired.contains_key(id));
-        match extra {
+        let extra = group.voters.iter().chain(&group.learners).filter(|id| !desired.contains_key(id));
+        // A healthy voter may be needed for the majority until a lagging one has left.
+        match extra.min_by_key(|id| !group.lagging.contains(id)) {
             Some(id) if *id == group.own_id && group.voters.len() > 1 => {
                 return Some(MembershipChange::TransferLeadership);
             }
@@ -125,7 +128,8 @@ mod tests {
     }
 
     fn group(own_id: u64, voters: &[u64], learners: &[u64]) -> RaftMembers {
-        RaftMembers { own_id, voters: voters.iter().copied().collect(), learners: learners.iter().copied().collect() }
+        let [voters, learners] = [voters, learners].map(|ids| ids.iter().copied().collect());
+        RaftMembers { own_id, voters, learners, lagging: BTreeSet::new() }
     }
 
     // Promise: manager-learner
@@ -158,6 +162,12 @@ mod tests {
                 vec![node(1, Manager, Some(1)), node(2, Worker, Some(2))],
                 group(1, &[1, 2], &[]),
                 Some(MembershipChange::Remove { raft_id: 2 }),
+            ),
+            (
+                "a lagging member is removed before a healthy one",
+                vec![node(1, Manager, Some(1)), node(2, Worker, Some(2)), node(3, Worker, Some(3))],
+                RaftMembers { lagging: BTreeSet::from([3]), ..group(1, &[1, 2, 3], &[]) },
+                Some(MembershipChange::Remove { raft_id: 3 }),
             ),
             (
                 "a demoted leader transfers leadership first",
