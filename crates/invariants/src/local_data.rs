@@ -6,7 +6,7 @@
 
 use crate::Violation;
 use model::{DataSource, Feature, Mode, NodeId, OnNodeLoss, Service, ServiceId, Task, TaskState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Commit, Object, Snapshot};
 
@@ -23,6 +23,7 @@ impl LocalDataChecker {
     pub fn observe(&mut self, before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut violations = Vec::new();
         self.holders.retain(|(id, _), _| after.service(id).is_some_and(|service| needs_data(service)));
+        self.holders.retain(|_, holder| !is_scaled_away_on_old_node(before, after, holder));
         for delta in &commit.deltas {
             let Some(Object::Task(task)) = &delta.after else { continue };
             let service = after.service(&task.service_id).filter(|service| needs_data(service));
@@ -73,6 +74,19 @@ pub(crate) fn is_recorded(task: &Task, node: &NodeId, source: &DataSource) -> bo
 pub(crate) fn left_silently(task: &Task, node: &NodeId, source: &DataSource) -> Violation {
     let name = task.name();
     Violation::new("S51", format!("task {name} was assigned away from {source} on node {node} without a record"))
+}
+
+/// Returns true if a scale-down has deleted the holder's slot, and its node's release cannot keep a parked task. A task
+/// that has already ended is deleted at once, so no commit shows it as discarded.
+fn is_scaled_away_on_old_node(before: &Snapshot, after: &Snapshot, holder: &Task) -> bool {
+    let node = holder.node_id.as_ref().and_then(|id| before.node(id));
+    let slots = || before.tasks_of_service(&holder.service_id).map(|task| task.slot).collect::<BTreeSet<u64>>();
+    let replicas = after.service(&holder.service_id).and_then(|service| service.spec.replicas());
+    before.task(&holder.id).is_some()
+        && after.task(&holder.id).is_none()
+        && after.tasks_of_slot(holder).all(|task| task.desired == TaskState::Remove)
+        && node.is_some_and(|node| !node.supports(Feature::AnonymousVolumes))
+        && replicas.is_some_and(|replicas| slots().len() as u64 > replicas)
 }
 
 fn needs_data(service: &Service) -> bool {
