@@ -408,6 +408,17 @@ async fn forced_removal_forgets_a_copy_on_a_node_that_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removal_fails_as_soon_as_its_node_goes_down() {
+    let swarm = database(&[]).await;
+    swarm.finish(&move_to(&swarm, "b").await).await;
+    let stale = Removal { stale_only: true, ..Removal::default() };
+    let id = swarm.begin(|s, id, now| start_remove(s, &name("rows"), stale, id, now)).await;
+    swarm.set_state("a", NodeState::Down).await;
+    assert_failed(&swarm.finish(&id).await, "node a went down");
+    assert_eq!(swarm.volume("rows").copies.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_write_is_lost_under_random_drains_and_faults() {
     let (hostnames, mut moves) = (["a", "b", "c"], 0);
     for seed in 1..=20_u64 {

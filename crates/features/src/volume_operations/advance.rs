@@ -226,11 +226,14 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
             return failed(format!("node {} went down; try again when it is back", node_name(snapshot, id)));
         }
     }
-    // The leader starts the removal of a stack copy's volume again, without that node.
-    if let (OperationKind::Remove { copies, .. }, OperationTrigger::Copy) = (&operation.kind, operation.trigger)
+    // For a stack copy's volume, the leader starts the removal again without that node.
+    if let OperationKind::Remove { copies, .. } = &operation.kind
         && let Some((id, _)) = copies.iter().find(|(id, _)| is_down(snapshot.node(id)))
     {
-        return failed(format!("node {} went down", node_name(snapshot, id)));
+        return failed(match snapshot.node(id) {
+            Some(_) => format!("node {} went down; try again when it is back", node_name(snapshot, id)),
+            None => format!("node {id} was removed from the swarm; try again"),
+        });
     }
     let source = operation.source.as_ref().and_then(|id| snapshot.node(id));
     let cause_is_gone = match operation.trigger {
