@@ -47,6 +47,7 @@ struct Observations {
     /// The sizes of the large entries, by index.
     sizes: BTreeMap<u64, u64>,
     is_damaged: bool,
+    failure: Option<String>,
 }
 
 /// A write that the disk has not completed. Dropping it records the completion.
@@ -92,9 +93,13 @@ impl DiskMonitor {
         self.state.lock().durable_index
     }
 
-    /// Records a failed write of which openraft knows nothing. It never completes, so the disk counts as hung.
-    pub(crate) fn record_failure(&self) {
-        self.state.lock().pending_writes += 1;
+    /// Records a failed write of which openraft knows nothing.
+    pub(crate) fn record_failure(&self, error: &io::Error) {
+        self.state.lock().failure = Some(format!("failed to write to the Raft log: {error}"));
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.state.lock().failure.clone()
     }
 
     pub(crate) fn is_damaged(&self) -> bool {

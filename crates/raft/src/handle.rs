@@ -409,7 +409,10 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     /// Returns this member's current view of the group.
     pub fn view(&self) -> RaftView {
-        let view = self.with_metrics(|metrics| RaftView::new::<RT>(metrics, &self.stalls, self.clock.now()));
+        let mut view = self.with_metrics(|metrics| RaftView::new::<RT>(metrics, &self.stalls, self.clock.now()));
+        if let Some(failure) = view.stopped.as_ref().and_then(|_| self.checks.disk.failure()) {
+            (view.stopped, view.broken) = (Some(failure), true);
+        }
         RaftView { hung: self.checks.hung(view.raft_id), ..view }
     }
 

@@ -84,7 +84,8 @@ pub struct RaftView {
     pub quorum_silent_for: Option<Duration>,
     /// Why the member has stopped, or `None` if it is running.
     pub stopped: Option<String>,
-    /// Whether the member stopped because of a failure, such as a full disk, rather than on request.
+    /// Whether the member stopped because of a failure, such as a full disk, rather than on request. Only
+    /// [`crate::Raft::view`] reports a failed probe of the disk.
     pub broken: bool,
 }
 

@@ -116,10 +116,11 @@ impl<RT: AsyncRuntime> Maintenance<RT> {
             let Some(log) = self.log.upgrade() else { return };
             let written = async { log.write_meta(MetaKey::Floors, encode(&floors)?.into()).await };
             if let Err(error) = written.await {
-                tracing::error!(%error, "failed to write to the Raft log; check this manager's disk");
-                checks.disk.record_failure();
-                // The log accepts no more writes. The node reopens it once there is space, but only if Raft has stopped.
-                if self.raft.ran_out_of_space() {
+                // The log of a stopped member may simply be closed.
+                if self.raft.view().stopped.is_none() {
+                    tracing::error!(%error, "failed to write to the Raft log; check this manager's disk");
+                    // The log accepts no more writes, so stop as openraft does when one of its own fails.
+                    checks.disk.record_failure(&error);
                     self.raft.abort().await;
                 }
                 return;

@@ -1,4 +1,4 @@
-//! Tests of three members whose disks are slow or full, or whose states differ.
+//! Tests of three members whose disks are slow, full or failing, or whose states differ.
 
 use super::*;
 use crate::log::SyncCallback;
@@ -41,7 +41,8 @@ struct SlowLog {
     log: MemoryLog,
     sync_time: Duration,
     idle_at: Mutex<Instant>,
-    /// Once this is set, a synced write of metadata fails.
+    /// The error of every synced write of metadata.
+    failure: Mutex<Option<ErrorKind>>,
     disk_full: DiskFull,
 }
 
@@ -80,8 +81,9 @@ impl LogStore for SlowLog {
     }
     async fn write_meta(&self, key: MetaKey, value: Bytes) -> std::io::Result<()> {
         self.sync().await;
-        if self.disk_full.is_set() {
-            return Err(ErrorKind::StorageFull.into());
+        if let Some(kind) = *self.failure.lock() {
+            self.disk_full.record(&kind.into());
+            return Err(kind.into());
         }
         self.log.write_meta(key, value).await
     }
@@ -92,10 +94,15 @@ impl LogStore for SlowLog {
 
 /// Starts a group, and lets it run for a minute.
 async fn start_group(digests: [u64; 3], sync_time: Duration) -> Vec<Raft> {
-    let group = Arc::new(Group::default());
+    start_with_logs(digests, sync_time).await.0
+}
+
+async fn start_with_logs(digests: [u64; 3], sync_time: Duration) -> (Vec<Raft>, Vec<Arc<SlowLog>>) {
+    let (group, mut logs) = (Arc::new(Group::default()), Vec::new());
     for (digest, raft_id) in digests.into_iter().zip(1..) {
         let (idle_at, disk_full) = (Mutex::new(Instant::now()), DiskFull::default());
-        let log = Arc::new(SlowLog { log: MemoryLog::new(), sync_time, idle_at, disk_full });
+        let log = Arc::new(SlowLog { log: MemoryLog::new(), sync_time, idle_at, failure: Mutex::new(None), disk_full });
+        logs.push(log.clone());
         let (machine, disk) = (Arc::new(FixedState(digest)), Arc::new(seams::MemoryDisk::default()));
         let parts = RaftParts { raft_id, config: RaftConfig::default(), log, machine, disk, snapshot_dir: "/s".into() };
         let raft = Raft::start_with_transport(parts, group.clone()).await.unwrap();
@@ -105,7 +112,7 @@ async fn start_group(digests: [u64; 3], sync_time: Duration) -> Vec<Raft> {
     let member = |id: u64| (id, Member { addr: format!("192.0.2.{id}:2377"), node_id: id.to_string() });
     members[0].inner.initialize(compact::map([1, 2, 3].map(member))).await.unwrap();
     sleep(LIMIT * 60).await;
-    members
+    (members, logs)
 }
 
 // Promise: disk-comparison
@@ -124,14 +131,19 @@ async fn only_a_member_that_differs_from_a_majority_has_lost_state() {
 
 // Promise: raft-reserve
 #[tokio::test(start_paused = true)]
-async fn idle_member_stops_when_its_disk_is_full() {
-    let members = start_group([7; 3], Duration::ZERO).await;
-    // A follower, and then the leader. A leader that stopped first would make the others write their votes.
-    for leads in [false, true] {
-        let member = members.iter().find(|member| member.leading_term().is_some() == leads).unwrap();
-        member.disk_full.record(&ErrorKind::StorageFull.into());
-        sleep(LIMIT * 20).await;
-        assert_eq!(member.view().role, Role::Stopped, "leads: {leads}");
+async fn idle_member_stops_when_its_disk_is_full_or_fails() {
+    for kind in [ErrorKind::StorageFull, ErrorKind::ReadOnlyFilesystem] {
+        let (members, logs) = start_with_logs([7; 3], Duration::ZERO).await;
+        // A follower, and then the leader. A leader that stopped first would make the others write their votes.
+        for leads in [false, true] {
+            let at = members.iter().position(|member| member.leading_term().is_some() == leads).unwrap();
+            *logs[at].failure.lock() = Some(kind);
+            sleep(LIMIT * 20).await;
+            let view = members[at].view();
+            assert_eq!((view.role, view.broken), (Role::Stopped, true), "{kind}, leads: {leads}");
+            assert_eq!(view.stopped, Some(format!("failed to write to the Raft log: {kind}")));
+            assert_eq!(members[at].ran_out_of_space(), kind == ErrorKind::StorageFull);
+        }
     }
 }
 
