@@ -9,6 +9,7 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Changes, Conflict, LocalStore, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
+use swarmlite_api::NotManager;
 
 /// A store with injected failures.
 struct FaultyStore {
@@ -18,6 +19,8 @@ struct FaultyStore {
     proposals: Mutex<Vec<ProposeError>>,
     /// An outdated snapshot for `local` to return, which simulates a lagging manager.
     stale: Mutex<Option<Snapshot>>,
+    /// A node that stops being a manager during the next successful proposal.
+    demoted: Mutex<Option<Arc<support::FakeSwarm>>>,
 }
 
 #[async_trait]
@@ -35,7 +38,11 @@ impl StoreClient for FaultyStore {
         let next = self.proposals.lock().pop();
         match next {
             Some(e) => Err(e),
-            None => self.store.propose(transaction).await,
+            None => {
+                let demoted = self.demoted.lock().take();
+                demoted.into_iter().for_each(|swarm| *swarm.store.lock() = Err(NotManager::Worker));
+                self.store.propose(transaction).await
+            }
         }
     }
     fn changes(&self) -> Changes {
@@ -47,12 +54,16 @@ const OUT_OF_SEQUENCE: &str = "rpc error: code = Unknown desc = update out of se
 const NO_LEADER: &str = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
 
 async fn with_faulty_store() -> (support::World, Arc<FaultyStore>) {
-    let world = manager().await;
+    add_faults(manager().await)
+}
+
+fn add_faults(world: support::World) -> (support::World, Arc<FaultyStore>) {
     let store = Arc::new(FaultyStore {
         store: world.store.clone(),
         read: Mutex::default(),
         proposals: Mutex::default(),
         stale: Mutex::default(),
+        demoted: Mutex::default(),
     });
     *world.swarm.store.lock() = Ok(store.clone());
     (world, store)
@@ -97,6 +108,25 @@ async fn stale_manager_rereads_before_rejecting() {
     // The request must remove the new `web`, although the frozen snapshot still maps the name to the old service.
     world.delete("/services/web").await.ok(200);
     assert_eq!(world.store.local().services().len(), 0);
+}
+
+#[tokio::test]
+async fn committed_change_succeeds_although_the_manager_is_demoted() {
+    let (world, store) = add_faults(crate::volume_operations::swarm().await);
+    crate::volume_operations::set_repository(&world).await;
+    let post = async |path: &str, body: serde_json::Value, status: u16| {
+        *store.demoted.lock() = Some(world.swarm.clone());
+        let reply = world.post(path, &body).await.ok(status).json();
+        assert!(std::mem::replace(&mut *world.swarm.store.lock(), Ok(store.clone())).is_err(), "{path}");
+        reply
+    };
+    post("/services/create", minimal("shop", 1), 201).await;
+    let version = world.version_of("/services/shop").await;
+    post(&format!("/services/shop/update?version={version}"), minimal("shop", 2), 200).await;
+    assert_eq!(post("/swarmlite/volumes/rows/verify", json!({}), 202).await["State"], "queued");
+    let started = post("/swarmlite/volumes/rows/move", json!({"Node": "host2"}), 202).await;
+    let cancel = format!("/swarmlite/volume-operations/{}/cancel", started["ID"].as_str().expect("an ID"));
+    assert_eq!(post(&cancel, json!({}), 200).await["Outcome"], "canceled");
 }
 
 // Promise: api-unknown

@@ -42,7 +42,9 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     };
     let mut response = commit_all(api, changes, search).await?;
     if response.errors.is_empty() && !response.is_outdated && !response.is_too_large {
-        let cleanup = commit_all(api, unused, search).await?;
+        let cleanup = commit_all(api, unused, search).await.map_err(|Failure { status, message }| {
+            Failure::new(status, format_args!("changed the services, but failed to remove unused objects: {message}"))
+        })?;
         let reason = cleanup.errors.first().map(|error| format!("{} {}: {}", error.kind, error.name, error.message));
         if let Some(reason) = reason.or(cleanup.is_too_large.then(|| "so many objects at once".to_owned())) {
             return Err(Failure::new(409, format_args!("changed the services, but failed to remove {reason}")));

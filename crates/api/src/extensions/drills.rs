@@ -10,9 +10,10 @@ use http::StatusCode;
 
 /// `POST /swarmlite/volumes/{id}/verify`
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
+    let store = api.store()?;
     api.change(|state, now| Ok(features::drills::request(state, lookup::volume(state, name)?, now).map_err(failure)?))
         .await?;
-    let (_, state) = api.read_for_write().await?;
+    let state = store.local();
     Ok(json_with(StatusCode::ACCEPTED, &convert::drill_summary(&state, lookup::volume(&state, name)?, api.now())))
 }
 

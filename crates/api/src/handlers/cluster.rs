@@ -55,7 +55,9 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
     };
     let node = api.deps().swarm.init(options).await?;
     if let Some(spec) = overrides {
-        apply_recovery_settings(api, spec).await?;
+        apply_recovery_settings(api, spec).await.map_err(|Failure { status, message }| {
+            Failure::new(status, format_args!("created the new cluster, but failed to apply its settings: {message}"))
+        })?;
     }
     Ok(json(&node.as_str()))
 }

@@ -49,7 +49,8 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     }
     let replicas = sent.mode.replicated.as_ref().and_then(|mode| mode.replicas);
     let mut autoscaling_warning = None;
-    let before = api.store()?.local();
+    let store = api.store()?;
+    let before = store.local();
     let updated = api
         .change_service(local_state_with(api, id)?, |state, now| {
             let service = lookup::service(state, id)?;
@@ -84,9 +85,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     if let Some(warning) = autoscaling_warning {
         warnings.get_or_insert_default().push(warning);
     }
-    let state = api.store()?.local();
+    let state = store.local();
     if let Ok(service) = lookup::service(&state, id) {
-        add_warnings(api, &service.id, &mut warnings).await?;
+        add_warnings(api, state.clone(), &service.id, &mut warnings).await;
         for warning in data_warnings(&before, &state, service) {
             warnings.get_or_insert_default().push(warning);
         }

@@ -101,17 +101,16 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
 
 /// Adds the warnings about a service's routes, published ports, volumes and network options, so that the user sees them
 /// immediately.
-pub(crate) async fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>) -> Result<(), Failure> {
-    let state = api.store()?.local();
+pub(crate) async fn add_warnings(api: &Api, state: Snapshot, id: &ServiceId, warnings: &mut Option<Vec<String>>) {
     let mut found = warnings_about(&state, id);
     // A warning can name another stack. Most changes have none, so the view is built only now.
     if !found.is_empty() && api.grant().is_some() {
-        found = warnings_about(&api.view(state, Purpose::Diagnosis).await?, id);
+        let view = api.view(state, Purpose::Diagnosis).await;
+        found = view.map(|view| warnings_about(&view, id)).unwrap_or_default();
     }
     if !found.is_empty() {
         warnings.get_or_insert_default().extend(found);
     }
-    Ok(())
 }
 
 /// Returns the warnings about the data that the update of a service leaves behind.
@@ -145,7 +144,8 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     api.resolve_predefined_networks(&mut sent).await;
     let auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;
-    let local_state = api.store()?.local();
+    let store = api.store()?;
+    let local_state = store.local();
     let rand = &*api.deps().env.rand;
     let unnamed = sent.name.is_empty();
     if unnamed {
@@ -165,7 +165,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
         .await;
     let created = created.map(|found| found.into_iter().for_each(|line| warnings.get_or_insert_default().push(line)));
     api.explain_local_network(&sent, created).await?;
-    add_warnings(api, &id, &mut warnings).await?;
+    add_warnings(api, store.local(), &id, &mut warnings).await;
     Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))
 }
 

@@ -38,6 +38,9 @@ enum Refusal {
 
 impl Api {
     /// Proposes the transaction that `build` returns, unless it is empty.
+    ///
+    /// An error tells the client that nothing has changed. A handler that reads the result must therefore get the store
+    /// beforehand, and use its local state: this node may have lost its leader or its role by then.
     pub(crate) async fn change(
         &self,
         build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
