@@ -13,6 +13,7 @@ use store::Transaction;
 use swarmlite_control::anonymous_volumes::operation_warnings;
 use swarmlite_control::change::Rejection;
 use swarmlite_control::change::node::{NodeUpdate, update as update_node};
+use swarmlite_control::planning::ties::first_replica_node;
 use tokio::time::sleep;
 
 /// The path of the data in the container, and of a bind mount on the host.
@@ -193,6 +194,12 @@ impl Database {
         let mut changed = Node::clone(self.swarm.snapshot().node(&node(hostname)).unwrap());
         change(&mut changed);
         self.apply(changed).await;
+    }
+
+    async fn remove_node(&mut self, id: &NodeId) {
+        let version = self.swarm.snapshot().node(id).unwrap().meta.version;
+        self.swarm.commit(Transaction::new(self.swarm.now()).remove(id, version).clone()).await;
+        self.settle().await;
     }
 
     async fn pause(&mut self, hostname: &str) {
@@ -459,6 +466,44 @@ async fn volume_that_was_left_behind_is_kept_but_not_used_again() {
     let snapshot = database.swarm.snapshot();
     let kept: BTreeSet<_> = snapshot.tasks().flat_map(|task| task.anonymous_volumes().values()).collect();
     assert_eq!(kept.len(), 2, "only one such volume is kept");
+}
+
+// Promise: S51
+#[tokio::test(start_paused = true)]
+async fn data_on_a_removed_node_is_recorded_when_its_slot_starts_again() {
+    for place in [Place::ImageVolume, Place::Bind] {
+        // The slot is scaled away before or after the removal, or its next task only finds no node at first.
+        for replicas in [[0, 0], [1, 0], [1, 1]] {
+            let mut database = Database::start(place, false, PATH).await;
+            database.scale(replicas[0]).await;
+            database.pause("b").await;
+            database.pause("c").await;
+            database.remove_node(&node("a")).await;
+            database.scale(replicas[1]).await;
+            database.change_node("b", |node| node.spec.availability = Availability::Active).await;
+            database.scale(1).await;
+            let left: Vec<NodeId> = database.running()[0].data().left_behind.iter().map(|l| l.node.clone()).collect();
+            assert_eq!(left, [node("a")], "{place:?}, {replicas:?} replicas");
+            // The fixture reports the new volumes separately from the start, which causes no further plan.
+            database.swarm.change_leader();
+            database.settle().await;
+            assert_eq!(database.swarm.snapshot().tasks().count(), 1, "{place:?}, {replicas:?} replicas");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_up_prefers_a_slot_whose_node_remains() {
+    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
+    database.scale(2).await;
+    let second = database.running().into_iter().find(|task| task.slot == 2).unwrap();
+    database.scale(0).await;
+    database.remove_node(&node("a")).await;
+    assert_eq!(first_replica_node(&database.swarm.snapshot(), &database.swarm.service("db")), second.node_id);
+    database.scale(1).await;
+    assert_eq!(database.running()[0].anonymous_volumes(), second.anonymous_volumes());
+    database.scale(0).await;
+    assert_eq!(database.take_warnings(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
     let taken: BTreeSet<&SlotKey> = slots.values().filter(|s| s.is_occupied()).map(|s| &s.key).collect();
     let keys = (1..).map(|n| SlotKey { run: None, slot: SlotId::Number(n) });
     // Slots that have kept their data come first.
-    let parked = local_data::parked_slots(context.service, slots);
+    let parked = local_data::parked_slots(context, slots);
     let taken: BTreeSet<&SlotKey> = taken.into_iter().chain(&parked).collect();
     let free: Vec<SlotKey> = parked.iter().cloned().chain(keys.filter(|k| !taken.contains(k))).take(count).collect();
     for key in free {

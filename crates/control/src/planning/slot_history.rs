@@ -4,10 +4,16 @@ use crate::planning::slot::Slot;
 use crate::volume_location::anonymous::anonymous_paths;
 use crate::volume_location::local_paths;
 use model::{ContainerStatus, DataSource, NodeId, OnNodeLoss, Service, Task, TaskSpec, TaskState};
+use store::Snapshot;
 
 /// Returns true if the service's label allows its tasks to leave their data behind.
 pub(crate) fn is_disposable(service: &Service) -> bool {
     OnNodeLoss::from_labels(Some(&service.spec), None) == Some(OnNodeLoss::StartEmpty)
+}
+
+/// Returns true if the task's node is still in the swarm.
+pub(crate) fn has_node(snapshot: &Snapshot, task: &Task) -> bool {
+    task.node_id.as_ref().is_some_and(|id| snapshot.node(id).is_some())
 }
 
 /// Returns the data that the task has on its node, and that no volume operation can take along.

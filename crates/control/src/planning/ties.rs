@@ -7,7 +7,7 @@ mod search;
 
 use crate::planning::slot::{self, Slot};
 use crate::planning::slot_history::{
-    failed_to_start, holders, is_disposable, is_same_container, node_before_migration, started,
+    failed_to_start, has_node, holders, is_disposable, is_same_container, node_before_migration, started,
 };
 use crate::volume_location::{
     BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, follows_project, host,
@@ -75,7 +75,9 @@ pub fn first_replica_node(snapshot: &Snapshot, service: &Service) -> Option<Node
     let (slots, mut locator) = (slot::load(snapshot, &service.id), VolumeLocator::new(snapshot));
     let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(&service.spec.mode));
     locator.home_node(service).filter(|_| is_pinned).or_else(|| {
-        let slot = slots.values().min_by_key(|slot| (!slot.is_wanted(), std::cmp::Reverse(slot.key.run)))?;
+        let counts = |slot: &&Slot| slot.is_wanted() || slot.present().any(|item| has_node(snapshot, &item.task));
+        let slot =
+            slots.values().filter(counts).min_by_key(|slot| (!slot.is_wanted(), std::cmp::Reverse(slot.key.run)))?;
         let last = &slot.present().rfind(|item| item.task.node_id.is_some())?.task;
         Ties::of(&mut locator, service, (slot, None), last).data_node().or(last.node_id.as_ref()).cloned()
     })

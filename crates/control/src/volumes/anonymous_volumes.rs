@@ -5,7 +5,7 @@ use crate::canary::CanaryPolicy;
 use crate::eligibility::is_down;
 use crate::planning::context::effective_config;
 use crate::planning::dirty::SpecMatchCache;
-use crate::planning::slot_history::{is_disposable, is_same_container, started, unmanaged_data};
+use crate::planning::slot_history::{has_node, is_disposable, is_same_container, started, unmanaged_data};
 use crate::planning::ties::Ties;
 use crate::planning::{kept_places, slot};
 use crate::scheduler::{HeldResources, TaskDistribution};
@@ -20,11 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 /// Returns true if the task has the data of its slot: it is running, or it is kept for a later task.
-fn has_data(task: &Task) -> bool {
+fn has_data(snapshot: &Snapshot, task: &Task) -> bool {
     let is_running = matches!(task.status.state, TaskState::Starting | TaskState::Running);
     let is_heir = task.is_active() && task.is_held_back() && !task.inherited_volumes.is_empty();
     // Each run of a job starts from scratch anyway.
-    task.job_iteration.is_none() && (is_running || is_heir || task.parked.is_some())
+    task.job_iteration.is_none() && (is_running || is_heir || task.parked.is_some() && has_node(snapshot, task))
 }
 
 fn starts_first(spec: &ServiceSpec) -> bool {
@@ -79,7 +79,7 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
             || is_scaled_down && (!is_supported || is_disposable(service))
     };
     let tasks = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref);
-    let tasks = tasks.filter(|task| has_data(task) && !anonymous_paths(task).is_empty());
+    let tasks = tasks.filter(|task| has_data(snapshot, task) && !anonymous_paths(task).is_empty());
     let paths = list(tasks.filter(is_discarded).flat_map(anonymous_paths))?;
     Some(format!(
         "service {}: this update discards the data in {paths}, because the affected tasks do not pass their anonymous \
@@ -266,7 +266,7 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
 /// Returns the lines of `service why` about the data outside named volumes.
 pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let all: Vec<&Task> = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref).collect();
-    let tasks = all.iter().copied().filter(|task| has_data(task) && !is_disposable(service));
+    let tasks = all.iter().copied().filter(|task| has_data(snapshot, task) && !is_disposable(service));
     let records = all.iter().filter(|task| task.should_run()).flat_map(|task| {
         let (name, slot) = (&task.service_name, task.slot);
         task.data().left_behind.iter().map(move |data| {
@@ -299,7 +299,8 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     }
     let in_use: BTreeSet<_> =
         all.iter().filter(|task| task.should_run()).flat_map(|task| task.anonymous_volumes().values()).collect_set();
-    let earlier = all.iter().filter(|task| is_same_container(&task.spec, &service.spec.task));
+    let earlier =
+        all.iter().filter(|task| has_node(snapshot, task) && is_same_container(&task.spec, &service.spec.task));
     let unused = earlier.flat_map(|task| {
         let volumes = task.anonymous_volumes().iter().filter(|(_, name)| !in_use.contains(name));
         volumes.filter_map(move |(path, name)| {

@@ -9,11 +9,11 @@ use crate::planning::context::ServiceContext;
 use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
-use crate::planning::slot_history::{holders, is_disposable, is_same_container, started};
+use crate::planning::slot_history::{has_node, holders, is_disposable, is_same_container, started};
 use crate::scheduler::TaskDistribution;
 use crate::volume_location::anonymous::is_supported_on;
 use compact::Sort;
-use model::{Mode, Parked, Service, SlotKey, Task, TaskData, TaskId, TaskState, VolumeName};
+use model::{Feature, Mode, Parked, Service, SlotKey, Task, TaskData, TaskId, TaskState, VolumeName};
 use std::cmp::Reverse;
 use store::Snapshot;
 
@@ -111,7 +111,9 @@ pub(crate) fn park(context: &ServiceContext<'_>, slot: &mut Slot) {
     slot.present_mut().filter(|item| is_candidate(&item.task)).for_each(|item| item.edit().parked = Some(reason));
     let needed = retained(context, slot);
     for item in slot.present_mut().filter(|item| is_candidate(&item.task)) {
-        if !needed.contains(&item.task.id) || !is_supported_on(snapshot, item.task.node_id.as_ref()) {
+        let can_park = is_supported_on(snapshot, item.task.node_id.as_ref())
+            || !has_node(snapshot, &item.task) && snapshot.supports(Feature::AnonymousVolumes);
+        if !needed.contains(&item.task.id) || !can_park {
             item.edit().parked = None;
         }
     }
@@ -123,6 +125,8 @@ pub(crate) fn park(context: &ServiceContext<'_>, slot: &mut Slot) {
 /// - the one with the anonymous volumes of an earlier spec, while the slot still runs that spec;
 /// - the first one whose anonymous volumes were left behind, so that a user can recover the original data;
 /// - the last one that ran, if it has bind mounts, or has named volumes to protect while it sleeps.
+///
+/// The first and the last kind outlast their node, so that the slot's next task gets a record of the missing data.
 pub(crate) fn retained(context: &ServiceContext<'_>, slot: &Slot) -> Vec<TaskId> {
     let all: Vec<&Task> = holders(context.service, slot, &context.service.spec.task).collect();
     let current = all.first().copied();
@@ -136,24 +140,21 @@ pub(crate) fn retained(context: &ServiceContext<'_>, slot: &Slot) -> Vec<TaskId>
     let with_binds = last.filter(|task| task.spec.data_binds().next().is_some());
     // Named volumes outlast their node, because its host can join again.
     let asleep = last.filter(|task| task.parked == Some(Parked::Asleep) && task.has_local_volumes());
-    let has_node = |task: &&Task| task.node_id.as_ref().is_some_and(|id| context.snapshot.node(id).is_some());
-    [current, not_updated, left_behind, with_binds]
-        .into_iter()
-        .flatten()
-        .filter(has_node)
-        .chain(asleep)
-        .map(|task| task.id.clone())
-        .collect()
+    let earlier = [not_updated, left_behind].into_iter().flatten().filter(|task| has_node(context.snapshot, task));
+    [current, with_binds, asleep].into_iter().flatten().chain(earlier).map(|task| task.id.clone()).collect()
 }
 
 /// Returns the free slots that have parked tasks, in the order in which a scale-up should fill them.
-pub(crate) fn parked_slots(service: &Service, slots: &Slots) -> Vec<SlotKey> {
+pub(crate) fn parked_slots(context: &ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey> {
     // With a named volume for each slot, the slots must have the lowest numbers.
-    if service.local_mounts(1).any(|mount| mount.per_slot) {
+    if context.service.local_mounts(1).any(|mount| mount.per_slot) {
         return Vec::new();
     }
     let free = slots.values().filter(|slot| !slot.is_occupied());
-    let parked = free.filter_map(|slot| Some((Reverse(slot.present().rev().find_map(|i| i.task.parked)?), &slot.key)));
+    let parked = free.filter_map(|slot| {
+        let task = &slot.present().rfind(|item| item.task.parked.is_some())?.task;
+        Some((Reverse((has_node(context.snapshot, task), task.parked)), &slot.key))
+    });
     let mut parked: Vec<_> = parked.collect();
     parked.sort_compact();
     parked.into_iter().map(|(_, key)| key.clone()).collect()

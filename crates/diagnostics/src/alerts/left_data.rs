@@ -31,6 +31,8 @@ pub(super) fn condition(snapshot: &Snapshot, service: &Service) -> Option<Condit
             "to return once that node takes tasks, run `swarmlite service update --constraint-add node.id=={} {name}`",
             first.node
         )
+    } else if snapshot.node(&first.node).is_none() && matches!(first.source, DataSource::Bind(_)) {
+        "that node was removed, so copy it from its host, unless that has joined again and runs the task".to_owned()
     } else {
         "copy it from there if you need it".to_owned()
     };
