@@ -69,6 +69,10 @@ struct MessageBuilder {
     template: AssignmentsMessage,
 }
 
+fn stage(snapshot: &Snapshot) -> (EncryptionStage, Timestamp) {
+    snapshot.cluster().map(|cluster| (cluster.encryption, cluster.encryption_since)).unwrap_or_default()
+}
+
 // === impl Assignments ===
 
 impl Assignments {
@@ -99,6 +103,11 @@ impl Assignments {
         self.agent_state.as_ref().map_or(0, |agent_state| agent_state.position().index)
     }
 
+    /// Returns whether the swarm has entered an encryption stage that this stream has not sent.
+    pub(crate) fn lacks_stage(&self, snapshot: &Snapshot) -> bool {
+        stage(snapshot) != self.encryption
+    }
+
     /// Computes the changes that the agent lacks, or `None` if there is nothing to send. `snapshot` and `networks` must
     /// be at least as new as `position`. `removals` lists the tasks that were removed from the node after
     /// [`Assignments::since`].
@@ -113,7 +122,7 @@ impl Assignments {
         if networks.encryption() != control::encryption::stage(snapshot) {
             return None;
         }
-        let mut encryption = snapshot.cluster().map(|c| (c.encryption, c.encryption_since)).unwrap_or_default();
+        let mut encryption = stage(snapshot);
         if self.injected_bugs.skip_encryption_stages.is_on() && encryption.0 != EncryptionStage::Off {
             encryption.0 = EncryptionStage::Required;
         }

@@ -532,6 +532,15 @@ impl Shared {
         is_batching: bool,
         sender: &Sender<AssignmentsMessage>,
     ) -> Option<Result<Instant, Status>> {
+        // A returning manager replays the stages that it missed, which could turn the node's encryption off. Without a
+        // leader, the local stage is the best one known.
+        if assignments.lacks_stage(&self.store.local()) {
+            let _caught_up = tokio::time::timeout(READ_TIMEOUT, self.store.current()).await;
+            // A node that was removed meanwhile must not get the new keys.
+            if self.store.local().node(node).is_none() {
+                return Some(Err(session_invalid()));
+            }
+        }
         // Read the position, then the removals, then the snapshot. Each is then at least as new as the one before, so
         // the position sent to the agent is never ahead of the data sent with it.
         let (term, index) = (*self.term.borrow(), *self.notifier.processed_index().borrow());

@@ -4,6 +4,7 @@ mod attachments;
 mod attack_malformed;
 mod attacks;
 mod common;
+mod encryption;
 mod exec;
 mod grants;
 mod large_swarm;

@@ -98,6 +98,11 @@ pub fn as_node(n: u64) -> Intercept {
 impl Manager {
     /// Starts a manager with nodes 1, 2 and 3.
     pub async fn start() -> Manager {
+        Manager::start_with(|store| store).await
+    }
+
+    /// Like [`Manager::start`], with a wrapper around the dispatcher's store.
+    pub async fn start_with(wrap: fn(Arc<LocalStore>) -> Arc<dyn StoreClient>) -> Manager {
         let store = Arc::new(LocalStore::default());
         let mut tx = Transaction::new(Timestamp(1));
         tx.create(cluster());
@@ -119,7 +124,7 @@ impl Manager {
         let leader_store = store.clone();
         tasks.spawn("lead", async move { reports.lead(leader_store, suspects_rx, unresponsive_rx).await });
         let parts = DispatcherParts {
-            store: store.clone(),
+            store: wrap(store.clone()),
             leader: leader_client.clone(),
             term: term_rx,
             rand: Arc::new(CountingRng::default()),
