@@ -81,15 +81,20 @@ fn check_exclusive(operation: &VolumeOperation, after: &Snapshot, out: &mut Vec<
 
 /// S39: a return starts in the commit in which its move or restore stops waiting for tasks and reports a failure. It
 /// takes the same volumes in the opposite direction, and after a move it copies the data, so that it loses no write.
+/// Only an original may be used again as it is, if no task has run on the target.
 // Promise: S39
 fn check_return(before: &Snapshot, back: &VolumeOperation, after: &Snapshot, out: &mut Vec<Violation>) {
     let Some(id) = &back.details.undoes else { return };
+    let mut copies = back.volumes.keys().filter_map(|name| before.volume(name)?.copy_on(back.target.as_ref()?));
+    let mut tasks = back.volumes.keys().flat_map(|name| before.tasks_mounting(name));
+    let has_current_original = copies.any(|copy| copy.is_original())
+        && !tasks.any(|task| task.node_id == back.source && task.status.running_at.is_some());
     let is_valid = before.volume_operation(id).is_some_and(|undone| {
         undone.awaits_tasks()
             && after.volume_operation(id).is_some_and(|undone| undone.has_result() && undone.error().is_some())
             && (&undone.source, &undone.target) == (&back.target, &back.source)
             && undone.volumes.keys().eq(back.volumes.keys())
-            && (undone.kind != OperationKind::Move || back.kind == OperationKind::Move)
+            && (undone.kind != OperationKind::Move || back.kind == OperationKind::Move || has_current_original)
     });
     if !is_valid {
         out.push(Violation::new("S39", format!("operation {} is not a valid return of operation {id}", back.id)));

@@ -568,6 +568,32 @@ fn volume_returns_although_no_move_has_failed() {
 }
 
 #[test]
+fn move_returns_without_its_data() {
+    for (origin, running_at, is_valid) in [
+        (CopyOrigin::Volume, None, true),
+        (CopyOrigin::Volume, Some(Timestamp(1)), false),
+        (CopyOrigin::Swarm, None, false),
+    ] {
+        let mut fixture = Fixture::new();
+        let (hostname, engine_id, since, services) = Default::default();
+        let copies = vec![VolumeCopy { node: id('n'), hostname, engine_id, since, services, origin }];
+        fixture.put(Volume { copies, ..Volume::new("rows".parse().unwrap()) });
+        let status = TaskStatus { state: TaskState::Failed, running_at, ..TaskStatus::default() };
+        fixture.put(Task { node_id: Some(id('m')), status, ..task_with_volume() });
+        let mut arrived = VolumeOperation { phase: OperationPhase::CleaningUp, ..finished_move() };
+        arrived.details.awaited.insert(id('s'));
+        fixture.put(arrived);
+
+        let (mut failed, mut back) = (finished_move(), holding_move('p'));
+        failed.details.start_failure = Some("no such device".into());
+        std::mem::swap(&mut back.source, &mut back.target);
+        (back.kind, back.details.undoes) = (OperationKind::Restore { at: None }, Some(id('o')));
+        let violated = fixture.change(vec![Change::Put(failed.into()), Change::Put(back.into())]);
+        assert_eq!(!violated.contains(&"S39"), is_valid, "{running_at:?}");
+    }
+}
+
+#[test]
 fn task_is_placed_on_a_stale_copy() {
     let (mut fixture, mut checker) = (Fixture::new(), VolumeChecker::default());
     for (object, violations) in [(Object::from(finished_move()), 0), (task_with_volume().into(), 1)] {
