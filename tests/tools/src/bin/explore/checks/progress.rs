@@ -1,8 +1,9 @@
 //! The swarm finishes its work: whatever still waits has a cause that a user can see. This is the part of "commands are
 //! true" that applies after a command has returned.
 
+use crate::compose::DATA_PATH;
 use crate::finding::{Checked, fail};
-use crate::snapshot::{Service, Snapshot, Task, items, reservation, text};
+use crate::snapshot::{Container, Service, Snapshot, Task, items, reservation, text};
 use crate::swarm::Swarm;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -153,7 +154,7 @@ impl Progress<'_> {
             let may_keep_place = other.id != service.id
                 && other.can_sleep()
                 && other.replicas() == Some(0)
-                && other.volumes(1).iter().any(|volume| !self.is_elsewhere(volume, node));
+                && self.may_have_data_on(other, node);
             used + if may_keep_place { other.reservation() } else { 0 }
         });
         host.is_available()
@@ -163,6 +164,16 @@ impl Progress<'_> {
             && !(has_host_port && neighbors > 0)
             && reserved.sum::<u64>() + reservation(&task.json["Spec"]) <= self.swarm.memory
             && service.volumes(task.slot).iter().all(|volume| !self.is_elsewhere(volume, node))
+    }
+
+    /// Returns whether a sleeping service can have local data on a node. Only the container that it keeps shows where
+    /// an anonymous volume or a bind mount is.
+    fn may_have_data_on(&self, service: &Service, node: usize) -> bool {
+        let is_data = |mount: &Value| mount["Destination"] == DATA_PATH && mount["Type"] != "tmpfs";
+        let is_own = |container: &&Container| container.json["Labels"]["com.docker.swarm.service.id"] == *service.id;
+        let mut kept = self.now.containers().filter(|container| container.node == node).filter(is_own);
+        service.volumes(1).iter().any(|volume| !self.is_elsewhere(volume, node))
+            || kept.any(|container| items(&container.json["Mounts"]).any(is_data))
     }
 
     /// Returns whether a volume has data on another node, and none on `node`.
