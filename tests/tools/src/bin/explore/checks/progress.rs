@@ -166,14 +166,16 @@ impl Progress<'_> {
             && service.volumes(task.slot).iter().all(|volume| !self.is_elsewhere(volume, node))
     }
 
-    /// Returns whether a sleeping service can have local data on a node. Only the container that it keeps shows where
-    /// an anonymous volume or a bind mount is.
+    /// Returns whether a sleeping service can have local data on a node. The API hides its last task, so a bind mount
+    /// can be on any node that it may use, and only the container that it keeps shows where an anonymous volume is.
     fn may_have_data_on(&self, service: &Service, node: usize) -> bool {
-        let is_data = |mount: &Value| mount["Destination"] == DATA_PATH && mount["Type"] != "tmpfs";
+        let is_bind = |mount: &Value| mount["Type"] == "bind" && mount["Target"] == DATA_PATH;
+        let has_bind = items(&service.template()["ContainerSpec"]["Mounts"]).any(is_bind);
         let is_own = |container: &&Container| container.json["Labels"]["com.docker.swarm.service.id"] == *service.id;
         let mut kept = self.now.containers().filter(|container| container.node == node).filter(is_own);
         service.volumes(1).iter().any(|volume| !self.is_elsewhere(volume, node))
-            || kept.any(|container| items(&container.json["Mounts"]).any(is_data))
+            || kept.any(|container| items(&container.json["Mounts"]).any(|mount| mount["Type"] == "volume"))
+            || (has_bind && meets_constraints(self.now, service, node))
     }
 
     /// Returns whether a volume has data on another node, and none on `node`.
