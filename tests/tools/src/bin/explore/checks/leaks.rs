@@ -12,9 +12,10 @@ use swarmlite_tests::{Outcome, programs, wait};
 /// How long the swarm may take to clean up.
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Lists a host's rules, links, mounts and files. `$1` is the data directory.
-const INVENTORY_SCRIPT: &str = "nft list ruleset; ip address; ip route show table all; ip neighbor show nud permanent
-cat /proc/mounts; find /run/swarmlite /run/netns \"$1\" ; true";
+/// Lists a host's rules, links, mounts and files. `$1` is the data directory. It omits the values of counters, which
+/// could look like ports.
+const INVENTORY_SCRIPT: &str = "nft --stateless list ruleset; ip address; ip route show table all
+ip neighbor show nud permanent; cat /proc/mounts; find /run/swarmlite /run/netns \"$1\" ; true";
 
 /// The IDs, addresses and ports that the services and their tasks have had.
 #[derive(Default)]
@@ -46,8 +47,6 @@ impl Traces {
         let inventory =
             programs::output(command.args(["-c", INVENTORY_SCRIPT, "sh"]).arg(swarm.cluster.nodes[node].data_dir()))?;
         let has_trace = |line: &&str| {
-            // The numbers in a counter could look like a port.
-            let line = line.split(" counter packets ").next().unwrap_or_default();
             let is_id_in = |trace: &String| trace.len() > 20 && line.contains(trace);
             self.0.iter().any(is_id_in) || line.split([' ', ',', '/', ':']).any(|word| self.0.contains(word))
         };
