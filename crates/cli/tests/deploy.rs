@@ -4,6 +4,7 @@ use crate::stack_copies::Swarm;
 use crate::support::{RunOutput, finish};
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use std::time::Duration;
 
 const DEPLOY: &str = "deploy --resolve-image never";
 /// Prints a line, and exits with 3 after a second.
@@ -45,6 +46,19 @@ impl Project {
 
     async fn words(&self, line: &str) -> String {
         Vec::from_iter(self.run(line, 0).await.stdout.split_whitespace()).join(" ")
+    }
+
+    /// Repeats a command until its words meet `condition`, and returns them.
+    async fn wait_for(&self, line: &str, condition: fn(&str) -> bool) -> String {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(120);
+        loop {
+            let words = self.words(line).await;
+            if condition(&words) {
+                return words;
+            }
+            assert!(tokio::time::Instant::now() < deadline, "`{line}` still prints: {words}");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
     }
 
     async fn images(&self) -> String {
@@ -176,6 +190,30 @@ async fn service_that_stays_broken_does_not_undo_later_releases() {
     file["services"]["web"]["image"] = json!("web:3");
     assert_eq!(project.deploy(&file, 1).await["State"], "failed");
     assert_eq!(project.images().await, "web:3 exit:3");
+}
+
+#[tokio::test]
+async fn unchanged_service_that_stops_working_fails_the_deployment_without_a_rollback() {
+    let project = Project::start("127.67.86.43").await;
+    let file = |web: &str| {
+        let mut file = release(web, "worker:1", "one");
+        // The canary keeps the deployment in progress until the worker has lost its node.
+        file["services"]["web"]["deploy"]["replicas"] = json!(2);
+        file["services"]["web"]["deploy"]["labels"] = json!({"swarmlite.update.canary": "1"});
+        file["services"]["worker"]["deploy"]["placement"] = json!({"constraints": ["node.labels.closed!=yes"]});
+        file
+    };
+    project.deploy(&file("web:1"), 0).await;
+    assert_eq!(project.deploy(&file("web:2"), 0).await["AwaitingPromotion"], json!(["myshop_web"]));
+    let node = project.words("node ls -q").await;
+    project.run(&format!("node update --label-add closed=yes {node}"), 0).await;
+    project.wait_for("service ps myshop_worker", |tasks| tasks.contains("Pending")).await;
+    project.run("service promote myshop_web", 0).await;
+    let outcomes = project.wait_for("stack history --format {{.Outcome}} myshop", |all| !all.contains("in-progress"));
+    assert_eq!([outcomes.await, project.images().await], ["failed succeeded", "web:2 worker:1"]);
+
+    project.run(&format!("node update --label-rm closed {node}"), 0).await;
+    assert_eq!(project.deploy(&file("web:2"), 0).await["State"], "succeeded");
 }
 
 #[tokio::test]

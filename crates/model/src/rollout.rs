@@ -100,6 +100,9 @@ pub struct Rollout {
     pub has_safe_defaults: bool,
     /// The services to judge.
     pub services: BTreeMap<ServiceName, ServiceChange>,
+    /// The other services of the version, with their spec versions. They are judged only if they stop working.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub watched: BTreeMap<ServiceName, u64>,
     /// Whether the stack has changes that are neither known to work nor rolled back.
     pub is_unproven: bool,
     /// The state before those changes. `None` if the stack has never worked.
@@ -113,7 +116,7 @@ pub enum ServiceChange {
     Created,
     /// Its spec or its data changed.
     Updated,
-    /// It did not change, but did not work when the deployment began.
+    /// It did not change, but did not work when the deployment began, or when it was about to succeed.
     Unchanged,
 }
 

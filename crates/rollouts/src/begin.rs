@@ -122,7 +122,10 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
         data: data(after),
         ..VersionOutcome::default()
     };
-    all.latest = Rollout { services: judged, ..rollout };
+    let deployed = services_of(after, stack).filter(|service| request.services.contains_key(&service.spec.name));
+    let others = deployed.filter(|service| !judged.contains_key(&service.spec.name));
+    let watched = others.map(|service| (service.spec.name.clone(), service.spec_version)).collect_map();
+    all.latest = Rollout { services: judged, watched, ..rollout };
     tx.update(Config { rollouts: Some(Arc::new(all)), ..Config::clone(&record) });
     Some(tx)
 }

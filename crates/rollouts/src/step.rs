@@ -1,11 +1,14 @@
 //! Turns a verdict into the leader's transaction.
 
-use crate::assess::Assessor;
+use crate::assess::{Assessment, Assessor};
+use crate::defaults::mark;
 use crate::restore::{Restoration, is_current_data};
 use crate::verdict::{Verdict, decide};
 use control::change::stop::services_of;
+use control::inactivity::Inactivity;
+use control::traffic_ports::serving_tasks;
 use control::{STACK_RECORD_PREFIX, stack_record};
-use model::{Config, Rollout, RolloutState, STACK_LABEL, Service, ServiceId, StackRollouts, Timestamp};
+use model::{Config, Rollout, RolloutState, STACK_LABEL, Service, ServiceChange, ServiceId, StackRollouts, Timestamp};
 use std::sync::Arc;
 use store::{Change, Object, Snapshot, Transaction};
 
@@ -73,6 +76,12 @@ pub fn next_step(
         outcome.has_worked |= ended == RolloutState::Succeeded || verdict.is_some() && all.latest.is_unproven;
         (all.latest.is_unproven, all.latest.restore) = (false, None);
     }
+    if ended == RolloutState::Succeeded {
+        let broken = add_broken_services(state, stack, &mut all.latest, now);
+        if !broken.is_empty() {
+            return Some((update_record(&record, all, broken, now), RolloutState::InProgress));
+        }
+    }
     outcome.state = Some(ended);
     outcome.failures.extend(verdict.into_iter().flat_map(|verdict| verdict.failures));
     // A version that no leader has judged counts as good only until a rollback to it fails.
@@ -80,13 +89,40 @@ pub fn next_step(
     if let Some(target) = unjudged.and_then(|number| all.versions.get_mut(&number)) {
         target.state.get_or_insert(RolloutState::Failed);
     }
-    let mut tx = Transaction::new(now);
-    tx.update(Config { rollouts: Some(Arc::new(all)), ..Config::clone(&record) });
-    let outcome_only = tx.clone();
-    for service in services_of(state, stack).filter(|service| service.progress.rollout.is_some()) {
-        tx.update(unmarked(service));
+    let marked = services_of(state, stack).filter(|service| service.progress.rollout.is_some());
+    Some((update_record(&record, all, marked.map(unmarked).collect(), now), ended))
+}
+
+/// Extends the deployment to the unchanged services that have stopped working since it began, unless another command has
+/// updated them. Returns them with their marks, whose commit starts their timeout.
+fn add_broken_services(state: &Snapshot, stack: &str, rollout: &mut Rollout, now: Timestamp) -> Vec<Service> {
+    let assessor = Assessor::new(state, rollout, now);
+    let is_broken = |service: &&Service| {
+        let Assessment { phase, failed, .. } = assessor.assess(service);
+        let is_paused = Inactivity::of(state, service).is_some_and(|reason| !reason.is_outage());
+        let was_autoscaled = service.progress.scaling.last().is_some_and(|step| step.at >= rollout.started_at);
+        let is_scaling = was_autoscaled && failed.is_none() && serving_tasks(state, service).next().is_some();
+        !(phase.works() || is_paused || is_scaling)
+    };
+    let watched = services_of(state, stack).filter(|s| rollout.watched.get(&s.spec.name) == Some(&s.spec_version));
+    let mut broken = Vec::from_iter(watched.filter(is_broken).cloned());
+    for service in &mut broken {
+        rollout.watched.remove(&service.spec.name);
+        rollout.services.insert(service.spec.name.clone(), ServiceChange::Unchanged);
+        mark(state, service, None, false, now);
     }
-    Some((if tx.encode().is_ok() { tx } else { outcome_only }, ended))
+    broken
+}
+
+/// Returns a transaction that stores `all` in the record. It also updates `services` if they fit.
+fn update_record(record: &Config, all: StackRollouts, services: Vec<Service>, now: Timestamp) -> Transaction {
+    let mut tx = Transaction::new(now);
+    tx.update(Config { rollouts: Some(Arc::new(all)), ..record.clone() });
+    let record_only = tx.clone();
+    for service in services {
+        tx.update(service);
+    }
+    if tx.encode().is_ok() { tx } else { record_only }
 }
 
 /// Returns `None` if there is no version in which a failed service worked, or if it does not fit into a transaction.

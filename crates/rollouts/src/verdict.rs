@@ -131,6 +131,10 @@ fn certain_failures<'a>(
     let mut failed = Vec::new();
     for own in candidates.iter().filter(|own| own.is_crashing()) {
         let Some(task) = own.assessment.failed.as_deref() else { continue };
+        // A long-running task often exits once when a service that it uses is replaced. Its successor decides.
+        if own.change == ServiceChange::Unchanged && task.meta.created_at < assessor.rollout.started_at {
+            continue;
+        }
         let patience_ends = patience_end(assessor, own, &running);
         if task.meta.created_at < settled_at || assessor.now < patience_ends {
             return Vec::new();

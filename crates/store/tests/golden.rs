@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 9] {
+fn samples() -> [Sample; 10] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -42,8 +42,13 @@ fn samples() -> [Sample; 9] {
         Sample { number: "6", transaction: sample::disks::transaction(), objects: sample::disks::objects() },
         Sample {
             number: "6-rollouts",
-            transaction: sample::rollouts::transaction(),
+            transaction: sample::rollouts::transaction(sample::rollouts::objects()),
             objects: sample::rollouts::objects(),
+        },
+        Sample {
+            number: "6-watched",
+            transaction: sample::rollouts::transaction(sample::rollouts::watched_objects()),
+            objects: sample::rollouts::watched_objects(),
         },
         Sample {
             number: "6-data",

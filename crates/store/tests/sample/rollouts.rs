@@ -1,14 +1,19 @@
-//! Sample objects for the golden files `6-rollouts`. Version 6 also added the outcomes of deployments.
+//! Sample objects for the golden files `6-rollouts` and `6-watched`. Version 6 also added the outcomes of deployments.
 
 use model::*;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use swarmlite_store::{Object, Transaction};
 
 pub(crate) fn objects() -> Vec<Object> {
-    vec![record().into()]
+    vec![record([].into()).into()]
 }
 
-fn record() -> Config {
+pub(crate) fn watched_objects() -> Vec<Object> {
+    vec![record([("cache".parse().expect("a name"), 7)].into()).into()]
+}
+
+fn record(watched: BTreeMap<ServiceName, u64>) -> Config {
     let (service, mut record) = (super::service(), super::config());
     let (name, data) = (service.spec.name.clone(), record.payload_id());
     let failure = RolloutFailure {
@@ -33,6 +38,7 @@ fn record() -> Config {
         timeout: std::time::Duration::from_secs(600),
         has_safe_defaults: true,
         services: [(name.clone(), ServiceChange::Updated)].into(),
+        watched,
         is_unproven: true,
         restore: Some(RestorePoint {
             version: 1,
@@ -46,9 +52,9 @@ fn record() -> Config {
     Config { rollouts: Some(Arc::new(StackRollouts { versions: [(2, outcome)].into(), latest })), ..record }
 }
 
-pub(crate) fn transaction() -> Transaction {
+pub(crate) fn transaction(objects: Vec<Object>) -> Transaction {
     let mut transaction = Transaction::new(Timestamp(98));
-    for object in objects() {
+    for object in objects {
         transaction.create(object);
     }
     transaction
