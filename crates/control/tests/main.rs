@@ -42,6 +42,7 @@ mod rebalance;
 mod registry_auth;
 mod replicated;
 mod repository_checks;
+mod rollout_outcomes;
 mod scenarios;
 mod script;
 mod secret_variables;

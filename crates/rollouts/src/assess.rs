@@ -10,6 +10,7 @@ use control::planning::effective_config;
 use control::planning::slot::{self, Slot, SlotTask};
 use control::setup_service::{has_finished, may_finish};
 use control::traffic_ports::{entrances, serving_tasks};
+use control::volume_location::hold_on;
 use diagnostics::why::{RouteFault, RouteHealth};
 use model::{
     CanaryPhase, NodeId, NodeState, PortCheck, RestartCondition, Rollout, Service, ServiceChange, Task, TaskCause,
@@ -136,6 +137,24 @@ impl<'a> Assessor<'a> {
             worst.phase = if is_undecided { Phase::Starting } else { worst.phase.max(Phase::Verifying) };
         }
         if worst.phase == Phase::Ready && worst.warning.is_none() { self.assess_ports(service) } else { worst }
+    }
+
+    /// Returns the watched services that have stopped working, unless another command has updated them.
+    pub(crate) fn broken_services(&self) -> impl Iterator<Item = &Service> {
+        let watched = self.rollout.watched.iter().filter_map(|(name, version)| {
+            self.snapshot.service_named(name).filter(|service| service.spec_version == *version)
+        });
+        watched.map(AsRef::as_ref).filter(|service| self.is_broken(service))
+    }
+
+    fn is_broken(&self, service: &Service) -> bool {
+        let (snapshot, Assessment { phase, failed, .. }) = (self.snapshot, self.assess(service));
+        let is_paused = Inactivity::of(snapshot, service).is_some_and(|reason| !reason.is_outage());
+        let was_autoscaled = service.progress.scaling.last().is_some_and(|step| step.at >= self.rollout.started_at);
+        let is_scaling = was_autoscaled && serving_tasks(snapshot, service).next().is_some();
+        let has_held_task =
+            snapshot.tasks_of_service(&service.id).any(|t| t.is_active() && hold_on(snapshot, t).is_some());
+        !(phase.works() || is_paused || failed.is_none() && (is_scaling || has_held_task))
     }
 
     fn is_recent_failure(&self, task: &Task) -> bool {

@@ -3,6 +3,7 @@
 use crate::assess::{Assessor, Phase};
 use crate::defaults::{UnsetOptions, mark};
 use crate::reruns::{Reruns, with_new_run};
+use crate::verdict::decide;
 use compact::Collect;
 use control::change::service;
 use control::change::stack_copy::is_in_stack;
@@ -143,7 +144,12 @@ fn take_over(before: &Snapshot, stack: &str, all: &mut StackRollouts, rollout: &
         && changed().filter_map(|(name, _)| before.service_named(name)).all(|s| assessor.assess(s).phase.works());
     match active {
         Some(RolloutState::RollingBack) => outcome.state = Some(RolloutState::RolledBack),
-        Some(_) if works => (outcome.state, outcome.has_worked) = (Some(RolloutState::Succeeded), true),
+        Some(_) if works => {
+            let all_work = decide(&assessor).is_some_and(|verdict| verdict.failures.is_empty())
+                && assessor.broken_services().next().is_none();
+            outcome.state = Some(if all_work { RolloutState::Succeeded } else { RolloutState::Superseded });
+            outcome.has_worked = true;
+        }
         Some(_) => outcome.state = Some(RolloutState::Superseded),
         None => {}
     }

@@ -1,12 +1,10 @@
 //! Turns a verdict into the leader's transaction.
 
-use crate::assess::{Assessment, Assessor};
+use crate::assess::Assessor;
 use crate::defaults::mark;
 use crate::restore::{Restoration, is_current_data};
 use crate::verdict::{Verdict, decide};
 use control::change::stop::services_of;
-use control::inactivity::Inactivity;
-use control::traffic_ports::serving_tasks;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{Config, Rollout, RolloutState, STACK_LABEL, Service, ServiceChange, ServiceId, StackRollouts, Timestamp};
 use std::sync::Arc;
@@ -77,7 +75,7 @@ pub fn next_step(
         (all.latest.is_unproven, all.latest.restore) = (false, None);
     }
     if ended == RolloutState::Succeeded {
-        let broken = add_broken_services(state, stack, &mut all.latest, now);
+        let broken = add_broken_services(state, &mut all.latest, now);
         if !broken.is_empty() {
             return Some((update_record(&record, all, broken, now), RolloutState::InProgress));
         }
@@ -93,19 +91,10 @@ pub fn next_step(
     Some((update_record(&record, all, marked.map(unmarked).collect(), now), ended))
 }
 
-/// Extends the deployment to the unchanged services that have stopped working since it began, unless another command has
-/// updated them. Returns them with their marks, whose commit starts their timeout.
-fn add_broken_services(state: &Snapshot, stack: &str, rollout: &mut Rollout, now: Timestamp) -> Vec<Service> {
-    let assessor = Assessor::new(state, rollout, now);
-    let is_broken = |service: &&Service| {
-        let Assessment { phase, failed, .. } = assessor.assess(service);
-        let is_paused = Inactivity::of(state, service).is_some_and(|reason| !reason.is_outage());
-        let was_autoscaled = service.progress.scaling.last().is_some_and(|step| step.at >= rollout.started_at);
-        let is_scaling = was_autoscaled && failed.is_none() && serving_tasks(state, service).next().is_some();
-        !(phase.works() || is_paused || is_scaling)
-    };
-    let watched = services_of(state, stack).filter(|s| rollout.watched.get(&s.spec.name) == Some(&s.spec_version));
-    let mut broken = Vec::from_iter(watched.filter(is_broken).cloned());
+/// Extends the deployment to the unchanged services that have stopped working. Returns them with their marks, whose
+/// commit starts their timeout.
+fn add_broken_services(state: &Snapshot, rollout: &mut Rollout, now: Timestamp) -> Vec<Service> {
+    let mut broken = Vec::from_iter(Assessor::new(state, rollout, now).broken_services().cloned());
     for service in &mut broken {
         rollout.watched.remove(&service.spec.name);
         rollout.services.insert(service.spec.name.clone(), ServiceChange::Unchanged);

@@ -77,7 +77,8 @@ pub(crate) fn decide(assessor: &Assessor<'_>) -> Option<Verdict> {
     let mut failed = certain_failures(assessor, &changed, &changed);
     // A service that was broken before must not keep the changes from being judged, because they may repair it.
     if changed.iter().all(|own| own.assessment.phase.works() || own.assessment.phase == Phase::Waiting) {
-        failed = certain_failures(assessor, &unchanged, &Vec::from_iter(&all));
+        let watched = if unchanged.iter().any(|own| own.is_crashing()) { assess_watched(assessor) } else { Vec::new() };
+        failed = certain_failures(assessor, &unchanged, &Vec::from_iter(all.iter().chain(&watched)));
     }
     if all.iter().all(|own| own.assessment.phase.works()) {
         let unrouted = all.iter().filter_map(|own| match &own.assessment.phase {
@@ -102,6 +103,14 @@ pub(crate) fn decide(assessor: &Assessor<'_>) -> Option<Verdict> {
     let may_roll_back = !is_parked && failed.iter().all(|(own, _)| own.allows_rollback());
     let failures = failed.iter().map(|(own, summary)| failure(own.service, summary, own.assessment.failed.as_deref()));
     Some(Verdict { failures: failures.take(FAILURES_MAX).collect(), changes_work, may_roll_back })
+}
+
+/// Assesses the services that are not judged. A crashing task may lack one of them, such as a database during its backup.
+fn assess_watched<'a>(assessor: &Assessor<'a>) -> Vec<Judged<'a>> {
+    let services = assessor.rollout.watched.keys().filter_map(|name| assessor.snapshot.service_named(name));
+    services
+        .map(|service| Judged { service, change: ServiceChange::Unchanged, assessment: assessor.assess(service) })
+        .collect()
 }
 
 /// Returns those of the `candidates` that have failed for certain, each with a summary. A crash is a failure only once
