@@ -148,7 +148,7 @@ fn spawn_stall_watchdog(seed: u64) {
         let (mut last_steps, mut stalled_s) = (0, 0);
         while stalled_s < STALL_TIMEOUT_S {
             std::thread::sleep(std::time::Duration::from_secs(1));
-            let steps = layer3::steps();
+            let steps = trace::steps();
             stalled_s = if steps == last_steps { stalled_s + 1 } else { 0 };
             last_steps = steps;
         }

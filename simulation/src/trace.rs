@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::fmt;
 use std::io::Write as _;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The number of recent lines kept for failure reports.
@@ -15,6 +16,9 @@ struct Trace {
     events: u64,
     tail: std::collections::VecDeque<String>,
 }
+
+/// The step counter, which the watchdog thread reads.
+static STEPS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     static TRACE: RefCell<Trace> = const {
@@ -40,7 +44,14 @@ pub fn begin(print: bool) {
 
 /// Sets the simulated time for subsequent events.
 pub fn set_now(now: Duration) {
-    TRACE.with_borrow_mut(|t| t.now = now);
+    if TRACE.with_borrow_mut(|t| std::mem::replace(&mut t.now, now)) != now {
+        STEPS.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Returns how often the simulated time has advanced in this process.
+pub fn steps() -> u64 {
+    STEPS.load(Ordering::Relaxed)
 }
 
 /// Returns the simulated time.

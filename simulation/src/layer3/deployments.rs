@@ -6,7 +6,7 @@ use super::clock::set_elapsed;
 use super::deployment_user::{DeploymentUser, SharedState};
 use super::faults::{FaultInjector, FaultKind};
 use super::host::SimHost;
-use super::run::{Failure, Summary, begin_simulation, count_step};
+use super::run::{Failure, Summary, begin_simulation};
 use super::stack_data::StackDataChecker;
 use super::user::{Phase, bootstrap};
 use super::workload_coverage::WorkloadEvent;
@@ -168,7 +168,6 @@ impl DeploymentRun {
     fn step(&mut self, sim: &mut Sim<'_>) -> Result<bool, Failure> {
         let now = sim.elapsed();
         set_elapsed(now);
-        count_step();
         let users_are_done = sim.step().map_err(|error| Failure::Simulator(error.to_string()))?;
         let faults = ActiveFaults { down: self.injector.down(), big_cut: None, reach: self.injector.reach(), now };
         let mut violations = self.checker.check_step(&faults);

@@ -3,7 +3,6 @@
 use super::clock::{EPOCH, set_elapsed};
 use super::host::SimHost;
 use super::http::{ApiResponse, send_request};
-use super::run::count_step;
 use super::user::bootstrap_with_spec;
 use crate::event;
 use crate::rng::SeededRand;
@@ -89,7 +88,6 @@ impl DiskLab {
         let end = self.sim.elapsed() + duration;
         while self.sim.elapsed() < end {
             set_elapsed(self.sim.elapsed());
-            count_step();
             self.sim.step().map_err(|error| error.to_string())?;
             self.check_states_are_equal()?;
         }

@@ -4,7 +4,7 @@
 use super::clock::{EPOCH, set_elapsed};
 use super::host::SimHost;
 use super::http::{ApiResponse, send_request};
-use super::run::{Failure, count_step};
+use super::run::Failure;
 use super::user::bootstrap_with_spec;
 use crate::event;
 use crate::trace::{self, Fingerprint};
@@ -94,7 +94,6 @@ pub fn run_expiry_scenario(seed: u64, print: bool) -> Result<Fingerprint, Failur
             }
             next = now + JUMP_INTERVAL;
         }
-        count_step();
         sim.step().map_err(|e| Failure::Simulator(e.to_string()))?;
     }
     Ok(trace::fingerprint())

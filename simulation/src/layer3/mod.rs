@@ -48,5 +48,5 @@ pub use expiry::run_expiry_scenario;
 pub use faults::{FAULT_KINDS, FaultInjector, FaultKind};
 pub use host::{API_PORT, DaemonSignal, SimHost};
 pub use net::{SimNet, UdpFaults, Uplink};
-pub use run::{Failure, RunOptions, Summary, run, steps};
+pub use run::{Failure, RunOptions, Summary, run};
 pub use workload_coverage::{WorkloadCoverage, WorkloadEvent};

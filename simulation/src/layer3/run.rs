@@ -31,7 +31,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 use turmoil::Sim;
 
@@ -53,18 +52,6 @@ const WRITE_INTERVAL_MS: u128 = 50;
 const RELEASE_SEEDS: u64 = 4;
 /// About how long the first releases of such a run take. Its faults end that much earlier.
 const FIRST_RELEASES_TIME: Duration = Duration::from_secs(2);
-
-/// The step counter, which the watchdog thread reads.
-static STEPS: AtomicU64 = AtomicU64::new(0);
-
-/// Returns the number of simulation steps that this process has run.
-pub fn steps() -> u64 {
-    STEPS.load(Ordering::Relaxed)
-}
-
-pub(super) fn count_step() {
-    STEPS.fetch_add(1, Ordering::Relaxed);
-}
 
 /// The options for a run.
 #[derive(Debug, Clone, Copy, Default)]
@@ -382,7 +369,6 @@ impl SimRun {
                 }
                 Phase::Done => {}
             }
-            count_step();
             let finished = sim.step().map_err(|e| Failure::Simulator(e.to_string()))?;
             self.check_safety(now)?;
             if self.run_state.lock().phase != phase {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use swarmlite_simulation::layer2::cpu_starvation::{self, StallSchedule};
 use swarmlite_simulation::layer2::{run, scenarios};
 use swarmlite_simulation::layer3::{Bug, RunOptions};
+use swarmlite_simulation::trace;
 
 #[test]
 fn trace_depends_only_on_the_seed() {
@@ -16,6 +17,7 @@ fn trace_depends_only_on_the_seed() {
 
 #[test]
 fn sample_seeds_pass_with_faults_and_operations() {
+    let steps_before = trace::steps();
     let mut operations = 0;
     let mut faults = 0;
     for seed in 100..106 {
@@ -24,6 +26,7 @@ fn sample_seeds_pass_with_faults_and_operations() {
         faults += summary.faults.values().sum::<u64>();
     }
     assert!(operations > 100 && faults > 10, "{operations} operations, {faults} faults");
+    assert!(trace::steps() - steps_before > operations as u64, "the watchdog sees too little progress");
 }
 
 #[test]
