@@ -93,19 +93,28 @@ impl Progress<'_> {
                 return fail("commands/task-starts", task.describe(service));
             }
             let nodes = (0..self.now.nodes.len()).filter(|node| task.node.is_none_or(|own| own == *node));
-            if let Some(node) = nodes.into_iter().find(|node| self.fits(service, task, *node)) {
-                let name = &self.now.nodes[node].name;
-                return fail("commands/task-starts", format!("{}, although it fits on {name}", task.describe(service)));
-            }
+            self.check_fits_on_none(service, task, nodes)?;
+        }
+        // A task that a faulty node rejects is retried there only while it fits nowhere else.
+        let is_retried = |task: &&Task| task.is_wanted && task.state == "rejected" && is_on_faulty_node(task);
+        let retried: Vec<&Task> = service.tasks.iter().filter(is_retried).collect();
+        for task in retried.iter().filter(|_| service.replicas().is_some()) {
+            self.check_fits_on_none(service, task, 0..self.now.nodes.len())?;
         }
         // An update that replaces no task yet waits for the replacement to fit.
-        let is_blocked = service.waiting().count() > 0 || service.update_state().contains("paused");
+        let is_blocked = service.waiting().count() + retried.len() > 0 || service.update_state().contains("paused");
         if is_blocked || (service.has_broken_release() && !service.is_updating()) {
             return Ok(false);
         }
         let tasks: Vec<String> = service.tasks.iter().map(|task| task.describe(service)).collect();
         let (name, update) = (&service.name, &service.json["UpdateStatus"]);
         fail("commands/converges", format!("{name} does not converge: {update}\n{}", tasks.join("\n")))
+    }
+
+    fn check_fits_on_none(&self, service: &Service, task: &Task, mut nodes: impl Iterator<Item = usize>) -> Checked {
+        let Some(node) = nodes.find(|node| self.fits(service, task, *node)) else { return Ok(()) };
+        let name = &self.now.nodes[node].name;
+        fail("commands/task-starts", format!("{}, although it fits on {name}", task.describe(service)))
     }
 
     /// The swarm takes a moment to protect a sleeping service's volume on a new node.
