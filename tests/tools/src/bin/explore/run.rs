@@ -367,11 +367,19 @@ impl Run<'_> {
         self.review(&output, true).map(|()| output)
     }
 
-    /// Returns whether a task waits for a deleted volume. Only its node knows that, and a plan does not ask the nodes.
+    /// Returns whether a task or a copy needs a deleted volume. Only its node knows that, and a plan does not ask the
+    /// nodes.
     fn lacks_volume(&self, now: &Snapshot) -> bool {
-        let needed =
-            now.services.iter().flat_map(|service| service.waiting().flat_map(|task| service.volumes(task.slot)));
-        needed.into_iter().any(|volume| self.deleted_volumes.contains(&volume))
+        let mut needed = now
+            .services
+            .iter()
+            .flat_map(|service| service.waiting().chain(service.retries()).flat_map(|task| service.volumes(task.slot)));
+        let is_gone = |name: &str| {
+            now.nodes.iter().all(|node| node.engine.as_ref().is_some_and(|engine| !engine.volumes.contains(name)))
+        };
+        let mut copied = now.copies.iter().flat_map(|copy| items(&copy["Volumes"]));
+        needed.any(|volume| self.deleted_volumes.contains(&volume))
+            || copied.any(|volume| volume["State"] == "failed" && volume["From"].as_str().is_some_and(is_gone))
     }
 
     fn patience(&self) -> Duration {
@@ -416,7 +424,7 @@ impl Run<'_> {
         loop {
             self.swarm.check_logs()?;
             let now = self.snapshot().await?;
-            let earlier = std::mem::replace(&mut activity, now.activity());
+            let earlier = std::mem::replace(&mut activity, now.activity_without_retries());
             if earlier != activity {
                 since = Instant::now();
             }
@@ -432,7 +440,7 @@ impl Run<'_> {
         status::check_state(now, self.swarm)?;
         let is_finished = progress::check(now, self.swarm, &self.deleted_volumes)?;
         if quiet < if is_finished { QUIET_PERIOD } else { WAITING_PERIOD } {
-            let changes: Vec<_> = now.activity().difference(earlier).cloned().collect();
+            let changes: Vec<_> = now.activity_without_retries().difference(earlier).cloned().collect();
             return fail("commands/quiet", format!("the swarm keeps changing: {changes:?}"));
         }
         stops::check(now, self.swarm).await?;

@@ -234,6 +234,12 @@ impl Snapshot {
         }
         lines
     }
+
+    /// Like `activity`, but without retries. They do not slow down while a deployment is undecided.
+    pub(crate) fn activity_without_retries(&self) -> BTreeSet<String> {
+        let retries = self.services.iter().flat_map(|service| service.retries().map(|task| task.describe(service)));
+        &self.activity() - &retries.collect()
+    }
 }
 
 // === impl Engine ===
@@ -361,6 +367,18 @@ impl Service {
     /// Returns the wanted tasks that have yet to reach their state.
     pub(crate) fn waiting(&self) -> impl Iterator<Item = &Task> {
         self.tasks.iter().filter(|task| task.is_wanted && task.state != self.target_state() && !task.has_ended())
+    }
+
+    /// Returns the tasks of the slots in which nothing runs, and whose last attempt a node has rejected.
+    pub(crate) fn retries(&self) -> impl Iterator<Item = &Task> {
+        let is_global = self.replicas().is_none() && !self.is_job();
+        self.tasks.iter().filter(move |task| {
+            let slot =
+                self.tasks.iter().filter(|other| other.slot == task.slot && (!is_global || other.node == task.node));
+            let attempts = slot.filter(|other| other.has_ended() || other.state == "running");
+            let last = attempts.max_by_key(|other| (!other.has_ended(), other.json["Version"]["Index"].as_u64()));
+            last.is_some_and(|last| last.state == "rejected")
+        })
     }
 
     /// Returns the names of the volumes that a slot mounts.
