@@ -44,7 +44,7 @@ impl Shop {
             replaces: version - 1,
             recorded: None,
             services: services_of(&after, STACK).map(|s| (s.spec.name.clone(), UnsetOptions::default())).collect(),
-            has_safe_defaults: true,
+            policy: model::DeploymentPolicy::DEPLOY,
             restores: None,
             timeout: 600 * SECOND,
             may_run: &|_| true,

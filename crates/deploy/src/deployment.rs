@@ -31,7 +31,7 @@ use docker_api::{
     SecretOrConfigSpec, Service, ServiceSpec, TaskSpec, UpdateStatus,
 };
 use futures::future::LocalBoxFuture;
-use model::familiar_name;
+use model::{DeploymentPolicy, familiar_name};
 use stack::{STACK_LABEL, Stack, StackService};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,8 +62,8 @@ pub struct Options {
     pub sends_logins: Option<bool>,
     /// Whether a rollback discards the changes that other clients made after the last deployment.
     pub force: bool,
-    /// Whether the defaults of `swarmlite deploy` and `swarmlite rollback` apply.
-    pub has_safe_defaults: bool,
+    /// The decisions of the command.
+    pub policy: DeploymentPolicy,
     /// How long the services may go without progress.
     pub timeout: GoDuration,
     /// Whether the caller waits for the outcome, and then removes [`AppliedStack::retired`].
@@ -81,7 +81,7 @@ impl Default for Options {
             resolve_image: ResolveImage::Always,
             sends_logins: Some(false),
             force: false,
-            has_safe_defaults: false,
+            policy: DeploymentPolicy::STACK_DEPLOY,
             timeout: GoDuration::from_secs(600),
             waits: false,
             commit: String::new(),
@@ -213,7 +213,7 @@ pub fn deploy<'a>(
 ) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
     Box::pin(async move {
         let (ctx, stack_name): (&dyn Context, &str) = (session, session.stack);
-        if let Some(problem) = DeploymentRecord::name_problem(stack_name).filter(|_| options.has_safe_defaults) {
+        if let Some(problem) = DeploymentRecord::name_problem(stack_name).filter(|_| options.policy.rolls_back_stack) {
             return Err(CommandError::text(format!("cannot deploy stack {stack_name}: {problem}; name another stack")));
         }
         if !options.plan && stack.problems.is_empty() {
@@ -363,7 +363,9 @@ impl<'a> Deployment<'a> {
             Some(copy) => copy.finish(self.ctx, deployed).await?,
             None => deployed?,
         }
-        if self.options.has_safe_defaults && committed.as_ref().is_none_or(|response| response.deployment.is_none()) {
+        if self.options.policy.rolls_back_stack
+            && committed.as_ref().is_none_or(|response| response.deployment.is_none())
+        {
             self.ctx.warn(
                 "Warning: the managers cannot judge this deployment, because one runs an earlier release or the stack \
                  is too large. It follows only the file's update_config, and the stack is not rolled back if it fails.",
@@ -401,7 +403,7 @@ impl<'a> Deployment<'a> {
             ));
         }
         self.to_remove.extend(steps);
-        if self.options.has_safe_defaults { self.check_renames(stack, &left) } else { Ok(()) }
+        if self.options.policy.refuses_hazards { self.check_renames(stack, &left) } else { Ok(()) }
     }
 
     /// Makes the changes, in one commit if possible. Starts over from the new state if another client commits first, or

@@ -54,7 +54,7 @@ bodies! {
         /// The number of the version whose configs a rollback restores.
         "Restores" restores: Option<u64>;
         /// Whether the defaults of `swarmlite deploy` apply.
-        "SafeDefaults" has_safe_defaults: bool;
+        "SafeDefaults" policy: model::DeploymentPolicy;
         /// How long the services may go without progress.
         "Timeout" timeout: GoDuration;
         /// All services of the version, by name.

@@ -23,8 +23,8 @@ pub type Findings = BTreeMap<NodeId, DataFindings>;
 pub struct Deployment<'a> {
     /// The stack, and so the name of the Compose project that it may take over.
     pub stack: &'a str,
-    /// Whether the command is `swarmlite deploy`, which stops where other clients get a warning.
-    pub is_strict: bool,
+    /// The policy of the command.
+    pub policy: model::DeploymentPolicy,
     /// The directories in which a node may have the data of each volume.
     pub directories: &'a BTreeMap<String, Vec<String>>,
 }

@@ -32,6 +32,7 @@ mod container;
 mod cron;
 mod data_search;
 mod depends_on;
+mod deployment_policy;
 mod disk;
 mod disk_history;
 mod dns;
@@ -113,6 +114,7 @@ pub use container::{
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
 pub use data_search::{ComposeMember, DataFindings, DataQuery, ForeignContainer, ForeignMount, FoundData};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision, StartRules};
+pub use deployment_policy::DeploymentPolicy;
 pub use disk::{DiskPolicy, ImageCleanup};
 pub use disk_history::{DiskIncident, IdentityClaim, NewerState, TaskSummary};
 pub use dns::{NameKind, NameScope, NameTable, Resolution, resolve_name};

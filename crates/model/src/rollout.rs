@@ -96,8 +96,9 @@ pub struct Rollout {
     pub index: u64,
     /// How long the services may go without progress.
     pub timeout: Duration,
-    /// Whether the defaults of `swarmlite deploy` apply.
-    pub has_safe_defaults: bool,
+    /// The policy of the command that deployed.
+    #[serde(rename = "has_safe_defaults")]
+    pub policy: crate::DeploymentPolicy,
     /// The services to judge.
     pub services: BTreeMap<ServiceName, ServiceChange>,
     /// The other services of the version, with their spec versions. They are judged only if they stop working.

@@ -175,7 +175,7 @@ impl<'a> Assessor<'a> {
                 Phase::Failed(format!("failed: service rollback paused: {}", update.message))
             }
             (_, Some(reason)) if is_later => Phase::Failed(format!("was rolled back: its canaries failed: {reason}")),
-            (UpdateState::RollbackStarted, _) if is_later && !self.rollout.has_safe_defaults => Phase::Starting,
+            (UpdateState::RollbackStarted, _) if is_later && !self.rollout.policy.rolls_back_stack => Phase::Starting,
             (UpdateState::RollbackStarted | UpdateState::RollbackCompleted, _) if is_later => {
                 Phase::Failed("was rolled back to its previous spec".to_owned())
             }
@@ -201,7 +201,7 @@ impl<'a> Assessor<'a> {
             let had_node = good.is_some_and(|good| {
                 snapshot.nodes().any(|n| eligibility(snapshot, &n.id, &good.task) == Eligibility::Eligible)
             });
-            if had_node && self.rollout.has_safe_defaults {
+            if had_node && self.rollout.policy.fails_early {
                 return Phase::Failed("no longer has an eligible node: check its constraints and platform".to_owned())
                     .into();
             }
@@ -220,7 +220,7 @@ impl<'a> Assessor<'a> {
         all.extend((all.len() as u64 != expected).then(|| Phase::Starting.into()));
         let failing = all.iter().filter(|slot| slot.failed.is_some()).count() as u64;
         let tolerated = expected * u64::from(effective_config(service).max_failure_ratio_ppm) / 1_000_000;
-        if self.rollout.has_safe_defaults && (1..=tolerated).contains(&failing) && failing < expected {
+        if self.rollout.policy.rolls_back_stack && (1..=tolerated).contains(&failing) && failing < expected {
             all.retain(|slot| slot.failed.is_none());
             let warning =
                 format!("{failing} of {expected} tasks of service {} fail, which max_failure_ratio allows", spec.name);
@@ -295,7 +295,7 @@ impl<'a> Assessor<'a> {
         let took = run.at.since(run.running_at.unwrap_or(run.at));
         let patience = took.saturating_mul(2).saturating_add(SHORT_WAIT).min(self.rollout.timeout / 2);
         let listens = item.task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
-        self.rollout.has_safe_defaults
+        self.rollout.policy.follows_compose
             && item.task.meta.created_at >= self.rollout.started_at
             && !service.progress.rollout.as_ref().is_some_and(|rollout| rollout.was_server)
             && (service.spec.task.restart_policy().condition() == RestartCondition::None
@@ -319,7 +319,7 @@ impl<'a> Assessor<'a> {
         let has_no_node = task.status.cause == Some(TaskCause::NoSuitableNode)
             || task.status.cause == Some(TaskCause::NoCapacity) && is_first();
         (has_no_node
-            && self.rollout.has_safe_defaults
+            && self.rollout.policy.fails_early
             && self.has_elapsed(task.meta.updated_at.max(self.rollout.started_at), SHORT_WAIT))
         .then(|| Phase::Failed(format!("cannot be scheduled: {}", task.status.err)))
     }
@@ -348,7 +348,7 @@ impl<'a> Assessor<'a> {
             fault(&PortCheck { ports: published.map(|(_, port)| port).collect(), other_ports, needs_any_port: false });
         let is_new = self.rollout.services.get(&service.spec.name) == Some(&ServiceChange::Created);
         let may_be_loading = tasks().any(|(task, listeners)| listeners.ports.is_empty() && is_young(task, SHORT_WAIT));
-        if self.rollout.has_safe_defaults
+        if self.rollout.policy.checks_routes
             && is_new
             && may_be_loading
             && closed.is_some_and(|(_, f)| f.patience().is_none())

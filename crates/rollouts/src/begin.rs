@@ -31,8 +31,8 @@ pub struct RolloutRequest<'a> {
     pub recorded: Option<&'a [u64]>,
     /// The services of the deployed version.
     pub services: BTreeMap<ServiceName, UnsetOptions>,
-    /// Whether the defaults of `swarmlite deploy` apply.
-    pub has_safe_defaults: bool,
+    /// The policy of the command.
+    pub policy: model::DeploymentPolicy,
     /// The number of the earlier version that a user restores.
     pub restores: Option<u64>,
     /// How long the services may go without progress.
@@ -61,7 +61,7 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
         started_at: now,
         index: before.index(),
         timeout: request.timeout,
-        has_safe_defaults: request.has_safe_defaults,
+        policy: request.policy,
         restore: services_of(before, stack).next().map(|_| RestorePoint {
             version: all
                 .versions
@@ -227,24 +227,24 @@ fn mark_services(
 ) -> BTreeMap<ServiceName, ServiceChange> {
     let (assessor, mut judged) = (Assessor::new(after, rollout, tx.at), BTreeMap::new());
     let dependencies = services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect_set();
-    let is_deploy = request.has_safe_defaults && request.restores.is_none();
+    let has_reruns = request.policy.follows_compose && request.restores.is_none();
     let reruns = Reruns::new(before, after, request.stack);
     for stored in services_of(after, request.stack) {
         let (name, mut service) = (&stored.spec.name, stored.clone());
         service.progress.rollout = None;
         let unset = request.services.get(name).copied();
-        if is_deploy && unset.is_some() && reruns.is_due(&service) && (request.may_run)(&service.spec) {
+        if has_reruns && unset.is_some() && reruns.is_due(&service) && (request.may_run)(&service.spec) {
             service = with_new_run(after, &service, tx.at).unwrap_or(service);
         }
         if let Some(unset) = unset.filter(|_| request.restores.is_none() && (request.may_run)(&service.spec)) {
             let may_serve = is_exposed(&service.spec) || dependencies.contains(name);
-            service.progress.starts_first = is_deploy && unset.order && may_serve;
+            service.progress.starts_first = request.policy.starts_first && unset.order && may_serve;
         }
         let phase = unset.map_or(Phase::Ready, |_| assessor.assess(&service).phase);
         let change =
             rollout.services.get(name).copied().or((phase != Phase::Ready).then_some(ServiceChange::Unchanged));
         if let Some(change) = change {
-            let is_job = request.has_safe_defaults && service.spec.mode.is_job();
+            let is_job = request.policy.skips_old_jobs && service.spec.mode.is_job();
             if is_job && skips_jobs {
                 service::skip_run(&mut service);
             } else if (is_job || service.is_pre_start_step())
@@ -254,8 +254,7 @@ fn mark_services(
                 // A failed migration would otherwise block its dependents until its spec changes.
                 service = with_new_run(after, &service, tx.at).unwrap_or(service);
             }
-            let unset = request.has_safe_defaults.then(|| unset.unwrap_or_default());
-            mark(before, &mut service, unset, dependencies.contains(name), tx.at);
+            mark(before, &mut service, request.policy, unset.unwrap_or_default(), dependencies.contains(name), tx.at);
             judged.insert(name.clone(), change);
         }
         if service != *stored {

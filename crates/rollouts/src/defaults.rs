@@ -2,7 +2,9 @@
 
 use control::planning::effective_config;
 use control::traffic_ports::{Entrance, entrances, is_exposed, moved_ports, port_check, serving_tasks};
-use model::{Listeners, PortCheck, Service, ServiceRollout, Task, TaskSpec, TaskState, Timestamp, UpdateOrder};
+use model::{
+    DeploymentPolicy, Listeners, PortCheck, Service, ServiceRollout, Task, TaskSpec, TaskState, Timestamp, UpdateOrder,
+};
 use store::Snapshot;
 
 /// The update options for which a Compose file has no value. A stored spec has Docker's defaults in their place.
@@ -43,12 +45,12 @@ fn was_server(before: &Snapshot, service: &Service, now: Timestamp) -> bool {
         || serving_tasks(before, old).find(|task| serves(task)).is_some_and(|task| !has_completed_before(task))
 }
 
-/// Marks `service` as being judged. `before` is the state without the deployment. `unset` is present if the defaults of
-/// `swarmlite deploy` apply.
+/// Marks `service` as being judged. `before` is the state without the deployment.
 pub(crate) fn mark(
     before: &Snapshot,
     service: &mut Service,
-    unset: Option<UnsetOptions>,
+    policy: DeploymentPolicy,
+    unset: UnsetOptions,
     has_dependents: bool,
     now: Timestamp,
 ) {
@@ -56,30 +58,33 @@ pub(crate) fn mark(
     let listens = before.service(&service.id).and_then(|old| listeners(before, old)).map(|open| !open.ports.is_empty());
     // A service that others depend on, but that has no port open, is a worker or a scheduler.
     let is_server = is_exposed(spec) || has_dependents && listens != Some(false);
-    let (config, options) = (spec.update.clone().unwrap_or_default(), unset.unwrap_or_default());
-    let starts_first = options.order && is_server;
+    let config = spec.update.clone().unwrap_or_default();
+    let starts_first = policy.starts_first && unset.order && is_server;
+    let has_default_action = policy.rolls_back_stack && unset.failure_action;
     let rollout = ServiceRollout {
         spec_version: service.spec_version,
         starts_first,
-        rollback_starts_first: options.rollback_order && (starts_first || config.order == UpdateOrder::StartFirst),
-        has_default_action: options.failure_action,
-        retries: options.failure_action && config.max_failure_ratio_ppm == 0,
+        rollback_starts_first: policy.starts_first
+            && unset.rollback_order
+            && (starts_first || config.order == UpdateOrder::StartFirst),
+        has_default_action,
+        retries: has_default_action && config.max_failure_ratio_ppm == 0,
         had_listener: listens == Some(true),
         was_server: was_server(before, service, now),
         port_check: None,
     };
     service.progress.rollout = Some(Box::new(rollout));
-    require_ports(before, service, unset.is_some(), has_dependents);
+    require_ports(before, service, policy, has_dependents);
 }
 
 /// Requires the new tasks of a marked service to serve whatever its tasks in `before` serve.
-pub(crate) fn require_ports(before: &Snapshot, service: &mut Service, has_safe_defaults: bool, has_dependents: bool) {
+pub(crate) fn require_ports(before: &Snapshot, service: &mut Service, policy: DeploymentPolicy, has_dependents: bool) {
     let Some(old) = before.service(&service.id) else { return };
     let (Some(listeners), Some(rollout)) = (listeners(before, old), &mut service.progress.rollout) else { return };
     let mut served = entrances(old.effective_spec());
     served.values_mut().flatten().for_each(|port| *port = old.progress.serving_port(*port));
     let mut check = port_check(&served, listeners, &service.spec, |_| true);
-    if has_safe_defaults {
+    if policy.checks_routes {
         let routes =
             entrances(&service.spec).into_iter().filter(|(entrance, _)| matches!(entrance, Entrance::Route(_)));
         check.ports.extend(routes.map(|(_, port)| port));

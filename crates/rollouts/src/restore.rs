@@ -198,7 +198,7 @@ impl<'a> Restoration<'a> {
         new.progress.rollback_reason = failure.map(|failure| format!("its stack was rolled back: {}", failure.cause));
         let rollout = new.progress.rollout.get_or_insert_default();
         (rollout.spec_version, rollout.retries) = (new.spec_version, good.rollback.is_none());
-        require_ports(self.state, &mut new, true, has_dependents);
+        require_ports(self.state, &mut new, model::DeploymentPolicy::DEPLOY, has_dependents);
         let mut step = Transaction::new(self.now);
         check_references(&mut step, &new.spec);
         step.checks.extend(new.spec.task.payloads().map(|id| Check::Exists { id: id.into() }));

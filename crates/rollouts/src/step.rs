@@ -1,12 +1,15 @@
 //! Turns a verdict into the leader's transaction.
 
 use crate::assess::Assessor;
-use crate::defaults::mark;
+use crate::defaults::{UnsetOptions, mark};
 use crate::restore::{Restoration, is_current_data};
 use crate::verdict::{Verdict, decide};
 use control::change::stop::services_of;
 use control::{STACK_RECORD_PREFIX, stack_record};
-use model::{Config, Rollout, RolloutState, STACK_LABEL, Service, ServiceChange, ServiceId, StackRollouts, Timestamp};
+use model::{
+    Config, DeploymentPolicy, Rollout, RolloutState, STACK_LABEL, Service, ServiceChange, ServiceId, StackRollouts,
+    Timestamp,
+};
 use std::sync::Arc;
 use store::{Change, Object, Snapshot, Transaction};
 
@@ -53,7 +56,7 @@ pub fn next_step(
     let is_superseded = stored.latest.record_version != record.data_version;
     let verdict = if is_superseded { None } else { Some(decide(&Assessor::new(state, &stored.latest, now))?) };
     if let Some(verdict) =
-        verdict.as_ref().filter(|v| !v.changes_work && v.may_roll_back && stored.latest.has_safe_defaults)
+        verdict.as_ref().filter(|v| !v.changes_work && v.may_roll_back && stored.latest.policy.rolls_back_stack)
         && let Some(step) = roll_back(state, stack, &record, verdict, new_id, now)
     {
         return Some(step);
@@ -62,7 +65,8 @@ pub fn next_step(
     let outcome = all.versions.entry(all.latest.version).or_default();
     // A service that another command has changed proves nothing about this version.
     let mut judged = all.latest.services.keys().filter_map(|name| state.service_named(name));
-    let is_overridden = !is_returning && all.latest.has_safe_defaults && judged.any(|s| s.progress.rollout.is_none());
+    let is_overridden =
+        !is_returning && all.latest.policy.rolls_back_stack && judged.any(|s| s.progress.rollout.is_none());
     let verdict = verdict.filter(|verdict| !(is_overridden && verdict.failures.is_empty()));
     let ended = match &verdict {
         None => RolloutState::Superseded,
@@ -98,7 +102,7 @@ fn add_broken_services(state: &Snapshot, rollout: &mut Rollout, now: Timestamp) 
     for service in &mut broken {
         rollout.watched.remove(&service.spec.name);
         rollout.services.insert(service.spec.name.clone(), ServiceChange::Unchanged);
-        mark(state, service, None, false, now);
+        mark(state, service, DeploymentPolicy::STACK_DEPLOY, UnsetOptions::default(), false, now);
     }
     broken
 }

@@ -159,7 +159,7 @@ fn certain_failures<'a>(
 fn patience_end(assessor: &Assessor<'_>, own: &Judged<'_>, running: &[&Judged<'_>]) -> Timestamp {
     let rollout = assessor.rollout;
     // Without a version to return to, nothing is gained by haste, and the database may be in another stack.
-    let has_nothing_to_lose = rollout.restore.is_none() || !rollout.has_safe_defaults;
+    let has_nothing_to_lose = rollout.restore.is_none() || !rollout.policy.fails_early;
     let mut end =
         if has_nothing_to_lose { rollout.started_at.plus(PATIENCE.min(rollout.timeout)) } else { Timestamp::default() };
     for other in running {

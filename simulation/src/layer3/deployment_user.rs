@@ -138,7 +138,11 @@ impl Client<'_> {
     /// Deploys a release, or rolls back without one. It does not wait for the outcome, which needs no client.
     async fn run(&self, release: Option<Release>) -> Result<(), CommandError> {
         // The simulation has no registry.
-        let options = Options { has_safe_defaults: true, resolve_image: ResolveImage::Never, ..Options::default() };
+        let options = Options {
+            policy: model::DeploymentPolicy::DEPLOY,
+            resolve_image: ResolveImage::Never,
+            ..Options::default()
+        };
         let session = StackSession::open(self, STACK).await?;
         if let Some(release) = release {
             event!(self.user.name, "deploys {release:?} at {}", self.manager);

@@ -99,11 +99,8 @@ async fn adopt_data(
     let (before, after) = (applied.draft.base().clone(), applied.draft.snapshot());
     let changed =
         Vec::from_iter(after.services().filter(|service| service.meta.version > before.index()).map(AsRef::as_ref));
-    let deployment = request.map(|own| Deployment {
-        stack: &own.stack,
-        is_strict: own.has_safe_defaults,
-        directories: &own.directories,
-    });
+    let deployment =
+        request.map(|own| Deployment { stack: &own.stack, policy: own.policy, directories: &own.directories });
     let adoption = api.search_data(&before, changed, deployment, last_search).await;
     let mut errors: Vec<ValidationError> = Vec::new();
     for (service, refusal) in &adoption.refusals {

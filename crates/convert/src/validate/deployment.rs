@@ -51,7 +51,7 @@ impl DryRun<'_> {
             Vec::from_iter(services_of(state, &request.stack).map(|s| (s.id.clone(), s.spec_version)))
         };
         // A change that can be rolled back needs a version of its own, to which its outcome belongs.
-        let is_new = has_new_data || request.has_safe_defaults && specs(before) != specs(&after);
+        let is_new = has_new_data || request.policy.rolls_back_stack && specs(before) != specs(&after);
         if let Some(current) = request.repeats.filter(|_| !is_new) {
             return Some(current);
         }
@@ -66,7 +66,7 @@ impl DryRun<'_> {
         let state = self.store.snapshot();
         let applies = match request.restores {
             Some(_) => services_of(self.store.base(), &request.stack).any(|service| service.progress.data.is_compose),
-            None => request.has_safe_defaults,
+            None => request.policy.follows_compose,
         };
         if !applies || !state.supports(Feature::KeptVolumes) {
             return;
@@ -105,7 +105,7 @@ impl DryRun<'_> {
             replaces: if is_repeat { version } else { request.replaces },
             recorded: (!is_repeat).then_some(&request.versions),
             services: services.collect_map(),
-            has_safe_defaults: request.has_safe_defaults,
+            policy: request.policy,
             restores: request.restores,
             timeout: request.timeout.to_std().unwrap_or_default(),
             may_run: &|spec| self.authorize_spec(spec.clone()).is_ok(),
@@ -117,7 +117,7 @@ impl DryRun<'_> {
             };
             let job = services_of(&after, &request.stack)
                 .find(has_new_run)
-                .filter(|_| request.restores.is_some() && request.has_safe_defaults)?;
+                .filter(|_| request.restores.is_some() && request.policy.skips_old_jobs)?;
             let (name, message) = (job.spec.name.to_string(), crate::rollout::old_job_error(job.spec.name.as_str()));
             self.check("service", name, |_| Err(Failure::bad_request(message).into()));
             return None;

@@ -29,7 +29,7 @@ impl DryRun<'_> {
         }
         for service in services_of(&state, &request.stack) {
             let name = service.spec.name.as_str();
-            let sent = request.start_rules.get(name).filter(|_| request.has_safe_defaults);
+            let sent = request.start_rules.get(name).filter(|_| request.policy.follows_compose);
             let rules = sent.map(|sent| Box::new(start_rules(service, sent)));
             if request.services.contains_key(name)
                 && rules != service.progress.start_rules

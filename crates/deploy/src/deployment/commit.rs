@@ -74,7 +74,7 @@ impl Deployment<'_> {
             replaces: record.effective().nth(1).map_or(0, |version| version.stamp.number),
             repeats,
             restores: self.restores,
-            has_safe_defaults: self.options.has_safe_defaults,
+            policy: self.options.policy,
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),
@@ -138,8 +138,11 @@ impl Deployment<'_> {
         if response.is_outdated || response.is_too_large {
             return Ok(if response.is_outdated { Attempt::Outdated } else { Attempt::TooLarge });
         }
-        let lines =
-            if self.options.has_safe_defaults { response.changes.clone() } else { self.docker_lines(steps, &changes) };
+        let lines = if self.options.policy.has_own_output {
+            response.changes.clone()
+        } else {
+            self.docker_lines(steps, &changes)
+        };
         lines.iter().try_for_each(|line| self.ctx.step(line))?;
         let of_images = steps.resolved.iter().flat_map(|service| &service.warning);
         of_images.chain(&response.warnings).for_each(|warning| self.ctx.warn(warning));

@@ -136,7 +136,7 @@ impl Deployment<'_> {
         let moved = deployed().filter(|(image, digest)| !image.digest.is_empty() && image.digest != *digest);
         let moved = moved.map(|(image, _)| registry_of(&image.name)).collect_set();
         let is_fatal =
-            |image: &ResolvedImage| self.options.has_safe_defaults || moved.contains(&registry_of(&image.name));
+            |image: &ResolvedImage| self.options.policy.requires_digests || moved.contains(&registry_of(&image.name));
         let Some((image, _)) = deployed().find(|(image, _)| image.digest.is_empty() && is_fatal(image)) else {
             return Ok(());
         };
@@ -178,7 +178,7 @@ impl Deployment<'_> {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
         let (unpinned, ResolvedImage { name, error, .. }) = (pinned.err()?, found);
-        if self.options.has_safe_defaults {
+        if self.options.policy.requires_digests {
             return Some(format!("Note: image {name} is not pinned to a digest, so each node uses its own: {error}"));
         }
         let running = same.or(self.pinned(name).map(|(spec, _)| spec));

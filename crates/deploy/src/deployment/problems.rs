@@ -56,7 +56,7 @@ impl Deployment<'_> {
     /// Fails if the stack has problems, or lacks an object that it needs. With safe defaults, the error also has all
     /// that the swarm would reject next.
     pub(super) async fn check_problems(&mut self, stack: &mut Stack) -> Result<(), CommandError> {
-        let lists_all = self.options.has_safe_defaults;
+        let lists_all = self.options.policy.has_own_output;
         let mut unusable = self.missing_networks(stack).await?;
         if lists_all && self.ctx.state().is_some() {
             unusable.extend(self.unusable_objects(stack).await?);
@@ -88,7 +88,7 @@ impl Deployment<'_> {
                 ),
                 None => match hidden_object_advice(self.ctx, "network", name).await {
                     Some(advice) => format!("could not be found: {advice}"),
-                    None if self.options.has_safe_defaults => format!(
+                    None if self.options.policy.has_own_output => format!(
                         "the swarm does not have it: create it with `swarmlite network create -d overlay --attachable \
                          {name}`; if a node has a bridge network of that name, first remove it there with `docker \
                          network rm {name}`"

@@ -33,7 +33,7 @@ pub fn rollback<'a>(
             None => default_target(session, &record, &options).await?,
         };
         let target = &record.versions[position(session.stack, &record.versions, number)?];
-        if options.has_safe_defaults {
+        if options.policy.has_own_output {
             session.step(&format!("Restoring version {number}"))?;
         }
         let options = Options { resolve_image: ResolveImage::Never, commit: target.stamp.commit.clone(), ..options };
@@ -70,7 +70,7 @@ async fn default_target(
     let stack = session.stack;
     // `stack rollback` undoes the last deployment, which the leader may have done already.
     let previous = record.effective().find(|version| version.stamp.number < record.versions[0].stamp.number);
-    let target = if options.has_safe_defaults {
+    let target = if options.policy.returns_to_good_version {
         let services =
             stack_services(session, stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
         if services.is_empty() && record.versions.is_empty() {
@@ -82,7 +82,7 @@ async fn default_target(
     } else {
         previous
     };
-    target.map(|version| version.stamp.number).ok_or_else(|| match options.has_safe_defaults {
+    target.map(|version| version.stamp.number).ok_or_else(|| match options.policy.returns_to_good_version {
         true => CommandError::text(format!(
             "stack {stack} has no earlier good version: run `swarmlite stack history {stack}` to list the versions, and \
              choose one with --to"
@@ -173,7 +173,9 @@ impl Deployment<'_> {
         let is_repeat = |current: &&RecordedVersion| match self.restores {
             // The next `swarmlite rollback` starts from this one's target, even if only a secret differs.
             Some(number) => {
-                !self.options.has_safe_defaults || current.stamp.number == number || current.stamp.kind == kind
+                !self.options.policy.returns_to_good_version
+                    || current.stamp.number == number
+                    || current.stamp.kind == kind
             }
             None => {
                 let changed = live.changed(record);
@@ -183,7 +185,7 @@ impl Deployment<'_> {
         let repeats =
             record.effective().next().filter(|current| current.specs == *now).filter(is_repeat).map(|v| v.stamp.number);
         // The first `swarmlite deploy` of another client's stack may have to return to what it found.
-        let last = record.now().cloned().or_else(|| self.options.has_safe_defaults.then(DeployedSpecs::default));
+        let last = record.now().cloned().or_else(|| self.options.policy.rolls_back_stack.then(DeployedSpecs::default));
         if let Some(last) = last.filter(|_| !self.is_rollback()) {
             let found = live.replaced_by(last.clone(), &(&names(&now.services) | &self.to_remove));
             if found != last {

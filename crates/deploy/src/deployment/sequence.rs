@@ -31,7 +31,7 @@ impl Deployment<'_> {
             is_job && self.existing.get(&spec.name).is_none_or(|old| !is_equivalent(&old.spec, spec))
         };
         if self.is_rollback()
-            && self.options.has_safe_defaults
+            && self.options.policy.skips_old_jobs
             && let Some(job) = steps.resolved.iter().map(|service| &service.spec).find(starts_run)
         {
             return Err(CommandError::text(convert::rollout::old_job_error(&job.name) + "\nNothing was changed."));

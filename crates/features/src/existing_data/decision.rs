@@ -72,8 +72,8 @@ impl Search<'_> {
 }
 
 impl<'a> Decision<'a> {
-    fn is_strict(&self) -> bool {
-        self.search.deployment.is_some_and(|deployment| deployment.is_strict)
+    fn refuses_hazards(&self) -> bool {
+        self.search.deployment.is_some_and(|deployment| deployment.policy.refuses_hazards)
     }
 
     fn is_allowed(&self, service: &Service, node: &NodeId) -> bool {
@@ -184,7 +184,7 @@ impl<'a> Decision<'a> {
             writer.stop_command(),
             labels::VOLUME_SHARED
         );
-        let refuses = self.is_strict() || writer.compose.is_some() && !service.spec.mode.is_global();
+        let refuses = self.refuses_hazards() || writer.compose.is_some() && !service.spec.mode.is_global();
         if !refuses || self.stop_commands.insert((node, writer.stop_command())) {
             self.report(service, refuses, message);
         }
@@ -210,7 +210,7 @@ impl<'a> Decision<'a> {
             let message = format!(
                 "{first} is on {here}, but {other} is on {there}: copy the files to one node, and {CHOOSE_NODE}"
             );
-            self.report(service, self.is_strict(), message);
+            self.report(service, self.refuses_hazards(), message);
         }
     }
 }

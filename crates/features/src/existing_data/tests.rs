@@ -14,7 +14,7 @@ struct Case {
     directories: BTreeMap<String, Vec<String>>,
     records: Vec<Volume>,
     others: Vec<Service>,
-    is_strict: bool,
+    policy: model::DeploymentPolicy,
     grant: Option<Grant>,
 }
 
@@ -37,7 +37,7 @@ impl Case {
         Arc::make_mut(&mut service.spec.task).container_mut().unwrap().mounts.push(mount);
         let findings = ["a", "b", "c"].map(|name| (id(name), DataFindings::default())).into();
         let (directories, records, others) = Default::default();
-        Case { service, findings, directories, records, others, is_strict: true, grant: None }
+        Case { service, findings, directories, records, others, policy: model::DeploymentPolicy::DEPLOY, grant: None }
     }
 
     fn on(&mut self, node: &str) -> &mut DataFindings {
@@ -72,7 +72,7 @@ impl Case {
         self.others.iter().for_each(|other| _ = tx.create(other.clone()));
         self.records.iter().for_each(|record| _ = tx.create(record.clone()));
         store.apply(1, &tx).unwrap();
-        let deployment = Deployment { stack: "shop", is_strict: self.is_strict, directories: &self.directories };
+        let deployment = Deployment { stack: "shop", policy: self.policy, directories: &self.directories };
         let state = store.snapshot();
         Search::new(&state, [&self.service], Some(deployment), self.grant.as_ref())
             .unwrap()
@@ -111,9 +111,9 @@ fn empty_stack_does_not_take_the_port_of_another_project() {
     assert_eq!(case.home(), None);
     case.service.spec.endpoint = publishing(80);
     case.assert_refused("set `name: blog`");
-    case.is_strict = false;
+    case.policy = model::DeploymentPolicy::STACK_DEPLOY;
     assert_eq!(case.home(), None);
-    case.is_strict = true;
+    case.policy = model::DeploymentPolicy::DEPLOY;
     case.data("b", "shop_rows");
     assert_eq!(case.home(), Some(id("b")));
 }
@@ -151,9 +151,9 @@ fn data_on_several_nodes_stops_only_deploy_until_a_constraint_decides() {
         case.data("a", source);
         case.data("b", source);
         case.assert_refused("has data on nodes a, b");
-        case.is_strict = false;
+        case.policy = model::DeploymentPolicy::STACK_DEPLOY;
         case.assert_warned("has data on nodes a, b");
-        case.is_strict = true;
+        case.policy = model::DeploymentPolicy::DEPLOY;
         case.constrain("b");
         assert_eq!(case.home(), Some(id("b")));
     }
@@ -187,7 +187,7 @@ fn running_container_is_a_writer_unless_sharing_is_meant() {
         let mut case = Case::mounting(source);
         case.data("a", source).writers = vec![container(false)];
         case.assert_refused("docker stop shop-db-1");
-        case.is_strict = false;
+        case.policy = model::DeploymentPolicy::STACK_DEPLOY;
         case.assert_warned("docker stop shop-db-1");
         case.data("a", source).writers = vec![container(true)];
         case.assert_refused("docker compose -p shop stop");

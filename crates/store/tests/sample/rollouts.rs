@@ -36,7 +36,7 @@ fn record(watched: BTreeMap<ServiceName, u64>) -> Config {
         started_at: Timestamp(96),
         index: 4,
         timeout: std::time::Duration::from_secs(600),
-        has_safe_defaults: true,
+        policy: model::DeploymentPolicy::DEPLOY,
         services: [(name.clone(), ServiceChange::Updated)].into(),
         watched,
         is_unproven: true,

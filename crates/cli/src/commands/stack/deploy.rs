@@ -22,6 +22,7 @@ use deploy::project::ConvertedProject;
 use deploy::verdict::Verdict;
 use deploy::{AppliedStack, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
 use docker_api::{CommitResponse, DeploymentProgress, DryRunReport, GoDuration};
+use model::DeploymentPolicy;
 use serde::Serialize;
 use stack::{BuildMode, Dialect, Stack};
 use std::cell::RefCell;
@@ -122,8 +123,7 @@ struct UserImages<'a> {
 struct Invocation<'a> {
     ctx: Context,
     flags: &'a DeployFlags,
-    /// Whether the command is `swarmlite deploy` or `swarmlite rollback`.
-    has_safe_defaults: bool,
+    policy: DeploymentPolicy,
     report: JsonReport,
 }
 
@@ -156,24 +156,28 @@ fn resolve_image_parser() -> impl TypedValueParser<Value = ResolveImage> {
 
 /// Runs `stack deploy`.
 pub(super) async fn stack_deploy(ctx: &Context, args: &StackArgs<DeployArgs>) -> Result<(), CliError> {
-    Invocation::new(ctx, &args.flags.flags, false, false).deploy(&args.flags, Some(&args.stack)).await
+    Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::STACK_DEPLOY, false)
+        .deploy(&args.flags, Some(&args.stack))
+        .await
 }
 
 /// Runs `stack rollback`.
 pub(super) async fn stack_rollback(ctx: &Context, args: &StackArgs<RollbackArgs>) -> Result<(), CliError> {
-    Invocation::new(ctx, &args.flags.flags, false, false).rollback(&args.flags, Some(&args.stack)).await
+    Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::STACK_DEPLOY, false)
+        .rollback(&args.flags, Some(&args.stack))
+        .await
 }
 
 /// Runs `swarmlite deploy`.
 pub(crate) async fn deploy(ctx: &Context, args: &ProjectArgs<DeployArgs>) -> Result<(), CliError> {
-    let mut invocation = Invocation::new(ctx, &args.flags.flags, true, args.format.is_some());
+    let mut invocation = Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::DEPLOY, args.format.is_some());
     let result = invocation.deploy(&args.flags, args.stack.as_deref()).await;
     invocation.print_json(ctx, result)
 }
 
 /// Runs `swarmlite rollback`.
 pub(crate) async fn rollback(ctx: &Context, args: &ProjectArgs<RollbackArgs>) -> Result<(), CliError> {
-    let mut invocation = Invocation::new(ctx, &args.flags.flags, true, args.format.is_some());
+    let mut invocation = Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::DEPLOY, args.format.is_some());
     let result = invocation.rollback(&args.flags, args.stack.as_deref()).await;
     invocation.print_json(ctx, result)
 }
@@ -203,22 +207,22 @@ impl LocalImages for UserImages<'_> {
 // === impl Invocation ===
 
 impl<'a> Invocation<'a> {
-    fn new(ctx: &Context, flags: &'a DeployFlags, has_safe_defaults: bool, is_json: bool) -> Invocation<'a> {
+    fn new(ctx: &Context, flags: &'a DeployFlags, policy: DeploymentPolicy, is_json: bool) -> Invocation<'a> {
         let mut report = JsonReport::default();
         report.progress.state = "error".to_owned();
-        Invocation { ctx: Context { is_redirected: is_json, ..ctx.clone() }, flags, has_safe_defaults, report }
+        Invocation { ctx: Context { is_redirected: is_json, ..ctx.clone() }, flags, policy, report }
     }
 
     fn options(&self) -> Options {
         let (plan, timeout) = (self.flags.plan.plan, self.flags.timeout);
-        let waits = self.flags.wait || !self.flags.detach.unwrap_or(!self.has_safe_defaults);
-        Options { plan, timeout, waits, has_safe_defaults: self.has_safe_defaults, ..Options::default() }
+        let waits = self.flags.wait || !self.flags.detach.unwrap_or(!self.policy.waits);
+        Options { plan, timeout, waits, policy: self.policy, ..Options::default() }
     }
 
     /// Reads the stack, and names it and the swarm, because neither is on the command line.
     async fn open<'s>(&'s self, verb: &str, name: &'s str) -> Result<StackSession<'s>, CliError> {
         let session = StackSession::open(&self.ctx, name).await?;
-        if self.has_safe_defaults {
+        if self.policy.has_own_output {
             let swarm =
                 session.state().map(|state| format!("swarm {} (manager {})", short_id(&state.swarm_id), state.manager));
             let verb = if self.flags.plan.plan { "Planning" } else { verb };
@@ -236,8 +240,8 @@ impl<'a> Invocation<'a> {
         let project = files::open(ctx, &args.files).await?;
         let name = project.name(named, "name the file with --compose-file")?;
         self.report.progress.stack.clone_from(&name);
-        let builds = if args.build.unwrap_or(self.has_safe_defaults) { BuildMode::Always } else { BuildMode::Never };
-        let dialect = if self.has_safe_defaults { Dialect::Compose } else { Dialect::Swarm };
+        let builds = if args.build.unwrap_or(self.policy.builds) { BuildMode::Always } else { BuildMode::Never };
+        let dialect = if self.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };
         let ConvertedProject { mut stack, directory, variables } =
             project.convert(ctx, &name, &copy, builds, dialect).await?;
         if stack.problems.is_empty() && (!self.flags.plan.plan || args.run_secret_commands) {
@@ -245,14 +249,14 @@ impl<'a> Invocation<'a> {
         }
         let (session, commit) = tokio::join!(self.open("Deploying", &name), git::commit(&directory));
         let session = session.map_err(|error| deploy::with_problems(&stack, error))?;
-        if self.has_safe_defaults {
+        if self.policy.refuses_hazards {
             project.reject_service_name(ctx, &session, &stack).await?;
         }
         let checkout = relative_mounts::DiskCheckout::new(&directory);
         let problems = deploy::relative_mounts::replace(&session, &name, &mut stack, dialect, &copy, &checkout).await;
         let problems = problems.map_err(|error| deploy::with_problems(&stack, error))?;
         stack.problems.extend(problems);
-        let sends_logins = args.with_registry_auth.or((!self.has_safe_defaults).then_some(false));
+        let sends_logins = args.with_registry_auth.or((!self.policy.sends_needed_logins).then_some(false));
         let options =
             Options { prune: args.prune, resolve_image: args.resolve_image, sends_logins, commit, ..self.options() };
         let images = UserImages { ctx, quiet: self.flags.quiet, built: RefCell::default() };
@@ -279,7 +283,7 @@ impl<'a> Invocation<'a> {
         };
         let is_atomic = stack.committed.is_some();
         let CommitResponse { changes, removed_routes, deployment, .. } = *stack.committed.take().unwrap_or_default();
-        if self.has_safe_defaults && is_atomic && changes.is_empty() {
+        if self.policy.has_own_output && is_atomic && changes.is_empty() {
             self.ctx.line("Nothing changed")?;
         }
         let is_judged = deployment.is_some();
@@ -306,16 +310,16 @@ impl<'a> Invocation<'a> {
         if stack.is_copy {
             copy::wait_for_data(ctx, name, timeout, quiet).await?;
         }
-        let waits = wait || !detach.unwrap_or(!stack.is_copy && !self.has_safe_defaults);
+        let waits = wait || !detach.unwrap_or(!stack.is_copy && !self.policy.waits);
         if waits && is_judged {
             // The leader also allows for an update's delay and for canary analysis, unlike `stack deploy --timeout`.
-            let limit = (!self.has_safe_defaults).then(|| timeout.to_std().unwrap_or_default());
+            let limit = (!self.policy.has_own_output).then(|| timeout.to_std().unwrap_or_default());
             let printed = follow::wait(ctx, &mut self.report.progress, limit, quiet).await?;
             // Like Docker's, `stack deploy` waits for whatever the services run by now.
-            if !self.has_safe_defaults && Verdict::of(&self.report.progress) == Verdict::Superseded {
+            if !self.policy.has_own_output && Verdict::of(&self.report.progress) == Verdict::Superseded {
                 converge::wait(ctx, stack, timeout, quiet).await?;
             } else {
-                follow::check(ctx, &self.report.progress, &printed, self.has_safe_defaults).await?;
+                follow::check(ctx, &self.report.progress, &printed, self.policy.has_own_output).await?;
             }
         } else if waits {
             converge::wait(ctx, stack, timeout, quiet).await?;
@@ -327,9 +331,9 @@ impl<'a> Invocation<'a> {
         if is_judged {
             self.print_summary(stack, waits)?;
         }
-        if stack.is_copy || self.has_safe_defaults && !is_judged {
+        if stack.is_copy || self.policy.has_own_output && !is_judged {
             self.report.progress.urls = deploy::copy_urls(ctx, &stack.services).await?;
-        } else if !self.has_safe_defaults {
+        } else if !self.policy.has_own_output {
             return Ok(());
         }
         self.report.progress.urls.iter().try_for_each(|url| ctx.line(url))
@@ -338,7 +342,7 @@ impl<'a> Invocation<'a> {
     fn print_summary(&self, applied: &AppliedStack, has_waited: bool) -> Result<(), CliError> {
         let (ctx, progress @ DeploymentProgress { stack, version, .. }) = (&self.ctx, &self.report.progress);
         let has_succeeded = Verdict::of(progress) == Verdict::Succeeded;
-        if !self.has_safe_defaults {
+        if !self.policy.has_own_output {
             // Scripts look for Docker's last line about each service.
             let ids = applied.services.iter().filter_map(|service| applied.ids.get(&service.spec.name));
             let mut converged = ids.filter(|_| has_waited && has_succeeded && !self.flags.quiet);

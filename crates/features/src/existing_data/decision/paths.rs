@@ -68,7 +68,7 @@ impl<'a> Decision<'a> {
         } else if chooses && with_data.len() > 1 && !all.iter().all(|one| one.found.is_file) {
             self.report(
                 service,
-                self.is_strict(),
+                self.refuses_hazards(),
                 format!("{path} has data on {}: {CHOOSE_NODE}", self.names(&with_data)),
             );
         } else if !chooses && !is_shared && lacking.is_empty() {

@@ -76,7 +76,7 @@ impl<'a> Decision<'a> {
     /// `docker compose down` no label names it.
     pub(super) fn check_unknown_directory(&mut self, service: &Service, mount: &VolumeMount) {
         let (Some(path), Some(stack)) = (&mount.relative_path, self.new_stack()) else { return };
-        if let Some((node, _)) = self.containers().next().filter(|_| !self.is_strict()) {
+        if let Some((node, _)) = self.containers().next().filter(|_| !self.refuses_hazards()) {
             let message = format!(
                 "`{path}` starts empty, although {} has Compose project {stack}; to use its directory, run `swarmlite stack \
          rm --volumes {stack}` and `swarmlite deploy`",
@@ -97,7 +97,7 @@ impl<'a> Decision<'a> {
                  its directory; run `docker compose create` in that directory, or mount a named volume instead",
                 self.names([node])
             );
-            self.report(service, self.is_strict(), message);
+            self.report(service, self.refuses_hazards(), message);
         }
     }
 
@@ -118,7 +118,7 @@ impl<'a> Decision<'a> {
                  remove it to start without that data",
                 self.names([&node.id])
             );
-            self.report(own.service, self.is_strict() || self.search.grant.is_some(), message);
+            self.report(own.service, self.refuses_hazards() || self.search.grant.is_some(), message);
         } else if let Some(service) = self.starts_empty {
             let silent: Vec<&Node> = silent.into_iter().filter(|node| self.is_allowed(service, &node.id)).collect();
             let Some(first) = silent.first() else { return };
@@ -130,7 +130,9 @@ impl<'a> Decision<'a> {
 
     /// The search of a limited user finds only the named volumes of a Compose project.
     pub(super) fn check_limited_user(&mut self) {
-        let Some(stack) = self.new_stack().filter(|_| self.is_strict() && self.search.grant.is_some()) else { return };
+        let Some(stack) = self.new_stack().filter(|_| self.refuses_hazards() && self.search.grant.is_some()) else {
+            return;
+        };
         let mut hosts = self.search.before.nodes().flat_map(|node| &node.description);
         let is_relative = |mount: &Mount| mount.volume_labels.contains_key(labels::RELATIVE_MOUNT);
         let services = self
@@ -153,7 +155,8 @@ impl<'a> Decision<'a> {
     /// not replace the project's site with an empty one.
     pub(super) fn check_other_projects(&mut self) {
         let has_adopted = self.containers().next().is_some() || !self.volumes.is_empty();
-        let applies = self.is_strict() && self.search.grant.is_none() && self.starts_empty.is_some() && !has_adopted;
+        let applies =
+            self.refuses_hazards() && self.search.grant.is_none() && self.starts_empty.is_some() && !has_adopted;
         let Some(stack) = self.new_stack().filter(|_| applies) else { return };
         let before = self.search.before;
         let ports = ForeignPorts::new(before);
@@ -188,7 +191,7 @@ impl<'a> Decision<'a> {
     /// A project that is deployed under a second name would report a URL at which its first stack answers. A stack
     /// that needs no new data may run under both names for a while, so that it can be renamed without downtime.
     pub(super) fn check_other_stacks(&mut self) {
-        let applies = self.is_strict()
+        let applies = self.refuses_hazards()
             && self.search.grant.is_none()
             && self.starts_empty.is_some()
             && self.is_first_deployment();

@@ -156,17 +156,21 @@ impl<'a> Decision<'a> {
                 "only its tasks on node {chosen_name} would have the data of {subject}: add the placement constraint \
                  `node.hostname=={chosen_name}`, or run a single replica"
             );
-            self.report(service, self.is_strict(), message);
+            self.report(service, self.refuses_hazards(), message);
         } else if !mount.is_pinned && !is_confined {
             return true;
         } else if nodes.len() > 1 && !is_shared && Some(chosen.node) != home.as_ref() {
-            let remedy = match self.is_strict() {
+            let remedy = match self.refuses_hazards() {
                 true => CHOOSE_NODE.to_owned(),
                 false => {
                     format!("it uses node {chosen_name}; for another, run `swarmlite volume revert --node NODE {name}`")
                 }
             };
-            self.report(service, self.is_strict(), format!("{subject} has data on {}: {remedy}", self.names(nodes)));
+            self.report(
+                service,
+                self.refuses_hazards(),
+                format!("{subject} has data on {}: {remedy}", self.names(nodes)),
+            );
         } else if chosen.origin != CopyOrigin::Swarm && chosen.found.has_data {
             let place = if let CopyOrigin::Directory(path) = &chosen.origin { path } else { &subject };
             self.result
