@@ -4,7 +4,7 @@
 pub use msgpack::{DEPTH_MAX, Error, decode, encode, encoded_len};
 
 /// The newest store format that this release can read. The first release used format 1.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
 
 #[cfg(test)]
 mod tests {

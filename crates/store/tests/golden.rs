@@ -234,9 +234,9 @@ fn invalid_snapshot_is_rejected_without_changes() {
     let mut newer_format = snapshot();
     // `{"format": 1, ...}`: a map with three entries, a six-byte string, and the integer 1.
     assert_eq!(&newer_format[..9], b"\x83\xa6format\x01");
-    newer_format[8] = 7;
-    let error = store.restore(&newer_format).expect_err("format 7 is unknown");
-    assert!(matches!(error, RestoreError::Format { found: 7 }), "{error}");
+    newer_format[8] = 8;
+    let error = store.restore(&newer_format).expect_err("format 8 is unknown");
+    assert!(matches!(error, RestoreError::Format { found: 8 }), "{error}");
     assert!(error.to_string().contains("upgrade this manager"));
     for cut in [0, 1, 20, before.len() / 2, before.len() - 1] {
         assert!(matches!(store.restore(&before[..cut]), Err(RestoreError::Decode(_))), "cut at {cut}");
