@@ -169,30 +169,6 @@ async fn setup_service_and_restarting_dependent_start_again_only_after_a_change(
 }
 
 #[tokio::test]
-async fn server_that_exits_with_0_at_once_is_rolled_back() {
-    let project = Project::start("127.67.86.42").await;
-    project.deploy(&release("web:1", "worker:1", "one"), 0).await;
-    let mut file = release("web:1", CRASHING, "one");
-    file["services"]["worker"]["image"] = json!("exit:0");
-    for _ in 0..2 {
-        assert_eq!(project.deploy(&file, 1).await["State"], "rolled-back");
-        assert_eq!(project.images().await, "web:1 worker:1");
-    }
-}
-
-#[tokio::test]
-async fn service_that_stays_broken_does_not_undo_later_releases() {
-    let project = Project::start("127.67.86.9").await;
-    project.deploy(&release("web:1", "worker:1", "one"), 0).await;
-    let mut file = release("web:2", CRASHING, "one");
-    file["services"]["worker"]["depends_on"] = json!(["web"]);
-    project.write(&file).run(&format!("stack {DEPLOY} --wait myshop"), 1).await;
-    file["services"]["web"]["image"] = json!("web:3");
-    assert_eq!(project.deploy(&file, 1).await["State"], "failed");
-    assert_eq!(project.images().await, "web:3 exit:3");
-}
-
-#[tokio::test]
 async fn unchanged_service_that_stops_working_fails_the_deployment_without_a_rollback() {
     let project = Project::start("127.67.86.43").await;
     let file = |web: &str| {
@@ -214,16 +190,6 @@ async fn unchanged_service_that_stops_working_fails_the_deployment_without_a_rol
 
     project.run(&format!("node update --label-rm closed {node}"), 0).await;
     assert_eq!(project.deploy(&file("web:2"), 0).await["State"], "succeeded");
-}
-
-#[tokio::test]
-async fn global_service_that_loses_all_nodes_is_rolled_back() {
-    let project = Project::start("127.67.86.10").await;
-    let mut file = release("web:1", "worker:1", "one");
-    file["services"]["web"]["deploy"]["mode"] = json!("global");
-    project.deploy(&file, 0).await;
-    file["services"]["web"]["deploy"]["placement"] = json!({"constraints": ["node.labels.typo==true"]});
-    assert_eq!(project.deploy(&file, 1).await["State"], "rolled-back");
 }
 
 #[tokio::test]

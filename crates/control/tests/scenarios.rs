@@ -80,3 +80,38 @@ fn position(text: &str, number: usize) -> usize {
     }
     panic!("there is no command {number}");
 }
+
+/// Lists the variants of an enum. It does not compile if one is missing.
+macro_rules! variants {
+    ($kind:ident: $($variant:ident $(($value:expr))?),*) => {{
+        let _is_complete = |all: $kind| match all { $($kind::$variant { .. } => (),)* };
+        [$($kind::$variant $(($value))?),*]
+    }};
+}
+
+#[test]
+fn every_phase_outcome_and_reason_to_keep_occurs_in_a_scenario() {
+    use model::{KeptReason, RolloutState};
+    use rollouts::Phase;
+    let scenarios = script::parse(include_str!("scenarios/deployments.txt")).unwrap();
+    let prints = |command: &str, word: &str| {
+        let mut steps = scenarios.iter().flat_map(|scenario| &scenario.steps).filter(|step| step.command == command);
+        assert!(
+            steps.any(|step| step.expected.split_whitespace().any(|own| own == word)),
+            "`{command}` never prints {word}"
+        );
+    };
+    let phases = variants!(Phase: Ready, Unrouted(String::new()), AwaitingPromotion, Held, Waiting, Verifying, Starting,
+        Retrying, Crashed, Failed(String::new()));
+    for phase in phases {
+        prints("phases", &script::stacks::phase_name(&phase));
+    }
+    for state in variants!(RolloutState: InProgress, Succeeded, Failed, RollingBack, RolledBack, Superseded) {
+        prints("versions", state.as_str());
+    }
+    let reasons = variants!(KeptReason: ConvertedData, AnonymousVolumes, RunningJob, RunsOnce, UsedByKeptService,
+        ChangedSince, Unavailable);
+    for reason in reasons {
+        prints("expect outcome", &format!("{reason:?}"));
+    }
+}

@@ -24,20 +24,27 @@
 //! | `rebalance NAME` | Same as `swarmlite node rebalance` |
 //! | `policy rebalance=on-join\|off`, `policy autopilot=10m\|off` | Configures automatic behavior |
 //! | `autopilot` | Shows autopilot's advice and applies its action |
+//! | `policy routes=on` | Turns the proxy on |
+//! | `compose NAME FLAGS [IMAGE]`, `compose rm NAME`, `compose secret NAME DATA` | Edits the Compose file |
+//! | `deploy`, `stack deploy`, `rollback --to N` | Deploys it with `--prune`; see `applications.rs` for its variables |
+//! | `expect outcome` | Waits for the leader's verdict, and prints it |
+//! | `phases`, `versions` | Prints the phase of each service, or the outcome of each version |
 //! | `ls`, `ps [--all] NAME`, `status NAME` | Like `docker service ls`, `ps` and `inspect` |
 //!
 //! The image name selects a task's behavior: `crash` fails when it runs, `done` completes, `reject` cannot be prepared,
 //! `slow` takes long to prepare, and `sick` never becomes healthy. A suffix sets the duration, as in `crash/5s`.
 //! `stubborn/80s` takes 80 seconds to stop. All other images run normally.
 
+mod applications;
 mod extensions;
 mod flags;
 mod nodes;
 mod services;
 mod show;
+pub(crate) mod stacks;
 
 use crate::common::World;
-use model::{NodeId, ServiceId, TaskState, Timestamp};
+use model::{DeploymentPolicy, NodeId, ServiceId, TaskState, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -85,13 +92,14 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Scenario>, String> {
 pub(crate) struct Script {
     pub(crate) world: World,
     pub(crate) nodes: BTreeMap<String, NodeId>,
+    stack: stacks::Stack,
 }
 
 impl Default for Script {
     fn default() -> Self {
         let mut world = World::with_nodes(0);
         world.set_history_limit(model::limits::TASK_HISTORY_DEFAULT);
-        Script { world, nodes: BTreeMap::new() }
+        Script { world, nodes: BTreeMap::new(), stack: stacks::Stack::default() }
     }
 }
 
@@ -109,8 +117,19 @@ impl Script {
             ["service", "rm", name] => self.remove(name),
             ["wait"] => self.silently(World::run),
             ["wait", time] => {
-                let time = duration(time)?;
-                self.silently(|w| w.run_for(time))
+                self.wait(duration(time)?);
+                Ok(String::new())
+            }
+            ["compose", "rm", name] => self.remove_from_file(name),
+            ["compose", "secret", name, data] => self.set_secret(name, data),
+            ["compose", name, rest @ ..] => self.compose(name, rest),
+            ["deploy" | "rollback", rest @ ..] => self.deploy(DeploymentPolicy::DEPLOY, rest),
+            ["stack", "deploy", rest @ ..] => self.deploy(DeploymentPolicy::STACK_DEPLOY, rest),
+            ["expect", "outcome"] => self.expect_outcome(),
+            ["phases"] => self.phases(),
+            ["versions"] => self.versions(),
+            ["policy", "routes=on"] => {
+                self.silently(|w| w.change_cluster(|c| c.spec.policy.route_nodes = Some(vec![])))
             }
             ["settle"] => self.silently(World::settle),
             ["watch", time, name] => self.watch(duration(time)?, name),
