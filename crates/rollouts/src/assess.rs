@@ -1,20 +1,17 @@
 //! Tells how far one service is from running its spec.
 
+use crate::slot_phase;
 use control::data_versions::awaits_new_data;
-use control::eligibility::{Eligibility, eligibility, is_down};
+use control::eligibility::{Eligibility, eligibility};
 use control::inactivity::Inactivity;
-use control::orchestrator::job::{self, SlotState};
-use control::orchestrator::restart::{may_restart, restart_delay};
 use control::planning::dirty::SpecMatchCache;
 use control::planning::effective_config;
-use control::planning::slot::{self, Slot, SlotTask};
-use control::setup_service::{has_finished, may_finish};
+use control::planning::slot;
 use control::traffic_ports::{entrances, serving_tasks};
 use control::volume_location::hold_on;
 use diagnostics::why::{RouteFault, RouteHealth};
 use model::{
-    CanaryPhase, NodeId, NodeState, PortCheck, RestartCondition, Rollout, Service, ServiceChange, Task, TaskCause,
-    TaskState, Timestamp, UpdateState, limits,
+    CanaryPhase, NodeId, NodeState, PortCheck, Rollout, Service, ServiceChange, Task, TaskState, Timestamp, UpdateState,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,11 +19,7 @@ use store::Snapshot;
 
 /// How long `swarmlite deploy` waits for a node that fits a task, and for the first listener of a new service with
 /// published ports.
-const SHORT_WAIT: Duration = Duration::from_secs(30);
-/// How much longer than its failed predecessors a task must run.
-const PROBATION_MARGIN: Duration = Duration::from_secs(2);
-/// A service that exits with 0 and restarts after a longer delay than this does periodic work.
-const PERIODIC_DELAY: Duration = Duration::from_secs(10);
+pub(crate) const SHORT_WAIT: Duration = Duration::from_secs(30);
 
 /// The progress of a service or of one of its replicas, from best to worst.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +78,7 @@ impl Phase {
     }
 }
 
-fn monitor_period(service: &Service) -> Duration {
+pub(crate) fn monitor_period(service: &Service) -> Duration {
     effective_config(service).monitor_period()
 }
 
@@ -216,7 +209,7 @@ impl<'a> Assessor<'a> {
         let slots = slot::load(snapshot, &service.id);
         let slots =
             slots.values().filter(|s| s.key.run == run && s.is_occupied() && s.key.node().is_none_or(is_eligible));
-        let mut all: Vec<Assessment> = slots.map(|slot| self.assess_slot(service, slot, &specs)).collect();
+        let mut all: Vec<Assessment> = slots.map(|slot| slot_phase::assess(self, service, slot, &specs)).collect();
         all.extend((all.len() as u64 != expected).then(|| Phase::Starting.into()));
         let failing = all.iter().filter(|slot| slot.failed.is_some()).count() as u64;
         let tolerated = expected * u64::from(effective_config(service).max_failure_ratio_ppm) / 1_000_000;
@@ -227,101 +220,6 @@ impl<'a> Assessor<'a> {
             all.push(Assessment { warning: Some(warning), ..Phase::Ready.into() });
         }
         all.into_iter().max_by(|a, b| a.phase.cmp(&b.phase)).unwrap_or(Phase::Ready.into())
-    }
-
-    fn assess_slot(&self, service: &Service, slot: &Slot, specs: &SpecMatchCache) -> Assessment {
-        let is_job = service.spec.mode.is_job();
-        let own = slot.present().filter(|item| is_job || specs.is_up_to_date(self.snapshot, service, &item.task));
-        let own: Vec<&SlotTask> = own.collect();
-        let active = own.iter().rfind(|item| item.task.is_active());
-        // An interruption is no failure, unless nothing replaces the task.
-        let stays_ended = |item: &SlotTask| {
-            active.is_none()
-                && item.task.status.cause == Some(TaskCause::Interrupted)
-                && !may_restart(service, slot, item)
-        };
-        let ended = own.iter().filter(|i| i.ended_on_its_own() || has_finished(service, &i.task) || stays_ended(i));
-        let ended = ended.max_by_key(|item| item.task.meta.created_at);
-        let is_final = active.is_none() && ended.is_some_and(|item| !may_restart(service, slot, item));
-        let policy = service.spec.task.restart_policy();
-        let is_ready = if is_job {
-            job::slot_state(self.snapshot, service, slot) == SlotState::Complete
-        } else {
-            let is_periodic = entrances(&service.spec).is_empty()
-                && !may_finish(service, &service.spec)
-                && (is_final || restart_delay(service, 0) > PERIODIC_DELAY);
-            let has_succeeded =
-                |task: &Task| has_finished(service, task) || is_periodic && task.status.state == TaskState::Complete;
-            ended.is_some_and(|item| has_succeeded(&item.task))
-                || active.is_some_and(|item| {
-                    self.has_lasted(service, item, ended.copied()) && !self.awaits_exit(service, slot, item)
-                })
-        };
-        if is_ready {
-            return Phase::Ready.into();
-        }
-        let is_hopeless =
-            |task: &Task| matches!(task.status.cause, Some(TaskCause::NotListening | TaskCause::BrokenHealthCheck));
-        // An earlier failure counts only if it is still the last word on the slot.
-        let is_last = |task: &Task| is_final && slot.newest().is_some_and(|newest| newest.task.id == task.id);
-        let is_current = |task: &Task| task.meta.version > self.rollout.index || is_last(task);
-        let failed = active.filter(|item| is_hopeless(&item.task)).or(ended.filter(|item| is_current(&item.task)));
-        let state = active.map(|item| item.task.status.state);
-        let phase = match failed {
-            Some(_) if is_final => {
-                Phase::Failed("cannot converge, because the restart policy does not allow a replacement".to_owned())
-            }
-            Some(item) if is_hopeless(&item.task) => Phase::Failed("failed".to_owned()),
-            Some(_) if is_job && policy.max_attempts > Some(0) => Phase::Starting,
-            Some(_) if state >= Some(TaskState::Starting) => Phase::Retrying,
-            Some(_) => Phase::Crashed,
-            None if is_job && job::slot_state(self.snapshot, service, slot) == SlotState::Failed => {
-                Phase::Failed("was stopped before it completed".to_owned())
-            }
-            None if state == Some(TaskState::Running) && !is_job => Phase::Verifying,
-            None => active.and_then(|item| self.unschedulable(&item.task)).unwrap_or(Phase::Starting),
-        };
-        Assessment { phase, failed: failed.map(|item| item.task.clone()), warning: None }
-    }
-
-    /// Returns true while a running task is expected to exit, because an earlier one finished its work. The service may
-    /// have become a server, so only `restart: "no"` extends the wait far beyond the duration of that run.
-    fn awaits_exit(&self, service: &Service, slot: &Slot, item: &SlotTask) -> bool {
-        let earlier = slot.present().map(|item| &item.task).filter(|task| task.status.state != TaskState::Failed);
-        let earlier = earlier.filter(|task| !task.is_active()).max_by_key(|task| task.meta.created_at);
-        let Some(run) = earlier.filter(|task| has_finished(service, task)).map(|task| &task.status) else {
-            return false;
-        };
-        let took = run.at.since(run.running_at.unwrap_or(run.at));
-        let patience = took.saturating_mul(2).saturating_add(SHORT_WAIT).min(self.rollout.timeout / 2);
-        let listens = item.task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
-        self.rollout.policy.follows_compose
-            && item.task.meta.created_at >= self.rollout.started_at
-            && !service.progress.rollout.as_ref().is_some_and(|rollout| rollout.was_server)
-            && (service.spec.task.restart_policy().condition() == RestartCondition::None
-                || !listens && !self.has_elapsed(item.since(), patience))
-    }
-
-    /// Returns true if a task has run for the monitoring period, and for longer than the one that failed before it.
-    fn has_lasted(&self, service: &Service, item: &SlotTask, ended: Option<&SlotTask>) -> bool {
-        let earlier = ended.filter(|_| item.task.failures > 0).map(|ended| &ended.task.status);
-        let lifetime = earlier.and_then(|status| Some(status.at.since(status.running_at?)));
-        let probation =
-            lifetime.filter(|time| *time < limits::RESTART_BACKOFF_RESET_AFTER).map(|time| time + PROBATION_MARGIN);
-        item.task.status.state == TaskState::Running
-            && !is_down(item.task.node_id.as_ref().and_then(|id| self.snapshot.node(id)))
-            && self.has_elapsed(item.since(), monitor_period(service).max(probation.unwrap_or_default()))
-    }
-
-    fn unschedulable(&self, task: &Task) -> Option<Phase> {
-        // In an update, a lack of capacity can end when an old task has stopped, so it is left to the timeout.
-        let is_first = || self.rollout.services.values().all(|change| *change == ServiceChange::Created);
-        let has_no_node = task.status.cause == Some(TaskCause::NoSuitableNode)
-            || task.status.cause == Some(TaskCause::NoCapacity) && is_first();
-        (has_no_node
-            && self.rollout.policy.fails_early
-            && self.has_elapsed(task.meta.updated_at.max(self.rollout.started_at), SHORT_WAIT))
-        .then(|| Phase::Failed(format!("cannot be scheduled: {}", task.status.err)))
     }
 
     /// Assesses a service whose tasks all run. A first task, and one that no update replaced, had no port check.

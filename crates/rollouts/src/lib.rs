@@ -3,7 +3,7 @@
 //! The transaction that commits a deployment also stores a [`model::Rollout`] in the stack's record ([`begin`]). The
 //! leader then assesses each service ([`Assessor`]), decides the outcome (`verdict`), and stores it or restores the last
 //! good version ([`next_step`]). Clients only read the progress. The driver is in `control-drivers`, and the tests are
-//! among those of `control`.
+//! the scenarios in `control/tests/scenarios/deployments.txt`.
 //!
 //! This crate must never do I/O, read a clock, or keep progress in memory.
 #![forbid(unsafe_code)]
@@ -14,6 +14,7 @@ mod cause;
 mod defaults;
 mod reruns;
 mod restore;
+mod slot_phase;
 mod step;
 mod verdict;
 
