@@ -54,6 +54,7 @@ agent_requests! {
     DescribeHost(HostFactsRequest) => HostFacts(HostFacts),
     ProbeProxies(model::ProxyProbe) => ProxiesProbed(model::ProxyProbeReport),
     LookUpImages(model::ImageQuery) => ImageAccess(Vec<model::ImageAccess>),
+    ProbeRoutes(model::RouteProbeRequest) => RouteAnswers(Vec<model::RouteAnswer>),
 }
 
 /// A request for the facts about a node's host.

@@ -15,8 +15,8 @@ use crate::{AgentContext, names, volumes};
 use engine::{ContainerPhase, ContainerState, EngineError, ExecIo, ExecStart, ExecState, exec_output};
 use futures::{StreamExt as _, TryStreamExt as _};
 use model::{
-    HostFacts, ImageAccess, ImageQuery, NodeTls, ProbeReport, ProbeRequest, RegistryAnswer, VolumeCall, VolumeFailure,
-    VolumeMessage, persisted,
+    HostFacts, ImageAccess, ImageQuery, NodeTls, ProbeReport, ProbeRequest, RegistryAnswer, RouteAnswer, RouteProbe,
+    RouteProbeRequest, VolumeCall, VolumeFailure, VolumeMessage, persisted,
 };
 use parking_lot::Mutex;
 use proxy::{AccessLogPage, AccessLogQuery};
@@ -189,6 +189,7 @@ async fn execute(
         Some(What::Probe(bytes)) => respond("request", &bytes, |request| probe(node, request)).await?,
         Some(What::DescribeHost(bytes)) => respond("request", &bytes, |_: HostFactsRequest| host_facts(node)).await?,
         Some(What::ProbeProxies(bytes)) => respond("request", &bytes, |probe| probe_proxies(node, probe)).await?,
+        Some(What::ProbeRoutes(bytes)) => respond("request", &bytes, |request| probe_routes(node, request)).await?,
         Some(What::LookUpImages(bytes)) => respond("query", &bytes, |query| look_up_images(node, query)).await?,
         Some(What::SavedLogs(bytes)) => respond("query", &bytes, |query| list_saved_logs(node, query)).await?,
         Some(What::AccessLog(bytes)) => respond("query", &bytes, |query| read_access_log(node, query)).await?,
@@ -273,6 +274,17 @@ async fn probe_proxies(node: &RequestContext, probe: model::ProxyProbe) -> Resul
     }
     let report = node.context.connector.probe_proxies(probe).await;
     report.ok_or_else(|| call_error(501, "the node's embedded engine cannot probe proxies"))
+}
+
+/// Asks one of this node's tasks for its routes.
+async fn probe_routes(node: &RequestContext, request: RouteProbeRequest) -> Result<Vec<RouteAnswer>, CallError> {
+    if request.probes.len() > RouteProbe::PER_SERVICE_MAX {
+        return Err(call_error(400, "internal error: asked to probe too many routes"));
+    }
+    let (container, timeout) =
+        (own_container(node, &request.container).await?, request.timeout.min(RouteProbe::TIMEOUT));
+    let answers = crate::route_probes::send(&node.context, &container, &request.probes, timeout).await;
+    answers.ok_or_else(|| call_error(409, "the node cannot connect to the task's container"))
 }
 
 /// Looks up images with this node's own logins, which are not part of the response.

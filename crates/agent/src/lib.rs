@@ -50,6 +50,7 @@ mod past_projects;
 mod plugin;
 mod plugin_owners;
 mod requests;
+mod route_probes;
 mod runner;
 mod session;
 mod shutdown;

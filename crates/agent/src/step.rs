@@ -241,10 +241,10 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
 /// Returns the next step for a `Starting` or `Running` task that has a container.
 fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp) -> NextStep {
     let running = input.status.state == TaskState::Running;
-    let is_not_listening = input.status.cause == Some(TaskCause::NotListening);
+    let has_failed_check = matches!(input.status.cause, Some(TaskCause::NotListening | TaskCause::NotAnswering));
     match container.phase {
-        ContainerPhase::Running if is_not_listening => stop(input, false),
-        ContainerPhase::Exited if is_not_listening => {
+        ContainerPhase::Running if has_failed_check => stop(input, false),
+        ContainerPhase::Exited if has_failed_check => {
             let status = failure_status(input, input.status.err.clone(), now);
             NextStep::SetStatus(TaskStatus { cause: input.status.cause, ..status })
         }

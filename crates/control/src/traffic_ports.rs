@@ -91,8 +91,8 @@ pub fn port_check(
     let named = entrances(new).into_values().flatten().collect_set();
     PortCheck {
         ports: entrances(new).into_iter().filter(was_served).map(|(_, port)| port).collect_set(),
-        needs_any_port: false,
         other_ports: &(&listeners.ports - &used) | &(&named - &left),
+        ..PortCheck::default()
     }
 }
 

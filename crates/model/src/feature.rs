@@ -110,6 +110,8 @@ features! {
     Rollouts: 6, Managers, "judging deployments";
     RotationWithOptions: 6, Nodes, "rotating a log that has other options";
     StateChecks: 6, Managers, "alerts about restored, cloned and damaged disks";
+    // Release 0.6.0.
+    ReleaseChecks: 7, ManagersAndTaskNode, "observing the routes and the data of a deployment";
 }
 
 /// The error for a request that needs a feature that a node lacks.

@@ -70,6 +70,7 @@ mod raft_settings;
 mod reference;
 mod rollout;
 mod route_dns;
+mod route_probe;
 mod route_settings;
 mod runtime;
 mod sample;
@@ -172,6 +173,7 @@ pub use rollout::{
     VersionOutcome,
 };
 pub use route_dns::{AddressClaim, DnsNode, DnsPhase, PublishedName, RouteDnsPolicy, RouteDnsState};
+pub use route_probe::{RouteAnswer, RouteId, RouteProbe, RouteProbeRequest, RouteRecord};
 pub use route_settings::{RouteLimits, RouteSettings};
 pub use runtime::{PluginPrivilege, PluginSpec, Runtime};
 pub use sample::{

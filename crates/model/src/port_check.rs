@@ -1,4 +1,4 @@
-//! The ports on which a new task must listen before it counts as running, and so before it replaces an old one.
+//! The ports and routes that a new task must serve before it counts as running, and so before it replaces an old one.
 
 use crate::Listeners;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,9 @@ pub struct PortCheck {
     pub needs_any_port: bool,
     /// The ports that may open long before a required one: other required ports, and those that serve other purposes.
     pub other_ports: BTreeSet<u16>,
+    /// The routes that must also answer, because the old version answered them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<crate::RouteProbe>,
 }
 
 /// The reason why a task does not pass its [`PortCheck`].
@@ -93,7 +96,7 @@ mod tests {
 
     #[test]
     fn only_an_unexpected_listener_is_evidence_of_a_mistake() {
-        let check = PortCheck { ports: [Some(8000)].into(), needs_any_port: false, other_ports: [9100].into() };
+        let check = PortCheck { ports: [Some(8000)].into(), other_ports: [9100].into(), ..PortCheck::default() };
         let fault = |ports: &[u16], loopback: &[u16]| {
             let [ports, loopback_ports] = [ports, loopback].map(|ports| ports.iter().copied().collect());
             check.fault(&Listeners { ports, loopback_ports, exposed_port: None })

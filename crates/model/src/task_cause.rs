@@ -32,6 +32,8 @@ pub enum TaskCause {
     StartFailed,
     /// The task did not pass its [`crate::PortCheck`].
     NotListening,
+    /// The task did not answer a route of its [`crate::PortCheck`].
+    NotAnswering,
     /// The task's health check ran, and failed.
     Unhealthy,
     /// The program of the task's health check could not be run.

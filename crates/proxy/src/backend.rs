@@ -130,6 +130,19 @@ pub(crate) struct ReadyConnection {
     is_reused: bool,
 }
 
+/// Returns the settings of HTTP/1.1 connections to tasks.
+pub(crate) fn http1_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(MAX_HEAD_BYTES).max_headers(MAX_HEADERS);
+    // Header names whose original case is unknown, such as those from an HTTP/2 client, are sent in title case.
+    builder.preserve_header_case(true).title_case_headers(true);
+    // Tolerate the malformed headers that browsers accept. Clients never see them, because the proxy re-encodes
+    // each response.
+    builder.allow_spaces_after_header_name_in_responses(true);
+    builder.allow_obsolete_multiline_headers_in_responses(true).ignore_invalid_headers_in_responses(true);
+    builder
+}
+
 // === impl Backend ===
 
 impl Backend {
@@ -287,14 +300,7 @@ impl Backend {
             });
             return Ok(BackendSender::Http2(lease));
         }
-        let (mut builder, sent_head) = (http1::Builder::new(), stream.sent_head.clone());
-        builder.max_buf_size(MAX_HEAD_BYTES).max_headers(MAX_HEADERS);
-        // Header names whose original case is unknown, such as those from an HTTP/2 client, are sent in title case.
-        builder.preserve_header_case(true).title_case_headers(true);
-        // Tolerate the malformed headers that browsers accept. Clients never see them, because the proxy re-encodes
-        // each response.
-        builder.allow_spaces_after_header_name_in_responses(true);
-        builder.allow_obsolete_multiline_headers_in_responses(true).ignore_invalid_headers_in_responses(true);
+        let (builder, sent_head) = (http1_builder(), stream.sent_head.clone());
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         let driver = async move {
             if let Err(error) = connection.with_upgrades().await {

@@ -35,6 +35,7 @@ mod middleware;
 mod outcome;
 mod password;
 mod pool;
+mod probe;
 pub mod process;
 mod proxy_protocol;
 mod rate_limit;
@@ -57,4 +58,5 @@ mod upload_budget;
 
 pub use access_log::{AccessLogCursor, AccessLogEntry, AccessLogPage, AccessLogQuery};
 pub use config::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails, UsersFile};
+pub use probe::probe_route;
 pub use server::{EntryPoint, Proxy};

@@ -243,7 +243,7 @@ impl<'a> Assessor<'a> {
         let published = entrances(&service.spec).into_iter().filter(|(entrance, _)| !entrance.is_route());
         let other_ports = entrances(&service.spec).into_values().flatten().collect();
         let closed =
-            fault(&PortCheck { ports: published.map(|(_, port)| port).collect(), other_ports, needs_any_port: false });
+            fault(&PortCheck { ports: published.map(|(_, port)| port).collect(), other_ports, ..PortCheck::default() });
         let is_new = self.rollout.services.get(&service.spec.name) == Some(&ServiceChange::Created);
         let may_be_loading = tasks().any(|(task, listeners)| listeners.ports.is_empty() && is_young(task, SHORT_WAIT));
         if self.rollout.policy.checks_routes

@@ -1,6 +1,7 @@
 //! Readiness and connection draining for tasks that receive connections. The runner waits for the container to listen
-//! on a port before it reports the task as running. Before it stops the container, it waits until no new connections
-//! arrive and the HTTP proxies have finished their requests. Each wait has a time limit.
+//! on a port, and to answer the routes of its [`PortCheck`], before it reports the task as running. Before it stops the
+//! container, it waits until no new connections arrive and the HTTP proxies have finished their requests. Each wait has
+//! a time limit.
 //!
 //! A proxy keeps a connection to a stopping task open only while a request is in flight on it. The container's socket
 //! table therefore shows the requests of all proxies, on any node, without a message between the nodes.
@@ -9,7 +10,8 @@ use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
 use engine::{ContainerPhase, ContainerState, Health};
 use model::{
-    Attachment, NetworkId, PackedEndpoint, PortCheck, PortFault, ServiceRecord, Task, TaskCause, TaskState, limits,
+    Attachment, NetworkId, PackedEndpoint, PortCheck, PortFault, RouteAnswer, RouteProbe, ServiceRecord, Task,
+    TaskCause, TaskState, TaskStatus, limits,
 };
 use network::DesiredNetworks;
 use network::balance::node_sources;
@@ -25,6 +27,8 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a task with a [`PortCheck`] may load before it listens. A slower one needs a health check.
 const SLOW_START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The longest pause between two probes of a starting task's routes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a port check that sees no sockets waits for the engine to report that the container has exited.
 const EXIT_REPORT_TIME: Duration = Duration::from_secs(10);
 /// Draining ends after this long without a new connection. While connections keep arriving, some node presumably still
@@ -46,6 +50,8 @@ pub(crate) struct Readiness {
     port_fault: Option<(PortFault, Instant)>,
     /// When the port check first found that it cannot see the container's ports.
     unseen_since: Option<Instant>,
+    /// The worst result of the probes of its routes, and since when it has lasted.
+    route_fault: Option<(RouteAnswer, Instant)>,
     drain: Option<Drain>,
 }
 
@@ -98,26 +104,75 @@ impl Runner {
         check: &PortCheck,
         container: &ContainerState,
     ) -> Option<Duration> {
-        let Some(listeners) = self.context.engine.listeners(container).await else {
-            // The ports also vanish when the process exits, some time before the engine reports that.
-            let since = *self.readiness.unseen_since.get_or_insert_with(Instant::now);
-            return (self.readiness.port_fault.is_some() || since.elapsed() < EXIT_REPORT_TIME)
-                .then_some(POLL_INTERVAL);
+        let Some(listeners) = self.context.engine.listeners(container).await else { return self.unseen_delay() };
+        let Some(fault) = check.fault(&listeners) else {
+            return self.route_check_delay(directive, &check.routes, container).await;
         };
-        let Some(fault) = check.fault(&listeners) else { return Some(Duration::ZERO) };
         let since =
             self.readiness.port_fault.filter(|(known, _)| *known == fault).map_or_else(Instant::now, |(_, at)| at);
         self.readiness.port_fault = Some((fault, since));
         let is_certain = since.elapsed() >= fault.patience().unwrap_or(SLOW_START_TIMEOUT);
-        let mut status = self
-            .status
-            .with_err(if is_certain { TaskCause::NotListening } else { TaskCause::Other }, fault.to_string());
+        let cause = if is_certain { TaskCause::NotListening } else { TaskCause::Other };
+        self.report_fault(directive, container, self.status.with_err(cause, fault.to_string()), since).await;
+        Some((since.elapsed() / 20).clamp(POLL_INTERVAL, LISTEN_TIMEOUT))
+    }
+
+    /// Like [`Runner::port_check_delay`], for the routes of a container whose ports are open.
+    async fn route_check_delay(
+        &mut self,
+        directive: &TaskDirective,
+        routes: &[RouteProbe],
+        container: &ContainerState,
+    ) -> Option<Duration> {
+        if routes.is_empty() || self.status.cause == Some(TaskCause::NotAnswering) {
+            return Some(Duration::ZERO);
+        }
+        let (context, mut directives) = (Arc::clone(&self.context), self.directives.clone());
+        let answers = tokio::select! {
+            biased;
+            _ = directives.wait_for(|directive| !directive.goal.is_live()) => return Some(POLL_INTERVAL),
+            answers = crate::route_probes::send(&context, container, routes, RouteProbe::TIMEOUT) => answers,
+        };
+        let Some(answers) = answers else {
+            // An application that has opened its port may only lack a way to be probed.
+            self.readiness.port_fault = None;
+            return self.unseen_delay();
+        };
+        let faults = routes.iter().zip(answers).filter(|(_, answer)| !answer.is_answer());
+        let patience = |answer: RouteAnswer| answer.patience().unwrap_or(SLOW_START_TIMEOUT);
+        let Some((route, answer)) = faults.min_by_key(|(_, answer)| patience(*answer)) else {
+            return Some(Duration::ZERO);
+        };
+        let known = self.readiness.route_fault.filter(|(known, _)| patience(*known) == patience(answer));
+        let since = known.map_or_else(Instant::now, |(_, at)| at);
+        self.readiness.route_fault = Some((answer, since));
+        let cause = if since.elapsed() >= patience(answer) { TaskCause::NotAnswering } else { TaskCause::Other };
+        let fault = format!("GET {}{} {answer}, but the old version answered", route.host, route.path);
+        self.report_fault(directive, container, self.status.with_err(cause, fault), since).await;
+        Some((since.elapsed() / 4).clamp(POLL_INTERVAL, PROBE_INTERVAL))
+    }
+
+    /// Returns the delay for a container that this node cannot examine, or `None` if it is to skip the check. The
+    /// ports also vanish when the process exits, some time before the engine reports that.
+    fn unseen_delay(&mut self) -> Option<Duration> {
+        let since = *self.readiness.unseen_since.get_or_insert_with(Instant::now);
+        let was_seen = self.readiness.port_fault.is_some() || self.readiness.route_fault.is_some();
+        (was_seen || since.elapsed() < EXIT_REPORT_TIME).then_some(POLL_INTERVAL)
+    }
+
+    /// Stores a status with a fault that has lasted since `since`, unless that is too short to be of interest.
+    async fn report_fault(
+        &mut self,
+        directive: &TaskDirective,
+        container: &ContainerState,
+        mut status: TaskStatus,
+        since: Instant,
+    ) {
         // With a PID, the other replicas can reach the task, which it may need in order to start.
         status.container.iter_mut().for_each(|reported| reported.pid = container.pid);
         if since.elapsed() >= LISTEN_TIMEOUT && status != self.status {
             self.set_status(directive, status).await;
         }
-        Some((since.elapsed() / 20).clamp(POLL_INTERVAL, LISTEN_TIMEOUT))
     }
 
     async fn readiness_delay(&mut self, task: &Task, container: &ContainerState) -> Duration {
