@@ -125,6 +125,10 @@ pub trait Swarm: Send + Sync + 'static {
     async fn host_facts(&self, node: NodeId) -> Result<model::HostFacts, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
+    /// Asks the nodes to probe the routes of a stack.
+    async fn probe_routes(&self, _plan: rollouts::ProbePlan) -> rollouts::ProbeRound {
+        rollouts::ProbeRound::default()
+    }
     /// Asks a node to look up images with its own logins.
     async fn image_access(
         &self,

@@ -47,6 +47,7 @@ impl Shop {
             policy: model::DeploymentPolicy::DEPLOY,
             restores: None,
             timeout: 600 * SECOND,
+            answers: &rollouts::ProbeRound::default(),
             may_run: &|_| true,
         };
         let transaction = rollouts::begin(&before, &after, &request, self.world.now).unwrap();
@@ -58,7 +59,10 @@ impl Shop {
         for _ in 0..seconds {
             self.world.run_for(SECOND);
             let new_id = || unreachable!("no service is re-created");
-            if let Some((step, _)) = rollouts::next_step(&self.world.snapshot(), STACK, &new_id, self.world.now) {
+            let (state, observed) = (self.world.snapshot(), rollouts::Observations::default());
+            if let Some(rollouts::Step::Commit(step, _)) =
+                rollouts::next_step(&state, STACK, &observed, &new_id, self.world.now)
+            {
                 self.world.apply(&step).unwrap();
             }
         }

@@ -5,9 +5,10 @@ use compact::Collect;
 use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{routing, stack_record};
+use diagnostics::route_state::{RouteEvidence, RouteState};
 use diagnostics::why::explain_service;
 use docker_api::{DeploymentFailure, DeploymentProgress, KeptObject, ServiceRolloutProgress};
-use model::{RolloutFailure, Service, Timestamp};
+use model::{RolloutFailure, RouteId, RouteRecord, Service, Timestamp};
 use rollouts::{Assessment, Assessor, Phase};
 use store::Snapshot;
 
@@ -99,12 +100,41 @@ pub fn progress(
             last_failure: failed.map(|task| failure(&rollouts::failure(service, "has a failed task", Some(&task)))),
         }));
     }
+    if version == all.latest.version {
+        add_routes(&mut report, &all.routes, is_active);
+    }
     report.awaiting_promotion.retain(|_| is_active && !is_busy);
     if !is_active || !report.awaiting_promotion.is_empty() {
         report.services = Reporter::new(state, load, now).services(services_of(state, stack));
         report.urls = Vec::from_iter(report.services.iter().flat_map(|service| service.urls.clone()).collect_set());
     }
     Some(report)
+}
+
+/// Adds the routes that do not answer: as the progress of their services, or else as warnings.
+fn add_routes(report: &mut DeploymentProgress, routes: &[RouteRecord], is_active: bool) {
+    for route @ RouteRecord { id: RouteId { service, url, .. }, .. } in routes {
+        match (RouteEvidence { probe: Some(route), errors: None }).state() {
+            RouteState::StoppedAnswering(answer) if is_active => {
+                let (name, message) = (service.to_string(), format!("GET {url} {answer}"));
+                let line = ServiceRolloutProgress { name, message, ..ServiceRolloutProgress::default() };
+                match report.progress.iter_mut().find(|own| own.name == line.name) {
+                    Some(own) if own.is_ready => *own = line,
+                    Some(_) => {}
+                    None => report.progress.push(line),
+                }
+            }
+            RouteState::StoppedAnswering(answer) | RouteState::Unproven(answer) if report.failures.is_empty() => {
+                report.warnings.extend((!is_active).then(|| {
+                    format!(
+                        "GET {url} {answer}. That fails no deployment, because the route is new or did not answer \
+                         before: see `swarmlite service logs {service}`"
+                    )
+                }));
+            }
+            _ => {}
+        }
+    }
 }
 
 fn describe(state: &Snapshot, service: &Service, phase: &Phase, now: Timestamp) -> String {

@@ -45,6 +45,8 @@ pub struct Author<'a> {
     pub is_limited: bool,
     /// The IDs for new objects, in order. If they run out, IDs are made up that are unique only in the copy.
     pub ids: &'a [String],
+    /// The results of probing the stack's routes, if the changes are about to be committed.
+    pub answers: Option<&'a rollouts::ProbeRound>,
 }
 
 /// Changes that are valid.
@@ -167,7 +169,7 @@ pub fn summarize_service(service: &ServiceSpec) -> Option<String> {
 impl<'a> DryRun<'a> {
     fn new(state: Snapshot, has_swarm: bool, now: Timestamp, authorize: Authorize<'a>) -> DryRun<'a> {
         let (networks, subnets, errors, warnings, notes) = Default::default();
-        let author = Author { authorize, is_limited: false, ids: &[] };
+        let author = Author { authorize, is_limited: false, ids: &[], answers: None };
         DryRun { store: Draft::new(state), author, warnings, notes, has_swarm, now, ids: 0, networks, subnets, errors }
     }
 

@@ -13,5 +13,6 @@ pub mod certificate_health;
 pub mod doctor;
 pub mod dry_run;
 pub mod route_dns;
+pub mod route_state;
 pub mod service_health;
 pub mod why;

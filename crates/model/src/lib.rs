@@ -159,7 +159,7 @@ pub use policy::{
     AllowedDevices, Autopilot, Backoff, ClusterPolicy, HostAccessDenied, HostPolicy, RebalancePolicy, ReservedHost,
     RoutePolicy, SPARE_MANAGER_LABEL,
 };
-pub use port_check::{PortCheck, PortFault};
+pub use port_check::{FIRST_DYNAMIC_PORT, PortCheck, PortFault};
 pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest, TrafficOutcome, TrafficProbe};
 pub use project_files::{FileVersions, PROJECT_FILES_NAME};
 pub use proxy_probe::{AddressHistory, FaultEffect, ProxyFault, ProxyProbe, ProxyProbeReport};

@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// The lowest port that Linux assigns to a listener that asks for any port.
-const FIRST_DYNAMIC_PORT: u16 = 32768;
+pub const FIRST_DYNAMIC_PORT: u16 = 32768;
 
 /// The TCP ports that a task must open to other hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

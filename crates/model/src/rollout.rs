@@ -2,7 +2,7 @@
 
 use crate::{DependencyKind, LastLines, PayloadId, PortCheck, ServiceName, ServiceSpec, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The managers' part of a stack's history. Clients cannot write it.
@@ -13,6 +13,9 @@ pub struct StackRollouts {
     pub versions: BTreeMap<u64, VersionOutcome>,
     /// The latest deployment.
     pub latest: Rollout,
+    /// The routes that probes have reached.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<crate::RouteRecord>,
 }
 
 /// The outcome of deploying one version.
@@ -108,6 +111,9 @@ pub struct Rollout {
     pub is_unproven: bool,
     /// The state before those changes. `None` if the stack has never worked.
     pub restore: Option<RestorePoint>,
+    /// The routes that answered before the deployment, and so must answer after it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub answered: BTreeSet<crate::RouteId>,
 }
 
 /// The reason why a service is judged.
@@ -154,6 +160,9 @@ pub struct ServiceRollout {
     pub retries: bool,
     /// Whether the old tasks listened on a port.
     pub had_listener: bool,
+    /// The fixed ports on which they listened.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub old_ports: BTreeSet<u16>,
     /// Whether the old tasks show that the service is meant to keep running, so that an early exit with 0 is a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_server: bool,

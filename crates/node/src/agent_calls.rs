@@ -3,10 +3,11 @@
 use agent::calls::{AgentRequest, create_to_proto, size_to_proto, state_from_proto};
 use api::{ArchiveAction, ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 use bytes::Bytes;
+use control_drivers::rollouts::TaskObserver;
 use dispatcher::{ExecCalls, Relay, RelayError, RelayedRequest};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use model::{NodeId, VolumeCall, VolumeFailure, VolumeMessage, VolumeResponse};
+use model::{NodeId, RouteAnswer, RouteProbeRequest, VolumeCall, VolumeFailure, VolumeMessage, VolumeResponse};
 use rpc::proto::exec as pb;
 use rpc::proto::exec::agent_message::Body;
 use rpc::proto::exec::{AgentMessage, call::What, manager_message};
@@ -32,6 +33,16 @@ enum CallError {
     Failed(pb::Failure),
     /// The response is malformed or unexpected.
     Invalid,
+}
+
+/// Asks the agents about their tasks.
+pub(crate) struct RelayedObserver(pub(crate) Relay<ExecCalls>);
+
+#[async_trait::async_trait]
+impl TaskObserver for RelayedObserver {
+    async fn probe_routes(&self, node: &NodeId, request: &RouteProbeRequest) -> Option<Vec<RouteAnswer>> {
+        call(&self.0, node, request).await.ok()
+    }
 }
 
 /// Makes a call that has a single response.

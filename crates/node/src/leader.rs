@@ -119,7 +119,10 @@ async fn lead(leader: &LeaderParts, term: u64) {
         control_drivers::autoscale::run(store.clone(), env.clock.clone(), load, wakes, bugs)
     };
     let drills = || control_drivers::drills::run(store.clone(), env.clock.clone(), env.rand.clone(), bugs);
-    let rollouts = || control_drivers::rollouts::run(store.clone(), env.clock.clone(), env.rand.clone());
+    let rollouts = || {
+        let nodes = Arc::new(crate::agent_calls::RelayedObserver(leader.calls.clone()));
+        control_drivers::rollouts::run(store.clone(), env.clock.clone(), env.rand.clone(), nodes, leader.load.clone())
+    };
     let probes = || proxy_probes::run(store.clone(), env.clock.clone(), leader.calls.clone());
     let dns = || fail_over_dns(store.clone(), leader.raft.clone(), leader.suspects.clone(), env.clone());
     // The parts that act on what users store restart alone. An object that makes one of them panic would otherwise

@@ -1,9 +1,11 @@
 //! The part of a deployment's transaction that hands it over to the leader.
 
 use crate::assess::{Assessor, Phase};
-use crate::defaults::{UnsetOptions, mark};
+use crate::defaults::{UnsetOptions, mark, require_answers};
+use crate::probes::{ProbeRound, routes_of};
 use crate::reruns::{Reruns, with_new_run};
-use crate::verdict::decide;
+use crate::route_check::answered_before;
+use crate::verdict::judge;
 use compact::Collect;
 use control::change::service;
 use control::change::stack_copy::is_in_stack;
@@ -37,6 +39,8 @@ pub struct RolloutRequest<'a> {
     pub restores: Option<u64>,
     /// How long the services may go without progress.
     pub timeout: Duration,
+    /// The results of probing the stack's routes just before the deployment.
+    pub answers: &'a ProbeRound,
     /// Tells whether the user may run a spec. The user can provoke the rollback that restores it.
     pub may_run: &'a dyn Fn(&ServiceSpec) -> bool,
 }
@@ -71,11 +75,12 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
             index: before.index(),
             ..RestorePoint::default()
         }),
+        answered: answered_before(after, stack, request.answers),
         ..Rollout::default()
     };
     let is_same_version = (all.latest.version, all.latest.record_version) == (request.version, record.data_version);
     let was_active = all.active_state().is_some();
-    take_over(before, stack, &mut all, &mut rollout, now);
+    take_over(before, request, &mut all, &mut rollout, now);
     let is_changed = add_changes(before, after, stack, &mut rollout);
     let mut tx = Transaction::new(now);
     if is_same_version && was_active && !is_changed {
@@ -126,14 +131,21 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     let deployed = services_of(after, stack).filter(|service| request.services.contains_key(&service.spec.name));
     let others = deployed.filter(|service| !judged.contains_key(&service.spec.name));
     let watched = others.map(|service| (service.spec.name.clone(), service.spec_version)).collect_map();
+    all.routes = request.answers.update(&[], &rollout.answered);
     all.latest = Rollout { services: judged, watched, ..rollout };
     tx.update(Config { rollouts: Some(Arc::new(all)), ..Config::clone(&record) });
     Some(tx)
 }
 
 /// Ends the previous deployment. If its changes do not work yet, `rollout` takes them over with their restore point.
-fn take_over(before: &Snapshot, stack: &str, all: &mut StackRollouts, rollout: &mut Rollout, now: Timestamp) {
-    let (active, previous) = (all.active_state(), &all.latest);
+fn take_over(
+    before: &Snapshot,
+    request: &RolloutRequest<'_>,
+    all: &mut StackRollouts,
+    rollout: &mut Rollout,
+    now: Timestamp,
+) {
+    let (stack, active, previous) = (request.stack, all.active_state(), &all.latest);
     let (Some(record), Some(outcome)) = (stack_record(before, stack), all.versions.get_mut(&previous.version)) else {
         return;
     };
@@ -141,11 +153,14 @@ fn take_over(before: &Snapshot, stack: &str, all: &mut StackRollouts, rollout: &
     let assessor = Assessor::new(before, previous, now);
     let changed = || previous.services.iter().filter(|(_, change)| **change != ServiceChange::Unchanged);
     let works = is_unproven
+        && !request.answers.faults().any(|(id, _)| previous.answered.contains(id))
         && changed().filter_map(|(name, _)| before.service_named(name)).all(|s| assessor.assess(s).phase.works());
     match active {
         Some(RolloutState::RollingBack) => outcome.state = Some(RolloutState::RolledBack),
         Some(_) if works => {
-            let all_work = decide(&assessor).is_some_and(|verdict| verdict.failures.is_empty())
+            let all_work = judge(&assessor, stack, Some(request.answers), &[])
+                .verdict
+                .is_some_and(|verdict| verdict.failures.is_empty())
                 && assessor.broken_services().next().is_none();
             outcome.state = Some(if all_work { RolloutState::Succeeded } else { RolloutState::Superseded });
             outcome.has_worked = true;
@@ -172,6 +187,7 @@ fn take_over(before: &Snapshot, stack: &str, all: &mut StackRollouts, rollout: &
     rollout.services =
         changed().filter(|(name, _)| is_untouched(name)).map(|(name, change)| (name.clone(), *change)).collect_map();
     rollout.restore.clone_from(&previous.restore);
+    rollout.answered.extend(previous.answered.iter().filter(|_| active.is_some()).cloned());
     if let Some(restore) = &mut rollout.restore {
         restore.services.retain(|name, _| is_untouched(name));
         // A secret that has stayed may have replaced a leaked value.
@@ -229,6 +245,7 @@ fn mark_services(
     let dependencies = services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect_set();
     let has_reruns = request.policy.follows_compose && request.restores.is_none();
     let reruns = Reruns::new(before, after, request.stack);
+    let routes = if rollout.answered.is_empty() { Vec::new() } else { routes_of(after, request.stack) };
     for stored in services_of(after, request.stack) {
         let (name, mut service) = (&stored.spec.name, stored.clone());
         service.progress.rollout = None;
@@ -255,6 +272,9 @@ fn mark_services(
                 service = with_new_run(after, &service, tx.at).unwrap_or(service);
             }
             mark(before, &mut service, request.policy, unset.unwrap_or_default(), dependencies.contains(name), tx.at);
+            if let Some((_, routes)) = routes.iter().find(|(own, _)| own.id == service.id) {
+                require_answers(&mut service, routes, |id| rollout.answered.contains(id));
+            }
             judged.insert(name.clone(), change);
         }
         if service != *stored {

@@ -1,9 +1,11 @@
 //! Gives a service the settings that apply while its deployment is judged.
 
+use crate::probes::ServiceRoutes;
 use control::planning::effective_config;
 use control::traffic_ports::{Entrance, entrances, is_exposed, moved_ports, port_check, serving_tasks};
 use model::{
-    DeploymentPolicy, Listeners, PortCheck, Service, ServiceRollout, Task, TaskSpec, TaskState, Timestamp, UpdateOrder,
+    DeploymentPolicy, FIRST_DYNAMIC_PORT, Listeners, PortCheck, RouteId, Service, ServiceRollout, Task, TaskSpec,
+    TaskState, Timestamp, UpdateOrder,
 };
 use store::Snapshot;
 
@@ -55,7 +57,8 @@ pub(crate) fn mark(
     now: Timestamp,
 ) {
     let spec = &service.spec;
-    let listens = before.service(&service.id).and_then(|old| listeners(before, old)).map(|open| !open.ports.is_empty());
+    let open = before.service(&service.id).and_then(|old| listeners(before, old));
+    let listens = open.map(|open| !open.ports.is_empty());
     // A service that others depend on, but that has no port open, is a worker or a scheduler.
     let is_server = is_exposed(spec) || has_dependents && listens != Some(false);
     let config = spec.update.clone().unwrap_or_default();
@@ -70,6 +73,7 @@ pub(crate) fn mark(
         has_default_action,
         retries: has_default_action && config.max_failure_ratio_ppm == 0,
         had_listener: listens == Some(true),
+        old_ports: open.iter().flat_map(|open| open.ports.range(..FIRST_DYNAMIC_PORT)).copied().collect(),
         was_server: was_server(before, service, now),
         port_check: None,
     };
@@ -92,4 +96,12 @@ pub(crate) fn require_ports(before: &Snapshot, service: &mut Service, policy: De
         service.progress.kept_ports = moved_ports(&served, listeners, &service.spec);
     }
     rollout.port_check = Some(check).filter(|check: &PortCheck| check.needs_any_port || !check.ports.is_empty());
+}
+
+/// Requires the new tasks of a marked service to answer those of its `routes` that `must_answer` selects.
+pub(crate) fn require_answers(service: &mut Service, routes: &ServiceRoutes, must_answer: impl Fn(&RouteId) -> bool) {
+    if let Some(check) = service.progress.rollout.as_mut().and_then(|rollout| rollout.port_check.as_mut()) {
+        check.routes = routes.iter().filter(|(id, _)| must_answer(id)).map(|(_, probe)| probe.clone()).collect();
+        check.routes.dedup();
+    }
 }

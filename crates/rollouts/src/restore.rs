@@ -1,6 +1,7 @@
 //! Returns a stack to its last good version, as far as that endangers no data.
 
-use crate::defaults::require_ports;
+use crate::defaults::{require_answers, require_ports};
+use crate::probes::routes_of;
 use compact::Collect;
 use control::change::secret::{self, SecretUpdate};
 use control::change::service;
@@ -8,8 +9,8 @@ use control::change::stop::services_of;
 use control::data_versions::check_references;
 use control::setup_service::may_finish;
 use model::{
-    KeptReason, PayloadId, RestorePoint, Rollout, RolloutFailure, Service, ServiceChange, ServiceId, ServiceName,
-    ServiceSpec, Task, TaskCause, TaskSpec, TaskState, Timestamp,
+    KeptReason, PayloadId, RestorePoint, Rollout, RolloutFailure, RouteId, Service, ServiceChange, ServiceId,
+    ServiceName, ServiceSpec, Task, TaskCause, TaskSpec, TaskState, Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Check, Draft, Snapshot, Transaction};
@@ -136,7 +137,9 @@ impl<'a> Restoration<'a> {
                 (Some(service), _) if service.progress.rollout.is_none() => None,
                 (Some(service), None) => Some(service::remove(&service.id, now)),
                 (Some(service), Some(good)) => {
-                    let failure = failures.iter().find(|failure| failure.service == *name);
+                    // The route of an unchanged service may be all that shows the failure of the changed ones.
+                    let is_located = failures.iter().any(|failure| point.services.contains_key(&failure.service));
+                    let failure = failures.iter().find(|failure| failure.service == *name || !is_located);
                     own.restore_service(service, good, failure, dependencies.contains(name))
                 }
                 (None, Some(good)) => own.recreate_service(good, point, new_id()),
@@ -146,6 +149,20 @@ impl<'a> Restoration<'a> {
             }
         }
         own
+    }
+
+    /// Lets the tasks that serve these routes stay until the restored ones answer them too.
+    pub(crate) fn keep_answering(&mut self, stack: &str, answering: &BTreeSet<&RouteId>) {
+        let (state, mut step) = (self.draft.snapshot(), Transaction::new(self.now));
+        for (service, routes) in routes_of(&state, stack) {
+            if self.restored.contains_key(&service.spec.name) {
+                let mut service = service.clone();
+                require_answers(&mut service, &routes, |id| answering.contains(id));
+                step.update(service);
+            }
+        }
+        // The step was built from the state to which it applies, so it cannot conflict.
+        _ = self.draft.apply(step);
     }
 
     /// Applies the step that restores an object, or else records that the object stays. Returns whether it applied.

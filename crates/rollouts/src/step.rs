@@ -2,28 +2,55 @@
 
 use crate::assess::Assessor;
 use crate::defaults::{UnsetOptions, mark};
+use crate::probes::{ProbePlan, ProbeRound};
 use crate::restore::{Restoration, is_current_data};
-use crate::verdict::{Verdict, decide};
+use crate::route_watch;
+use crate::verdict::{Judgment, Verdict, judge};
+use compact::Collect;
 use control::change::stop::services_of;
+use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{
-    Config, DeploymentPolicy, Rollout, RolloutState, STACK_LABEL, Service, ServiceChange, ServiceId, StackRollouts,
-    Timestamp,
+    Config, DeploymentPolicy, Rollout, RolloutState, RouteAnswer, STACK_LABEL, Service, ServiceChange, ServiceId,
+    StackRollouts, Timestamp,
 };
 use std::sync::Arc;
 use store::{Change, Object, Snapshot, Transaction};
+
+/// What the leader has observed of a stack, apart from the store. A new leader starts without it, and observes again.
+#[derive(Default)]
+pub struct Observations {
+    /// The latest round of probes.
+    pub routes: Option<ProbeRound>,
+    /// Whether the nodes are being asked. No step asks them again meanwhile.
+    pub is_pending: bool,
+    /// The errors that the proxies have counted.
+    pub load: SharedLoad,
+}
+
+/// The leader's next action for a stack.
+pub enum Step {
+    /// Propose a transaction. If it concerns a deployment, it leads to this state.
+    Commit(Transaction, Option<RolloutState>),
+    /// Probe the routes, and add the result to the observations.
+    ProbeRoutes(ProbePlan),
+}
 
 fn is_active(record: &Config) -> bool {
     record.rollouts.as_ref().is_some_and(|rollouts| rollouts.active_state().is_some())
 }
 
-/// Returns the stacks whose deployments have no final outcome yet.
-pub fn active_stacks(state: &Snapshot) -> Vec<String> {
-    let records = state.configs().filter(|config| is_active(config));
+fn stacks(state: &Snapshot, selects: fn(&StackRollouts) -> bool) -> Vec<String> {
+    let records = state.configs().filter(|config| config.rollouts.as_deref().is_some_and(selects));
     records
         .filter_map(|record| record.spec.name.as_str().strip_prefix(STACK_RECORD_PREFIX))
         .map(str::to_owned)
         .collect()
+}
+
+/// Returns the stacks whose deployments have no final outcome yet.
+pub fn active_stacks(state: &Snapshot) -> Vec<String> {
+    stacks(state, |all| all.active_state().is_some())
 }
 
 fn unmarked(service: &Service) -> Service {
@@ -42,22 +69,58 @@ pub fn release_abandoned(state: &Snapshot, now: Timestamp) -> Option<Transaction
     Some(tx)
 }
 
-/// Returns the next transaction of a stack's deployment, with the state that it leads to. Returns `None` while the
-/// outcome is uncertain.
+/// Returns the stacks that have a deployment to judge, or routes to watch.
+pub fn observed_stacks(state: &Snapshot) -> Vec<String> {
+    stacks(state, |all| all.active_state().is_some() || !all.routes.is_empty())
+}
+
+/// Returns the next step for a stack, or `None` if there is nothing to do yet.
 pub fn next_step(
     state: &Snapshot,
     stack: &str,
+    observed: &Observations,
+    new_id: &dyn Fn() -> ServiceId,
+    now: Timestamp,
+) -> Option<Step> {
+    let record = stack_record(state, stack)?;
+    let stored = record.rollouts.as_deref()?;
+    let (rollout, round) = (&stored.latest, observed.routes.as_ref().filter(|round| round.index > stored.latest.index));
+    let routes = round.map(|round| round.update(&stored.routes, &rollout.answered));
+    if let Some(routes) = routes.filter(|routes| *routes != stored.routes) {
+        let all = StackRollouts { routes, ..stored.clone() };
+        return Some(Step::Commit(update_record(&record, all, Vec::new(), now), None));
+    }
+    let probe_if = |is_due: bool| {
+        (is_due && !observed.is_pending)
+            .then(|| Step::ProbeRoutes(ProbePlan::new(state, stack, &rollout.answered, now)))
+    };
+    if stored.active_state().is_none() {
+        return probe_if(route_watch::is_due(state, &stored.routes, round, &observed.load, now));
+    }
+    let is_superseded = rollout.record_version != record.data_version;
+    let judged = (!is_superseded).then(|| judge(&Assessor::new(state, rollout, now), stack, round, &stored.routes));
+    let verdict = match judged {
+        Some(Judgment { verdict: None, needs_probes }) => return probe_if(needs_probes),
+        judged => judged.and_then(|judged| judged.verdict),
+    };
+    let step = act_on(state, stack, &record, verdict, new_id, now);
+    step.map(|(transaction, outcome)| Step::Commit(transaction, Some(outcome)))
+}
+
+/// Stores the verdict, or rolls the stack back. A deployment without a verdict was superseded.
+fn act_on(
+    state: &Snapshot,
+    stack: &str,
+    record: &Config,
+    verdict: Option<Verdict>,
     new_id: &dyn Fn() -> ServiceId,
     now: Timestamp,
 ) -> Option<(Transaction, RolloutState)> {
-    let record = stack_record(state, stack)?;
     let stored = record.rollouts.as_deref()?;
     let is_returning = stored.active_state()? == RolloutState::RollingBack;
-    let is_superseded = stored.latest.record_version != record.data_version;
-    let verdict = if is_superseded { None } else { Some(decide(&Assessor::new(state, &stored.latest, now))?) };
     if let Some(verdict) =
         verdict.as_ref().filter(|v| !v.changes_work && v.may_roll_back && stored.latest.policy.rolls_back_stack)
-        && let Some(step) = roll_back(state, stack, &record, verdict, new_id, now)
+        && let Some(step) = roll_back(state, stack, record, verdict, new_id, now)
     {
         return Some(step);
     }
@@ -81,7 +144,7 @@ pub fn next_step(
     if ended == RolloutState::Succeeded {
         let broken = add_broken_services(state, &mut all.latest, now);
         if !broken.is_empty() {
-            return Some((update_record(&record, all, broken, now), RolloutState::InProgress));
+            return Some((update_record(record, all, broken, now), RolloutState::InProgress));
         }
     }
     outcome.state = Some(ended);
@@ -92,7 +155,12 @@ pub fn next_step(
         target.state.get_or_insert(RolloutState::Failed);
     }
     let marked = services_of(state, stack).filter(|service| service.progress.rollout.is_some());
-    Some((update_record(&record, all, marked.map(unmarked).collect(), now), ended))
+    // The errors that visitors got while tasks were replaced say nothing about the result.
+    all.routes
+        .iter_mut()
+        .filter(|route| route.answer.is_some_and(RouteAnswer::is_answer))
+        .for_each(|route| route.since = now);
+    Some((update_record(record, all, marked.map(unmarked).collect(), now), ended))
 }
 
 /// Extends the deployment to the unchanged services that have stopped working. Returns them with their marks, whose
@@ -127,15 +195,18 @@ fn roll_back(
     new_id: &dyn Fn() -> ServiceId,
     now: Timestamp,
 ) -> Option<(Transaction, RolloutState)> {
-    let StackRollouts { mut versions, latest } = record.rollouts.as_deref()?.clone();
+    let mut all = record.rollouts.as_deref()?.clone();
+    let StackRollouts { versions, latest, routes } = &mut all;
     let point = latest.restore.as_ref()?;
     let earlier =
         versions.get(&point.version).filter(|outcome| !outcome.has_worked).map_or(&[][..], |outcome| &outcome.failures);
     if verdict.failures.iter().all(|failure| earlier.iter().any(|earlier| earlier.service == failure.service)) {
         return None;
     }
-    let Restoration { draft, restored, kept, .. } =
-        Restoration::build(state, stack, (&latest, point), &verdict.failures, new_id, now);
+    let mut restoration = Restoration::build(state, stack, (latest, point), &verdict.failures, new_id, now);
+    let answering = routes.iter().filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
+    restoration.keep_answering(stack, &answering.map(|route| &route.id).collect_set());
+    let Restoration { draft, restored, kept, .. } = restoration;
     // Restored data has a new data version.
     let after = draft.snapshot();
     for id in versions.get_mut(&point.version).into_iter().flat_map(|good| &mut good.data) {
@@ -146,16 +217,16 @@ fn roll_back(
     let outcome = versions.entry(latest.version).or_default();
     (outcome.state, outcome.restored) = (Some(RolloutState::RollingBack), Some(point.version));
     (outcome.failures, outcome.kept) = (verdict.failures.clone(), kept);
-    let latest = Rollout {
+    *latest = Rollout {
         started_at: now,
         index: state.index(),
         services: restored,
         is_unproven: false,
         restore: None,
-        ..latest
+        ..latest.clone()
     };
     let mut tx = draft.merged(now);
-    tx.update(Config { rollouts: Some(Arc::new(StackRollouts { versions, latest })), ..record.clone() });
+    tx.update(Config { rollouts: Some(Arc::new(all)), ..record.clone() });
     if tx.encode().is_ok() {
         return Some((tx, RolloutState::RollingBack));
     }

@@ -1,18 +1,16 @@
 //! Decides the outcome of a deployment from the assessments of its services.
 
-use crate::assess::{Assessment, Assessor, Phase};
+use crate::assess::{Assessor, Phase};
 use crate::cause::failure;
+use crate::judged::{Judged, PATIENCE, loading_until};
+use crate::probes::ProbeRound;
+use crate::route_check::{RouteCheck, RouteVerdict};
 use control::planning::effective_config;
-use control::traffic_ports::serving_tasks;
 use diagnostics::why::explain_service;
-use model::{FailureAction, RolloutFailure, Service, ServiceChange, Task, Timestamp};
+use model::{RolloutFailure, RouteRecord, ServiceChange, Task, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a task may keep failing if it could be waiting for something that gives no sign of its progress.
-const PATIENCE: Duration = Duration::from_secs(45);
-/// Replaces [`PATIENCE`] while a service with data has not opened the port that its image exposes.
-const DATABASE_PATIENCE: Duration = Duration::from_secs(300);
 /// The exit code after `SIGKILL`, and how long the engine may take to add that a lack of memory caused it.
 const KILLED: i64 = 137;
 const OOM_REPORT_TIME: Duration = Duration::from_secs(1);
@@ -29,37 +27,22 @@ pub(crate) struct Verdict {
     pub(crate) may_roll_back: bool,
 }
 
-/// A service of the deployment.
-struct Judged<'a> {
-    service: &'a Service,
-    change: ServiceChange,
-    assessment: Assessment,
+/// The judgment of a deployment at one moment.
+#[derive(Default)]
+pub(crate) struct Judgment {
+    /// The outcome, or `None` if it is not certain yet.
+    pub(crate) verdict: Option<Verdict>,
+    /// Whether the routes are to be probed.
+    pub(crate) needs_probes: bool,
 }
 
-impl Judged<'_> {
-    fn is_crashing(&self) -> bool {
-        matches!(self.assessment.phase, Phase::Retrying | Phase::Crashed)
-    }
-
-    fn is_starting(&self) -> bool {
-        matches!(self.assessment.phase, Phase::Starting | Phase::Held)
-    }
-
-    /// Returns false if the Compose file asks to pause or continue after a failure.
-    fn allows_rollback(&self) -> bool {
-        let config = self.service.spec.update.clone().unwrap_or_default();
-        let is_rolled_back =
-            |since: u64| self.service.current_update().is_some_and(|u| u.state.is_rollback() && u.spec_version > since);
-        self.service.progress.rollout.as_ref().is_none_or(|rollout| {
-            rollout.has_default_action
-                || config.failure_action == FailureAction::Rollback
-                || is_rolled_back(rollout.spec_version)
-        })
-    }
-}
-
-/// Returns the outcome, or `None` if it is not certain yet.
-pub(crate) fn decide(assessor: &Assessor<'_>) -> Option<Verdict> {
+/// Judges a deployment. `records` have the results of the `latest` round of probes.
+pub(crate) fn judge(
+    assessor: &Assessor<'_>,
+    stack: &str,
+    latest: Option<&ProbeRound>,
+    records: &[RouteRecord],
+) -> Judgment {
     let mut all = Vec::new();
     for (name, change) in &assessor.rollout.services {
         let Some(service) = assessor.snapshot.service_named(name) else {
@@ -67,18 +50,45 @@ pub(crate) fn decide(assessor: &Assessor<'_>) -> Option<Verdict> {
                 "service {name} was removed before it converged, by another command or because its stack copy expired"
             );
             let removed = RolloutFailure { service: name.clone(), cause, task: None, last_lines: Default::default() };
-            return Some(Verdict { failures: vec![removed], changes_work: false, may_roll_back: false });
+            let verdict = Verdict { failures: vec![removed], changes_work: false, may_roll_back: false };
+            return Judgment { verdict: Some(verdict), ..Judgment::default() };
         };
         all.push(Judged { service, change: *change, assessment: assessor.assess(service) });
     }
     let (changed, unchanged): (Vec<&Judged<'_>>, Vec<&Judged<'_>>) =
         all.iter().partition(|own| own.change != ServiceChange::Unchanged);
+    let routes = RouteCheck::new(assessor, stack, &changed);
+    let verdict = match routes.as_ref().map_or(RouteVerdict::Passed, |check| check.verdict(latest, records)) {
+        RouteVerdict::Failed(failures) => Some(of_routes(failures, &changed)),
+        RouteVerdict::Pending if changed.iter().all(|own| own.assessment.phase.works()) => None,
+        RouteVerdict::Pending | RouteVerdict::Passed => of_services(assessor, &all, &changed, &unchanged),
+    };
+    Judgment { verdict, needs_probes: routes.is_some_and(|check| check.needs_probes(latest)) }
+}
+
+/// Returns the verdict on routes that have stopped answering. If their own services did not change, any of the
+/// `changed` ones may be the cause.
+fn of_routes(mut failures: Vec<RolloutFailure>, changed: &[&Judged<'_>]) -> Verdict {
+    let has_failed = |own: &Judged<'_>| failures.iter().any(|failure| failure.service == own.service.spec.name);
+    let is_located = changed.iter().any(|own| has_failed(own));
+    let may_roll_back = changed.iter().filter(|own| !is_located || has_failed(own)).all(|own| own.allows_rollback());
+    failures.truncate(FAILURES_MAX);
+    Verdict { failures, changes_work: false, may_roll_back }
+}
+
+/// Returns the verdict on the services, or `None` if it is not certain yet.
+fn of_services<'a>(
+    assessor: &Assessor<'_>,
+    all: &'a [Judged<'a>],
+    changed: &[&'a Judged<'a>],
+    unchanged: &[&'a Judged<'a>],
+) -> Option<Verdict> {
     let changes_work = changed.iter().all(|own| own.assessment.phase.works());
-    let mut failed = certain_failures(assessor, &changed, &changed);
+    let mut failed = certain_failures(assessor, changed, changed);
     // A service that was broken before must not keep the changes from being judged, because they may repair it.
     if changed.iter().all(|own| own.assessment.phase.works() || own.assessment.phase == Phase::Waiting) {
         let watched = if unchanged.iter().any(|own| own.is_crashing()) { assess_watched(assessor) } else { Vec::new() };
-        failed = certain_failures(assessor, &unchanged, &Vec::from_iter(all.iter().chain(&watched)));
+        failed = certain_failures(assessor, unchanged, &Vec::from_iter(all.iter().chain(&watched)));
     }
     if all.iter().all(|own| own.assessment.phase.works()) {
         let unrouted = all.iter().filter_map(|own| match &own.assessment.phase {
@@ -87,7 +97,7 @@ pub(crate) fn decide(assessor: &Assessor<'_>) -> Option<Verdict> {
         });
         failed = unrouted.collect();
     } else if failed.is_empty() {
-        failed = timed_out(assessor, &all)?;
+        failed = timed_out(assessor, all)?;
     }
     let may_be_oom = |task: &Task| {
         task.status.container.as_ref().is_some_and(|container| container.exit_code == Some(KILLED))
@@ -128,9 +138,7 @@ fn certain_failures<'a>(
     if !hopeless.is_empty() || others.iter().any(|other| other.is_starting()) {
         return hopeless;
     }
-    let running =
-        others.iter().filter(|other| other.assessment.phase.works() || other.assessment.phase == Phase::Verifying);
-    let running: Vec<&Judged<'_>> = running.copied().collect();
+    let running = Vec::from_iter(others.iter().copied().filter(|other| other.has_started()));
     // Only a service that listens, or a job, can be what another one waits for.
     let can_be_awaited =
         |task: &&Arc<Task>| task.should_run() && task.status.listeners.as_ref().is_none_or(|l| !l.ports.is_empty());
@@ -160,24 +168,8 @@ fn patience_end(assessor: &Assessor<'_>, own: &Judged<'_>, running: &[&Judged<'_
     let rollout = assessor.rollout;
     // Without a version to return to, nothing is gained by haste, and the database may be in another stack.
     let has_nothing_to_lose = rollout.restore.is_none() || !rollout.policy.fails_early;
-    let mut end =
-        if has_nothing_to_lose { rollout.started_at.plus(PATIENCE.min(rollout.timeout)) } else { Timestamp::default() };
-    for other in running {
-        let had_listener = other.service.progress.rollout.as_ref().is_some_and(|rollout| rollout.had_listener);
-        for task in serving_tasks(assessor.snapshot, other.service) {
-            let Some(listeners) = task.status.listeners.as_ref().filter(|listeners| listeners.ports.is_empty()) else {
-                continue;
-            };
-            let has_own_image = task.spec.image_reference() != own.service.spec.task.image_reference();
-            let is_database = had_listener || has_own_image && listeners.exposed_port.is_some() && task.writes_data();
-            if had_listener || other.change == ServiceChange::Created {
-                let since =
-                    task.status.running_at.unwrap_or_default().min(task.meta.updated_at).max(task.meta.created_at);
-                end = end.max(since.plus(rollout.timeout.min(if is_database { DATABASE_PATIENCE } else { PATIENCE })));
-            }
-        }
-    }
-    end
+    let earliest = has_nothing_to_lose.then(|| rollout.started_at.plus(PATIENCE.min(rollout.timeout)));
+    loading_until(assessor, own.service, running).max(earliest.unwrap_or_default())
 }
 
 /// Returns the services that hold the deployment up, if they have made no progress for its timeout.

@@ -28,6 +28,7 @@ mod middleware;
 mod native;
 mod parsed;
 mod pattern;
+mod probe;
 mod problem;
 mod request;
 mod rewrite;

@@ -16,6 +16,7 @@ use features::access::{Denial, Purpose, Scope};
 use features::audit::Subject;
 use features::existing_data::{Deployment, Refusal};
 use model::{AccessRole, DependencyId, STACK_LABEL};
+use rollouts::ProbePlan;
 use seams::RandExt as _;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +49,10 @@ pub(super) async fn apply(
         (api.now(), new_ids(api, &changes), api.caller().clone(), api.grant().is_some());
     let stacks = stacks_by_object(&changes);
     let deployment = changes.deployment.clone();
+    let answers = match deployment.as_ref().filter(|own| role == AccessRole::Deploy && own.policy.checks_routes) {
+        Some(own) => Some(api.deps().swarm.probe_routes(ProbePlan::before_deployment(&state, &own.stack, now)).await),
+        None => None,
+    };
     let check = move || {
         let denials = RefCell::new(BTreeSet::new());
         let authorize = |state: &Snapshot, tx: &Transaction| {
@@ -55,7 +60,12 @@ pub(super) async fn apply(
             checked.inspect_err(|denial| _ = denials.borrow_mut().insert(denial.message.clone()))
         };
         let apply = |state, changes| {
-            convert::validate::apply(state, changes, now, Author { authorize: &authorize, is_limited, ids: &ids })
+            convert::validate::apply(
+                state,
+                changes,
+                now,
+                Author { authorize: &authorize, is_limited, ids: &ids, answers: answers.as_ref() },
+            )
         };
         if !is_limited {
             return (apply(state, changes), None);

@@ -9,7 +9,8 @@
 
 use crate::eligibility::is_down;
 use crate::orchestrator::{paused_update, restart};
-use crate::planning::context::{ServiceContext, drain_order};
+use crate::planning::context::ServiceContext;
+use crate::planning::order::drain_order;
 use crate::planning::slot::{Handover, RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::plural::pluralize;
 use crate::volume_location::pinned_volumes;

@@ -22,7 +22,8 @@
 //! does so without a request if its Compose project works only on one node.
 
 use crate::orchestrator::placement::assign;
-use crate::planning::context::{ServiceContext, is_exclusive};
+use crate::planning::context::ServiceContext;
+use crate::planning::order::is_exclusive;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots};
 use crate::planning::slot_history::{is_disposable, unmanaged_data};

@@ -6,7 +6,8 @@
 use crate::canary::lifecycle;
 use crate::orchestrator::restart::{may_restart, restart_delay};
 use crate::orchestrator::{data_versions, failover, paused_update, rebalance, standby};
-use crate::planning::context::{ServiceContext, effective_config, replacement_order};
+use crate::planning::context::ServiceContext;
+use crate::planning::order::{effective_config, replacement_order};
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::revision::{begin_rollback, with_spec};
 use crate::setup_service::has_finished;

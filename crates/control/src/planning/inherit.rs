@@ -1,7 +1,8 @@
 //! The settings that a task inherits from its service and the cluster, in addition to the task spec.
 
+use super::order::replacement_order;
 use crate::traffic_ports::{self, Entrance};
-use model::{ContainerSpec, Feature, Inherited, LogDriver, PortCheck, Service, ServiceSpec, Task};
+use model::{ContainerSpec, Feature, Inherited, LogDriver, PortCheck, Service, ServiceSpec, Task, UpdateOrder};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -37,7 +38,14 @@ pub(crate) fn port_check(snapshot: &Snapshot, service: &Service, old: Option<&Ta
     let is_deployed =
         || snapshot.service(&service.id).is_some_and(|s| s.spec.matches_ignoring_data_versions(&service.spec));
     let of_rollout = service.progress.rollout.as_ref().and_then(|rollout| rollout.port_check.as_ref());
-    of_rollout.filter(|_| is_deployed()).cloned().or_else(|| {
+    // The only task gets no traffic while it is checked, and may need to reach itself. The leader probes it instead.
+    let has_stand_in = service.spec.replicas() != Some(1)
+        || old.is_some_and(|old| old.should_run() && replacement_order(service, old) == UpdateOrder::StartFirst);
+    let for_task = |check: &PortCheck| PortCheck {
+        routes: if has_stand_in { check.routes.clone() } else { Vec::new() },
+        ..check.clone()
+    };
+    of_rollout.filter(|_| is_deployed()).map(for_task).or_else(|| {
         let listeners = old?.status.listeners.as_ref()?;
         let before = traffic_ports::entrances(service.previous_spec.as_ref().unwrap_or(&service.spec));
         Some(traffic_ports::port_check(&before, listeners, &service.spec, Entrance::is_route))

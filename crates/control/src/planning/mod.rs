@@ -7,6 +7,7 @@ pub(crate) mod context;
 pub mod dirty;
 pub(crate) mod inherit;
 pub mod kept_places;
+pub(crate) mod order;
 pub(crate) mod placement_rule;
 pub(crate) mod plan;
 pub(crate) mod preemption;
@@ -15,4 +16,4 @@ pub(crate) mod slot_history;
 pub(crate) mod task_id;
 pub mod ties;
 
-pub use context::effective_config;
+pub use order::effective_config;

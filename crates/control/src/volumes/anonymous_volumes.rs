@@ -3,8 +3,8 @@
 use super::report::{SLOTS_CHECKED_MAX, bounded};
 use crate::canary::CanaryPolicy;
 use crate::eligibility::is_down;
-use crate::planning::context::effective_config;
 use crate::planning::dirty::SpecMatchCache;
+use crate::planning::order::effective_config;
 use crate::planning::slot_history::{has_node, is_disposable, is_same_container, started, unmanaged_data};
 use crate::planning::ties::Ties;
 use crate::planning::{kept_places, slot};

@@ -37,6 +37,8 @@ pub struct World {
     pub commits: usize,
     /// The input for a dry run. While this is `Some`, `commit` appends transactions here instead of applying them.
     pub planned: Option<Vec<Transaction>>,
+    /// Tells whether a starting task has not passed its node's checks yet.
+    pub is_held: fn(&Snapshot, &Task, Timestamp) -> bool,
     next_id: u64,
 }
 
@@ -62,6 +64,7 @@ impl World {
             withholds_provisional_stops: false,
             commits: 0,
             planned: None,
+            is_held: |_, _, _| false,
             next_id: 0,
         };
         (0..count).for_each(|_| _ = world.add_node());
@@ -311,7 +314,7 @@ impl World {
         let snapshot = self.snapshot();
         let mut transaction = Transaction::new(self.now);
         for node in snapshot.nodes().filter(|n| n.status.state == NodeState::Ready && !self.offline.contains(&n.id)) {
-            for task in snapshot.tasks_on_node(&node.id) {
+            for task in snapshot.tasks_on_node(&node.id).filter(|task| !(self.is_held)(&snapshot, task, self.now)) {
                 if let Some(state) = next_state(&self.for_agent(task), self.now, self.all_images_succeed) {
                     let mut task = task.as_ref().clone();
                     move_to(&mut task, state, self.now);

@@ -29,6 +29,7 @@
 //! | `deploy`, `stack deploy`, `rollback --to N` | Deploys it with `--prune`; see `applications.rs` for its variables |
 //! | `expect outcome` | Waits for the leader's verdict, and prints it |
 //! | `phases`, `versions` | Prints the phase of each service, or the outcome of each version |
+//! | `health NAME`, `alerts` | Prints a line of `swarmlite status`, or the alerts |
 //! | `ls`, `ps [--all] NAME`, `status NAME` | Like `docker service ls`, `ps` and `inspect` |
 //!
 //! The image name selects a task's behavior: `crash` fails when it runs, `done` completes, `reject` cannot be prepared,
@@ -127,6 +128,8 @@ impl Script {
             ["stack", "deploy", rest @ ..] => self.deploy(DeploymentPolicy::STACK_DEPLOY, rest),
             ["expect", "outcome"] => self.expect_outcome(),
             ["phases"] => self.phases(),
+            ["health", name] => self.health(name),
+            ["alerts"] => Ok(self.alerts()),
             ["versions"] => self.versions(),
             ["policy", "routes=on"] => {
                 self.silently(|w| w.change_cluster(|c| c.spec.policy.route_nodes = Some(vec![])))

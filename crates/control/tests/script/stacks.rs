@@ -3,7 +3,7 @@
 use super::show::table;
 use super::{Script, applications, duration, flags, number};
 use model::*;
-use rollouts::{Assessor, Phase, RolloutRequest, UnsetOptions};
+use rollouts::{Assessor, Observations, Phase, ProbePlan, ProbeRound, RolloutRequest, Step, UnsetOptions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub(crate) struct Stack {
     /// The deployed files. The first is version 1.
     versions: Vec<File>,
     deployed_at: Timestamp,
+    observed: Observations,
 }
 
 /// Returns the name of a phase, without its details.
@@ -146,6 +147,11 @@ impl Script {
             policy,
             restores,
             timeout,
+            answers: &if policy.checks_routes {
+                self.probe(ProbePlan::before_deployment(&before, STACK, now))
+            } else {
+                ProbeRound::default()
+            },
             may_run: &|_| true,
         };
         let step = rollouts::begin(&before, &draft.snapshot(), &request, now).ok_or("no leader can judge it")?;
@@ -159,6 +165,7 @@ impl Script {
     /// Gives the swarm what routes need.
     fn prepare_swarm(&mut self) {
         if self.stack.versions.is_empty() {
+            self.world.is_held = applications::is_held;
             for id in self.world.node_ids() {
                 self.world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
             }
@@ -219,12 +226,50 @@ impl Script {
             self.world.run();
             applications::report(&mut self.world);
             self.world.run_for(TICK);
-            let id = self.world.id();
-            let new_id = || id.parse().unwrap();
-            if let Some((step, _)) = rollouts::next_step(&self.world.snapshot(), STACK, &new_id, self.world.now) {
-                self.world.apply(&step).unwrap();
+            self.judge();
+        }
+    }
+
+    /// Takes the leader's steps until it has to wait.
+    fn judge(&mut self) {
+        for _ in 0..10 {
+            let (id, state) = (self.world.id(), self.world.snapshot());
+            match rollouts::next_step(&state, STACK, &self.stack.observed, &|| id.parse().unwrap(), self.world.now) {
+                None => return,
+                Some(Step::Commit(step, _)) => self.world.apply(&step).unwrap(),
+                Some(Step::ProbeRoutes(plan)) => self.stack.observed.routes = Some(self.probe(plan)),
             }
         }
+        panic!("the leader never waits");
+    }
+
+    fn probe(&self, plan: ProbePlan) -> ProbeRound {
+        let (state, now) = (self.world.snapshot(), self.world.now);
+        let responses = plan.calls.iter().map(|(node, request)| {
+            let task = state.task(&request.container.parse().unwrap()).unwrap();
+            let answers = vec![applications::answer(&state, task, now); request.probes.len()];
+            Some(answers).filter(|_| !self.world.offline.contains(node))
+        });
+        let responses = responses.collect();
+        plan.finish(responses, now)
+    }
+
+    /// `health NAME`: the service's line in `swarmlite status`.
+    pub(super) fn health(&self, name: &str) -> Result<String, String> {
+        let (state, service, now) =
+            (self.world.snapshot(), self.world.service(&self.service_id(name)?), self.world.now);
+        let routes = diagnostics::why::RouteHealth::new(&state, now);
+        let found =
+            diagnostics::service_health::ServiceHealth::of(&state, &service, &routes, &self.stack.observed.load, now);
+        Ok(table(vec![vec![found.health.as_str().into(), found.problem.unwrap_or_default()]]))
+    }
+
+    /// `alerts`: the problems that would be reported without a delay.
+    pub(super) fn alerts(&self) -> String {
+        let (state, now) = (self.world.snapshot(), self.world.now);
+        let all = diagnostics::alerts::problems(&state, &Default::default(), Duration::ZERO, now);
+        let due = all.iter().filter(|condition| condition.wait == Duration::ZERO);
+        table(due.map(|condition| vec![condition.key.kind.clone(), condition.message(&state, now)]).collect())
     }
 
     /// `expect outcome`: waits until the latest deployment has ended, and describes the outcome.

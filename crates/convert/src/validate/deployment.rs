@@ -98,7 +98,7 @@ impl DryRun<'_> {
             };
             Some((name.parse().ok()?, unset))
         });
-        let is_repeat = request.repeats == Some(version);
+        let (is_repeat, unprobed) = (request.repeats == Some(version), rollouts::ProbeRound::default());
         let rollout = RolloutRequest {
             stack: &request.stack,
             version,
@@ -108,6 +108,7 @@ impl DryRun<'_> {
             policy: request.policy,
             restores: request.restores,
             timeout: request.timeout.to_std().unwrap_or_default(),
+            answers: self.author.answers.unwrap_or(&unprobed),
             may_run: &|spec| self.authorize_spec(spec.clone()).is_ok(),
         };
         let (before, after) = (self.store.base(), self.store.snapshot());

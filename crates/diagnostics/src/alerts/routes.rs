@@ -1,6 +1,7 @@
 //! The alert rules for routes and their certificates. A route can fail while all of its service's tasks are running.
 
 use super::condition::{AlertKind, Condition};
+use crate::route_state::{ProbeRecords, RouteEvidence, RouteState};
 use crate::why::RouteHealth;
 use compact::Collect;
 use control::certificate_use::{CertificateScope, HttpsHosts, ParseCertificate, ordered_from};
@@ -15,8 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Kind, Snapshot};
 
-/// A route's errors are critical from this share of its requests.
-pub(crate) const CRITICAL_SHARE: f64 = 0.9;
 /// A certificate that the swarm does not renew is reported this long before it expires.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);
 /// An expiring certificate is critical within this time of its expiry.
@@ -72,7 +71,7 @@ fn blocked(snapshot: &Snapshot, service: &Service, parsed: &ParsedLabels, delay:
     ))
 }
 
-/// Returns the conditions of the service's routes that answer many requests with an error.
+/// Returns the conditions of the service's routes that have stopped answering, or answer many requests with an error.
 fn errors(
     snapshot: &Snapshot,
     service: &Service,
@@ -81,27 +80,34 @@ fn errors(
     delay: Duration,
     now: Timestamp,
 ) -> Vec<Condition> {
-    let Some(meters) = load.service(&service.id).map(|service| &service.routes) else { return Vec::new() };
+    let (meters, records) = (load.service(&service.id).map(|own| &own.routes), ProbeRecords::of(snapshot, service));
     let is_stopped_for_backup = std::cell::LazyCell::new(|| {
         let mut holds = snapshot.tasks_of_service(&service.id).filter_map(|task| hold_on(snapshot, task));
         holds.any(|(_, operation)| matches!(operation.kind, OperationKind::Backup(_)))
     });
     let of_route = |route: &Route| {
-        let failures = meters.get(&*route.name)?.failures.current(now)?;
-        // A short burst of errors is no outage, even if no later request shows that the route has recovered.
-        let is_lasting = failures.last_error_at.since(failures.since) >= delay && !*is_stopped_for_backup;
-        let (name, percent) = (&service.spec.name, failures.share * 100.0);
+        let errors = meters.and_then(|meters| meters.get(&*route.name)?.failures.current(now));
+        let evidence = RouteEvidence { probe: records.named(&route.name), errors };
+        let state = evidence.state();
+        let (fault, since, is_lasting) = match state {
+            RouteState::Works | RouteState::Unproven(_) => return None,
+            RouteState::StoppedAnswering(answer) => {
+                (format!("GET {} {answer}", evidence.probe?.id.url), evidence.probe?.since, true)
+            }
+            RouteState::Degraded(share) | RouteState::Down(share) => {
+                // A short burst of errors is no outage, even if no later request shows that the route has recovered.
+                let is_lasting = errors?.last_error_at.since(errors?.since) >= delay;
+                (format!("about {:.0}% of the latest ones got an error", share * 100.0), errors?.since, is_lasting)
+            }
+        };
         let summary = format!(
-            "requests for route {} of service {name} fail; about {percent:.0}% of the latest ones got an error: see \
-             `swarmlite service logs {name}` and `swarmlite route ls`",
-            route.name
+            "requests for route {} of service {1} fail; {fault}: see `swarmlite service logs {1}` and \
+             `swarmlite route ls`",
+            route.name, service.spec.name
         );
-        let wait = if is_lasting { delay } else { Duration::MAX };
-        Some(Condition {
-            is_critical: failures.share >= CRITICAL_SHARE,
-            since: Some(failures.since),
-            ..condition(service, summary, wait)
-        })
+        let wait = if is_lasting && !*is_stopped_for_backup { delay } else { Duration::MAX };
+        let is_critical = !matches!(state, RouteState::Degraded(_));
+        Some(Condition { is_critical, since: Some(since), ..condition(service, summary, wait) })
     };
     parsed.routes.iter().filter_map(of_route).collect()
 }

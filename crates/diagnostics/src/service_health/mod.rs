@@ -5,18 +5,18 @@
 #[cfg(test)]
 mod tests;
 
-use crate::alerts::routes::CRITICAL_SHARE;
 use crate::alerts::{AlertKind, Condition, jobs, services};
+use crate::route_state::{ProbeRecords, RouteEvidence, RouteState};
 use crate::why::format::join_list;
 use crate::why::{RouteHealth, route_outage};
 use compact::Collect;
 use control::eligibility::{Eligibility, eligibility, is_down};
 use control::inactivity::Inactivity;
-use control::load::SharedLoad;
+use control::load::{RequestMeter, SharedLoad};
 use control::orchestrator::job::{self, SlotState};
 use control::planning::slot::{self, Slot, Slots};
 use control::plural::pluralize;
-use model::{Availability, Protocol, Service, Task, TaskState, Timestamp};
+use model::{Availability, Protocol, RouteAnswer, Service, Task, TaskState, Timestamp};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
@@ -269,7 +269,7 @@ impl Case<'_> {
 
     fn with_serving_task(&self, desired: u64, routes: &RouteHealth<'_>, load: &SharedLoad) -> Verdict {
         let Case { snapshot, service, now, .. } = *self;
-        let (faults, errors) = (routes.faults(service), self.request_errors(load));
+        let (faults, errors) = (routes.faults(service), self.route_states(load));
         let only_fails = matches!(errors, Some((Health::Down, _)));
         if let Some(fault) = route_outage(snapshot, service, routes, &faults, &self.serving) {
             return (self.starting_or_down(fault.is_provisional && !only_fails), Some(fault.message));
@@ -325,29 +325,48 @@ impl Case<'_> {
         Some((health, Some(problem)))
     }
 
-    /// Reports the errors that the proxies have counted. Those from before the service's last change, or before any of
-    /// its serving tasks started, say nothing about it now.
-    fn request_errors(&self, load: &SharedLoad) -> Option<Verdict> {
+    /// Reports the worst state of the service's routes. The service is down if that is true of all requests together.
+    /// Errors from before its last change, or before any of its serving tasks started, say nothing about it now.
+    fn route_states(&self, load: &SharedLoad) -> Option<Verdict> {
         if !self.service.spec.has_routes() {
             return None;
         }
         let started_at = self.serving.iter().filter_map(|task| task.status.running_at).min();
         let since = started_at.unwrap_or_default().max(self.service.meta.updated_at);
-        let share = |meter: &control::load::RequestMeter| {
-            meter.failures.current(self.now).filter(|found| found.last_error_at >= since).map(|found| found.share)
+        let errors =
+            |meter: &RequestMeter| meter.failures.current(self.now).filter(|found| found.last_error_at >= since);
+        let (total, mut by_route) = load.read(|load| {
+            let meters = load.service(&self.service.id);
+            let routes = meters.into_iter().flat_map(|meters| &meters.routes);
+            let by_route = routes.filter_map(|(name, meter)| Some((name.clone(), Some(errors(meter)?)))).collect_map();
+            (meters.and_then(|meters| errors(meters.requests.as_deref()?)), by_route)
+        });
+        let (records, name) = (ProbeRecords::of(self.snapshot, self.service), &self.service.spec.name);
+        let describe = |evidence: RouteEvidence<'_>, scope: &str| {
+            let fault = match evidence.state() {
+                RouteState::Works => return None,
+                RouteState::Degraded(share) | RouteState::Down(share) => {
+                    format!("about {:.0}% of the latest requests{scope} got an error", share * 100.0)
+                }
+                RouteState::Unproven(answer) | RouteState::StoppedAnswering(answer) => {
+                    format!("GET {} {answer}", evidence.probe?.id.url)
+                }
+            };
+            Some(format!("{fault}; see `swarmlite service logs {name}`"))
         };
-        let (health, share, scope) = load.read(|load| {
-            let meters = load.service(&self.service.id)?;
-            if let Some(total) = meters.requests.as_deref().and_then(share).filter(|total| *total >= CRITICAL_SHARE) {
-                return Some((Health::Down, total, String::new()));
-            }
-            let mut routes = meters.routes.iter();
-            routes.find_map(|(name, meter)| Some((Health::Degraded, share(meter)?, format!(" for route {name}"))))
-        })?;
-        let (name, percent) = (&self.service.spec.name, share * 100.0);
-        let problem = format!(
-            "about {percent:.0}% of the latest requests{scope} got an error; see `swarmlite service logs {name}`"
-        );
-        Some((health, Some(problem)))
+        let best =
+            records.iter().min_by_key(|own| (!own.answer.is_some_and(RouteAnswer::is_answer), !own.has_answered));
+        let whole = RouteEvidence { probe: best, errors: total };
+        if matches!(whole.state(), RouteState::Down(_) | RouteState::StoppedAnswering(_)) {
+            return Some((Health::Down, describe(whole, "")));
+        }
+        records.iter().for_each(|record| _ = by_route.entry(record.id.name.clone()).or_default());
+        let verdicts = by_route.iter().filter_map(|(route, errors)| {
+            let evidence = RouteEvidence { probe: records.named(route), errors: *errors };
+            let is_minor = matches!(evidence.state(), RouteState::Unproven(_));
+            let problem = describe(evidence, &format!(" for route {route}"))?;
+            Some((if is_minor { Health::Healthy } else { Health::Degraded }, Some(problem)))
+        });
+        verdicts.min_by_key(|(health, _)| *health == Health::Healthy)
     }
 }

@@ -252,6 +252,12 @@ impl Swarm for Node {
         agent_calls::call(&self.relay_manager()?.calls, node, query).await
     }
 
+    async fn probe_routes(&self, plan: rollouts::ProbePlan) -> rollouts::ProbeRound {
+        let Ok(manager) = self.relay_manager() else { return rollouts::ProbeRound::default() };
+        let nodes = agent_calls::RelayedObserver(manager.calls.clone());
+        control_drivers::rollouts::probe_routes(plan, &nodes, &*self.context().env.clock).await
+    }
+
     fn load(&self) -> Option<control::load::SharedLoad> {
         Some(self.member()?.manager()?.load.clone())
     }

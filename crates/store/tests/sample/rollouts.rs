@@ -47,9 +47,13 @@ fn record(watched: BTreeMap<ServiceName, u64>) -> Config {
             data: vec![(data, 2)],
             ..RestorePoint::default()
         }),
+        ..Rollout::default()
     };
     (record.id, record.spec.name) = (super::id('r'), "swarmlite.stack.shop".parse().expect("a name"));
-    Config { rollouts: Some(Arc::new(StackRollouts { versions: [(2, outcome)].into(), latest })), ..record }
+    Config {
+        rollouts: Some(Arc::new(StackRollouts { versions: [(2, outcome)].into(), latest, ..StackRollouts::default() })),
+        ..record
+    }
 }
 
 pub(crate) fn transaction(objects: Vec<Object>) -> Transaction {

@@ -6,7 +6,8 @@
 use super::{distribution, place_in_batches, place_slot, vacated_nodes};
 use crate::eligibility::is_down;
 use crate::orchestrator::{failover, paused_update, restart, standby};
-use crate::planning::context::{ServiceContext, effective_config};
+use crate::planning::context::ServiceContext;
+use crate::planning::order::effective_config;
 use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{RestartState, Slot, SlotTask, Slots};

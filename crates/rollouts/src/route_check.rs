@@ -1,0 +1,174 @@
+//! Requires each route of a stack to answer no worse than before the deployment.
+//!
+//! The routes are probed once all changed services have started. The first rule that applies decides about a route that
+//! answered before. No other route can fail a deployment.
+//!
+//! | Rule | Observation | Result |
+//! |---|---|---|
+//! | `port_has_moved` | It gets errors, and a changed service listens elsewhere than before | Fails after [`MOVED_PORT_TIME`] |
+//! | `error_persists` | It gets an error that is unusual during a start | Fails after [`RouteAnswer::patience`] |
+//! | `never_answers` | It has got no answer for the deployment's timeout | Fails |
+//! | | It gets no answer | Waits |
+
+use crate::assess::Assessor;
+use crate::judged::{Judged, loading_until, running_since};
+use crate::probes::{ProbeRound, probed_task, routes_of};
+use compact::Collect;
+use control::change::stop::services_of;
+use control::traffic_ports::serving_tasks;
+use diagnostics::route_state::{RouteEvidence, RouteState};
+use model::{RolloutFailure, RouteAnswer, RouteId, RouteRecord, Service, Task, TaskState, Timestamp};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use store::Snapshot;
+
+/// The pause between two rounds of probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The age up to which a round describes the present.
+const ROUND_VALIDITY: Duration = Duration::from_secs(2);
+/// How long errors must last if a moved port explains them. The clients of that port may still be switching over.
+const MOVED_PORT_TIME: Duration = Duration::from_secs(5);
+/// How long to wait for a node to respond, and for an old task to end that may answer over an open connection.
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(15);
+
+const RULES: [fn(&RouteFault<'_, '_>) -> Option<String>; 3] = [port_has_moved, error_persists, never_answers];
+
+/// The result for all routes.
+pub(crate) enum RouteVerdict {
+    /// They answer no worse than before.
+    Passed,
+    /// That is not certain yet.
+    Pending,
+    /// These services have a route that has stopped answering.
+    Failed(Vec<RolloutFailure>),
+}
+
+/// The check of a deployment whose changed services have all started.
+pub(crate) struct RouteCheck<'a, 's> {
+    assessor: &'a Assessor<'s>,
+    changed: &'a [&'a Judged<'a>],
+}
+
+/// A route that answered before the deployment, and does not now.
+struct RouteFault<'a, 's> {
+    check: &'a RouteCheck<'a, 's>,
+    answer: RouteAnswer,
+    /// How long it has had this result while no changed service was starting or loading.
+    lasted: Duration,
+}
+
+/// Returns the routes that answered in the round before the deployment that leads to `after`. That includes a route
+/// that has only moved to another service, or has another name.
+pub(crate) fn answered_before(after: &Snapshot, stack: &str, round: &ProbeRound) -> BTreeSet<RouteId> {
+    let mut answered = round.answered().cloned().collect_set();
+    if answered.is_empty() {
+        return answered;
+    }
+    let new = routes_of(after, stack).into_iter().flat_map(|(_, routes)| routes).map(|(id, _)| id).collect_set();
+    let urls = |ids: &mut dyn Iterator<Item = &RouteId>| ids.map(|id| id.url.clone()).collect_set();
+    let vacated = urls(&mut answered.difference(&new));
+    let vacated = &vacated - &urls(&mut round.answers.keys().filter(|id| !answered.contains(id)));
+    answered.extend(new.into_iter().filter(|id| !round.answers.contains_key(id) && vacated.contains(&id.url)));
+    answered
+}
+
+impl<'a, 's> RouteCheck<'a, 's> {
+    /// Returns `None` unless the stack has routes to probe, and the `changed` services have started.
+    pub(crate) fn new(assessor: &'a Assessor<'s>, stack: &str, changed: &'a [&'a Judged<'a>]) -> Option<Self> {
+        let (snapshot, rollout) = (assessor.snapshot, assessor.rollout);
+        let has_routes = || {
+            !rollout.answered.is_empty()
+                || services_of(snapshot, stack).any(|own| own.spec.has_routes() && probed_task(snapshot, own).is_some())
+        };
+        (rollout.policy.checks_routes && changed.iter().all(|own| own.has_started()) && has_routes())
+            .then_some(RouteCheck { assessor, changed })
+    }
+
+    fn new_tasks(&self) -> impl Iterator<Item = &Task> {
+        self.changed.iter().flat_map(|own| serving_tasks(self.assessor.snapshot, own.service))
+    }
+
+    /// Returns when the last of the changed services started.
+    fn started_at(&self) -> Timestamp {
+        self.new_tasks().map(running_since).fold(self.assessor.rollout.started_at, Timestamp::max)
+    }
+
+    /// Returns true if the round probed the tasks that run now, less than `age` ago.
+    fn is_current(&self, round: &ProbeRound, age: Duration) -> bool {
+        round.index > self.assessor.rollout.index
+            && self.new_tasks().all(|task| task.meta.version <= round.index)
+            && !self.assessor.has_elapsed(round.ended_at, age)
+            && round.ended_at <= self.assessor.now
+    }
+
+    /// Returns true if another round of probes is due.
+    pub(crate) fn needs_probes(&self, latest: Option<&ProbeRound>) -> bool {
+        latest.is_none_or(|round| !self.is_current(round, PROBE_INTERVAL))
+    }
+
+    /// Returns true if the answer of another service may come from a replaced server, over a connection that it keeps.
+    fn old_task_may_answer(&self, route: &RouteId) -> bool {
+        let is_stopping = |task: &Task| !task.should_run() && task.status.state == TaskState::Running;
+        let had_listener = |own: &Service| own.progress.rollout.as_ref().is_some_and(|mark| mark.had_listener);
+        let others = self.changed.iter().map(|own| own.service).filter(|own| own.spec.name != route.service);
+        let mut upstreams = others.filter(|own| had_listener(own) && !own.spec.has_routes());
+        upstreams.any(|own| self.assessor.snapshot.tasks_of_service(&own.id).any(|task| is_stopping(task)))
+    }
+
+    /// Judges the routes by the latest round, whose results are in `records`.
+    pub(crate) fn verdict(&self, latest: Option<&ProbeRound>, records: &[RouteRecord]) -> RouteVerdict {
+        let Some(round) = latest.filter(|round| self.is_current(round, ROUND_VALIDITY)) else {
+            return RouteVerdict::Pending;
+        };
+        let (snapshot, answered) = (self.assessor.snapshot, &self.assessor.rollout.answered);
+        let may_wait = !self.assessor.has_elapsed(self.started_at(), EVIDENCE_TIMEOUT);
+        let is_doubtful = |id: &RouteId| round.unreached.contains(id) || self.old_task_may_answer(id);
+        let mut is_pending = may_wait && round.answers.keys().any(|id| answered.contains(id) && is_doubtful(id));
+        let mut failures: Vec<RolloutFailure> = Vec::new();
+        for record in records.iter().filter(|own| answered.contains(&own.id) && !round.unreached.contains(&own.id)) {
+            let state = RouteEvidence { probe: Some(record), errors: None }.state();
+            let (RouteState::StoppedAnswering(answer), Some(service)) =
+                (state, snapshot.service_named(&record.id.service))
+            else {
+                continue;
+            };
+            is_pending = true;
+            let changes = self.new_tasks().map(|task| task.meta.updated_at);
+            let since =
+                changes.fold(record.since.max(loading_until(self.assessor, service, self.changed)), Timestamp::max);
+            let fault = RouteFault { check: self, answer, lasted: round.began_at.since(since) };
+            let Some(details) = RULES.iter().find_map(|rule| rule(&fault)) else { continue };
+            let RouteId { service: name, url, .. } = &record.id;
+            failures.extend(failures.iter().all(|known| known.service != *name).then(|| RolloutFailure {
+                service: name.clone(),
+                cause: format!("service {name} failed: GET {url} {answer}, but it answered before{details}"),
+                task: probed_task(snapshot, service).map(|task| task.id.clone()),
+                last_lines: model::LastLines::default(),
+            }));
+        }
+        match (failures.is_empty(), is_pending) {
+            (false, _) => RouteVerdict::Failed(failures),
+            (true, true) => RouteVerdict::Pending,
+            (true, false) => RouteVerdict::Passed,
+        }
+    }
+}
+
+fn port_has_moved(fault: &RouteFault<'_, '_>) -> Option<String> {
+    fault.answer.patience().filter(|_| fault.lasted >= MOVED_PORT_TIME)?;
+    fault.check.changed.iter().find_map(|own| {
+        let mut tasks = serving_tasks(fault.check.assessor.snapshot, own.service);
+        let moved = tasks.find_map(|task| own.port_fault(task).filter(|found| found.patience().is_some()))?;
+        Some(format!("; in service {}, {moved}", own.service.spec.name))
+    })
+}
+
+fn error_persists(fault: &RouteFault<'_, '_>) -> Option<String> {
+    (fault.lasted >= fault.answer.patience()?).then(String::new)
+}
+
+fn never_answers(fault: &RouteFault<'_, '_>) -> Option<String> {
+    let timeout = fault.check.assessor.rollout.timeout;
+    let has_waited = fault.check.assessor.has_elapsed(fault.check.started_at(), timeout);
+    has_waited.then(|| format!("; it did not recover within {}", diagnostics::why::format_duration(timeout)))
+}
