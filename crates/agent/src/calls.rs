@@ -55,6 +55,7 @@ agent_requests! {
     ProbeProxies(model::ProxyProbe) => ProxiesProbed(model::ProxyProbeReport),
     LookUpImages(model::ImageQuery) => ImageAccess(Vec<model::ImageAccess>),
     ProbeRoutes(model::RouteProbeRequest) => RouteAnswers(Vec<model::RouteAnswer>),
+    FindDataChange(model::DataChangeQuery) => HasDataChanged(bool),
 }
 
 /// A request for the facts about a node's host.

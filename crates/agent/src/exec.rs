@@ -190,6 +190,7 @@ async fn execute(
         Some(What::DescribeHost(bytes)) => respond("request", &bytes, |_: HostFactsRequest| host_facts(node)).await?,
         Some(What::ProbeProxies(bytes)) => respond("request", &bytes, |probe| probe_proxies(node, probe)).await?,
         Some(What::ProbeRoutes(bytes)) => respond("request", &bytes, |request| probe_routes(node, request)).await?,
+        Some(What::FindDataChange(bytes)) => respond("query", &bytes, |query| find_data_change(node, query)).await?,
         Some(What::LookUpImages(bytes)) => respond("query", &bytes, |query| look_up_images(node, query)).await?,
         Some(What::SavedLogs(bytes)) => respond("query", &bytes, |query| list_saved_logs(node, query)).await?,
         Some(What::AccessLog(bytes)) => respond("query", &bytes, |query| read_access_log(node, query)).await?,
@@ -285,6 +286,17 @@ async fn probe_routes(node: &RequestContext, request: RouteProbeRequest) -> Resu
         (own_container(node, &request.container).await?, request.timeout.min(RouteProbe::TIMEOUT));
     let answers = crate::route_probes::send(&node.context, &container, &request.probes, timeout).await;
     answers.ok_or_else(|| call_error(409, "the node cannot connect to the task's container"))
+}
+
+/// Returns false only if all of the data is known to be unchanged.
+async fn find_data_change(node: &RequestContext, query: model::DataChangeQuery) -> Result<bool, CallError> {
+    let (engine, mut paths) = (&node.context.engine, query.paths);
+    for volume in &query.volumes {
+        let place = engine.volume_place(volume).await.ok().flatten().filter(|place| !place.is_shared);
+        let Some(directory) = place.and_then(|place| place.directory) else { return Ok(true) };
+        paths.insert(directory);
+    }
+    Ok(!engine.are_unchanged_since(&paths, query.since).await)
 }
 
 /// Looks up images with this node's own logins, which are not part of the response.

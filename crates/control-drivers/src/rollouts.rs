@@ -5,8 +5,8 @@ use control::load::SharedLoad;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use model::{NodeId, RouteAnswer, RouteProbeRequest, ServiceId, Timestamp};
-use rollouts::{Observations, ProbePlan, ProbeRound, Step};
+use model::{DataChangeQuery, NodeId, RouteAnswer, RouteProbeRequest, ServiceId, Timestamp};
+use rollouts::{DataPlan, DataRound, Observations, ProbePlan, ProbeRound, Step};
 use seams::{Clock, Rand, RandExt as _};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,11 +28,14 @@ const CALL_MARGIN: Duration = Duration::from_secs(2);
 pub trait TaskObserver: Send + Sync {
     /// Probes the routes of a task.
     async fn probe_routes(&self, node: &NodeId, request: &RouteProbeRequest) -> Option<Vec<RouteAnswer>>;
+    /// Returns whether data has changed.
+    async fn has_data_changed(&self, node: &NodeId, query: &DataChangeQuery) -> Option<bool>;
 }
 
 /// A new observation of a stack.
 enum Observation {
     Routes(ProbeRound),
+    Data(DataRound),
 }
 
 /// Sends the probes of a plan, and returns their results.
@@ -43,6 +46,15 @@ pub async fn probe_routes(plan: ProbePlan, nodes: &dyn TaskObserver, clock: &dyn
     }
     let responses = join_all(calls).await.into_iter().map(|response| response.ok().flatten()).collect();
     plan.finish(responses, Timestamp::from_unix(clock.unix_now()))
+}
+
+async fn examine_data(plan: DataPlan, nodes: &dyn TaskObserver, clock: &dyn Clock) -> DataRound {
+    let mut calls = Vec::new();
+    for (node, query) in &plan.calls {
+        calls.push(timeout(DataChangeQuery::TIMEOUT + CALL_MARGIN, nodes.has_data_changed(node, query)));
+    }
+    let responses = Vec::from_iter(join_all(calls).await.into_iter().map(|response| response.ok().flatten()));
+    plan.finish(&responses, Timestamp::from_unix(clock.unix_now()))
 }
 
 /// Judges deployments until the future is dropped. `store` must accept proposals only in the leader's current term.
@@ -74,6 +86,7 @@ pub async fn run(
             let observation = match step {
                 None => continue,
                 Some(Step::ProbeRoutes(plan)) => probe_routes(plan, &*nodes, &*clock).map(Observation::Routes).boxed(),
+                Some(Step::ExamineData(plan)) => examine_data(plan, &*nodes, &*clock).map(Observation::Data).boxed(),
                 Some(Step::Commit(transaction, state)) => {
                     match (store.propose(transaction).await, state) {
                         (Ok(_), Some(state)) => tracing::info!(stack, state = state.as_str(), "judged a deployment"),
@@ -111,6 +124,7 @@ pub async fn run(
         own.is_pending = false;
         match observation {
             Observation::Routes(round) => own.routes = Some(round),
+            Observation::Data(round) => own.data = Some(round),
         }
         // Even a stream of results must leave time for the control loops.
         sleep(busy * PAUSE_FACTOR).await;

@@ -74,6 +74,11 @@ pub trait Host {
     /// Describes the paths that exist or may exist, without their writers. A hung file system does not block the call.
     async fn examine_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, FoundData>;
 
+    /// Returns true if no file in or below these paths was modified, created, renamed or deleted since that time. A new
+    /// owner or mode is no change. Returns false if that is not known within [`model::DataChangeQuery::TIMEOUT`].
+    async fn are_unchanged_since(&self, _paths: &BTreeSet<String>, _since: model::Timestamp) -> bool {
+        false
+    }
     /// Resolves the symbolic links in each path for which that is possible in time.
     async fn resolve_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, PathBuf>;
 }

@@ -30,6 +30,7 @@ mod cluster;
 mod constraint;
 mod container;
 mod cron;
+mod data_change;
 mod data_search;
 mod depends_on;
 mod deployment_policy;
@@ -113,6 +114,7 @@ pub use container::{
     RegistryAuth, SeLinux, Seccomp, Ulimit,
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
+pub use data_change::DataChangeQuery;
 pub use data_search::{ComposeMember, DataFindings, DataQuery, ForeignContainer, ForeignMount, FoundData};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision, StartRules};
 pub use deployment_policy::DeploymentPolicy;

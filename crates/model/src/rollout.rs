@@ -69,7 +69,7 @@ pub struct RolloutFailure {
 /// The reason why an automatic rollback leaves an object as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeptReason {
-    /// The service's new image has started on writable data, and may have converted it.
+    /// The service's new image has written to its data, or may have.
     ConvertedData,
     /// Removing the new service would delete its anonymous volumes.
     AnonymousVolumes,
@@ -142,6 +142,12 @@ pub struct RestorePoint {
     /// The facts about the data of each pruned service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pruned: BTreeMap<ServiceName, crate::ServiceData>,
+    /// The time of the first change.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub at: Timestamp,
+    /// When the first old task of a service with data ended, by its node's clock. Later writes are the new image's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub handed_over_at: BTreeMap<ServiceName, Timestamp>,
 }
 
 /// The settings of a service while the leader judges it. They are not in its spec, so they never outlast a deployment.

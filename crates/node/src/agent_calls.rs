@@ -43,6 +43,10 @@ impl TaskObserver for RelayedObserver {
     async fn probe_routes(&self, node: &NodeId, request: &RouteProbeRequest) -> Option<Vec<RouteAnswer>> {
         call(&self.0, node, request).await.ok()
     }
+
+    async fn has_data_changed(&self, node: &NodeId, query: &model::DataChangeQuery) -> Option<bool> {
+        call(&self.0, node, query).await.ok()
+    }
 }
 
 /// Makes a call that has a single response.

@@ -73,6 +73,7 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
                 .and_then(|replaced| replaced.restored)
                 .unwrap_or(request.replaces),
             index: before.index(),
+            at: now,
             ..RestorePoint::default()
         }),
         answered: answered_before(after, stack, request.answers),

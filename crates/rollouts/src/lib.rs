@@ -11,8 +11,10 @@
 mod assess;
 mod begin;
 mod cause;
+mod data_change;
 mod defaults;
 mod judged;
+mod kept;
 mod probes;
 mod reruns;
 mod restore;
@@ -25,6 +27,7 @@ mod verdict;
 pub use assess::{Assessment, Assessor, Phase};
 pub use begin::{RolloutRequest, begin};
 pub use cause::failure;
+pub use data_change::{DataPlan, DataRound};
 pub use defaults::UnsetOptions;
 pub use probes::{ProbePlan, ProbeRound};
 pub use route_watch::WATCH_INTERVAL;

@@ -1,16 +1,17 @@
 //! Returns a stack to its last good version, as far as that endangers no data.
 
+use crate::data_change::may_have_started;
 use crate::defaults::{require_answers, require_ports};
+use crate::kept::{Return, renamed_writers};
 use crate::probes::routes_of;
 use compact::Collect;
 use control::change::secret::{self, SecretUpdate};
 use control::change::service;
 use control::change::stop::services_of;
 use control::data_versions::check_references;
-use control::setup_service::may_finish;
 use model::{
     KeptReason, PayloadId, RestorePoint, Rollout, RolloutFailure, RouteId, Service, ServiceChange, ServiceId,
-    ServiceName, ServiceSpec, Task, TaskCause, TaskSpec, TaskState, Timestamp,
+    ServiceName, ServiceSpec, Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Check, Draft, Snapshot, Transaction};
@@ -27,89 +28,14 @@ pub(crate) struct Restoration<'a> {
     now: Timestamp,
 }
 
-/// Returns true if the task's container has started, or its node may be starting it now.
-fn may_have_started(task: &Task) -> bool {
-    let has_exited = task.status.container.as_ref().is_some_and(|container| container.exit_code.is_some());
-    let is_released = task.node_id.is_some() && !task.is_held_back() && !task.status.state.is_terminal();
-    (task.has_started() || has_exited || is_released) && task.status.cause != Some(TaskCause::StartFailed)
-}
-
-/// Returns the named volumes and the host paths to which a task can write data.
-fn written_sources(spec: &TaskSpec) -> BTreeSet<&str> {
-    spec.written_sources().filter(|source| !source.is_empty()).collect_set()
-}
-
-/// Returns true if a pulled image other than that of `good` may have started on existing data after the index `since`.
-fn may_have_converted(state: &Snapshot, service: &Service, good: &ServiceSpec, since: u64) -> bool {
-    let image = model::image_key(good.task.image_reference());
-    let is_other_pulled = |spec: &TaskSpec| {
-        spec.container()
-            .is_some_and(|container| !container.is_image_pushed && model::image_key(&container.image) != image)
-    };
-    if service.spec.mode.is_job() || !is_other_pulled(&service.spec.task) {
-        return false;
-    }
-    let new =
-        || state.tasks_of_service(&service.id).filter(|task| task.meta.version > since && is_other_pulled(&task.spec));
-    // The task history may have dropped the task that failed.
-    let is_unknown = new().any(|task| task.failures > 0) && !new().any(|task| task.status.state > TaskState::Running);
-    // New anonymous volumes have no data to convert. Only the rollback attaches the old ones again.
-    let has_data = |task: &Task| {
-        !written_sources(&task.spec).is_empty()
-            || (task.failures == 0 || task.data().is_compose) && !task.inherited_volumes.is_empty()
-    };
-    new().any(|task| has_data(task) && (is_unknown || may_have_started(task)))
-}
-
-/// Returns each new service that may have converted the data of a pruned one, and that pruned service.
-fn renamed_writers<'p>(state: &Snapshot, point: &'p RestorePoint) -> Vec<(&'p ServiceName, KeptReason)> {
-    let pruned = point.services.values().flatten().filter(|good| state.service_named(&good.name).is_none());
-    let owners =
-        pruned.flat_map(|good| written_sources(&good.task).into_iter().map(move |source| (source, good))).collect_map();
-    let mut staying = Vec::new();
-    for name in point.services.iter().filter(|(_, good)| good.is_none()).map(|(name, _)| name) {
-        let Some(new) = state.service_named(name) else { continue };
-        for good in written_sources(&new.spec.task).into_iter().filter_map(|source| owners.get(source).copied()) {
-            if may_have_converted(state, new, good, point.index) {
-                staying.extend([(name, KeptReason::ConvertedData), (&good.name, KeptReason::Unavailable)]);
-            }
-        }
-    }
-    staying
-}
-
-/// Returns why a service must not return to the spec `good`, or be removed if it had none.
-fn reason_to_keep(state: &Snapshot, service: &Service, good: Option<&ServiceSpec>, since: u64) -> Option<KeptReason> {
-    let tasks = || state.tasks_of_service(&service.id);
-    let was_scaled_to_zero = |deployed: u64| service.spec_version != deployed && service.spec.replicas() == Some(0);
-    if service.progress.rollout.as_ref().is_none_or(|rollout| was_scaled_to_zero(rollout.spec_version)) {
-        return Some(KeptReason::ChangedSince);
-    }
-    let Some(good) = good else {
-        let is_running_job =
-            service.spec.mode.is_job() && tasks().any(|task| task.is_active() && may_have_started(task));
-        let has_volumes = service.kept_volumes().next().is_none() && tasks().any(|task| task.has_anonymous_volumes());
-        return is_running_job
-            .then_some(KeptReason::RunningJob)
-            .or(has_volumes.then_some(KeptReason::AnonymousVolumes));
-    };
-    let of_good = tasks().filter(|task| task.spec.matches_ignoring_data_versions(&good.task));
-    let was_server = service.progress.rollout.as_ref().is_some_and(|rollout| rollout.was_server);
-    let is_complete = |task: &Task| task.status.state == TaskState::Complete;
-    let last = of_good.filter(|t| t.meta.version <= since || is_complete(t)).max_by_key(|task| task.meta.created_at);
-    if may_finish(service, good) && !was_server && last.is_some_and(|task| is_complete(task)) {
-        return Some(KeptReason::RunsOnce);
-    }
-    may_have_converted(state, service, good, since).then_some(KeptReason::ConvertedData)
-}
-
 impl<'a> Restoration<'a> {
-    /// Builds the rollback of a deployment with these `failures`.
+    /// Builds the rollback of a deployment with these `failures`. The services in `unchanged` have not changed their data.
     pub(crate) fn build(
         state: &'a Snapshot,
         stack: &str,
         (rollout, point): (&Rollout, &RestorePoint),
         failures: &[RolloutFailure],
+        unchanged: &BTreeSet<ServiceName>,
         new_id: &dyn Fn() -> ServiceId,
         now: Timestamp,
     ) -> Restoration<'a> {
@@ -117,7 +43,14 @@ impl<'a> Restoration<'a> {
             Restoration { draft: Draft::new(state.clone()), restored: BTreeMap::new(), kept: Vec::new(), state, now };
         let changed = rollout.services.iter().filter(|(_, change)| **change != ServiceChange::Unchanged);
         let staying = changed.filter_map(|(name, _)| match point.services.get(name) {
-            Some(good) => Some((name, reason_to_keep(state, state.service_named(name)?, good.as_ref(), point.index)?)),
+            Some(good) => {
+                let (service, is_data_safe) = (state.service_named(name)?, unchanged.contains(name));
+                Some((
+                    name,
+                    Return { state, service, good: good.as_ref(), since: point.index, is_data_safe }
+                        .reason_to_keep()?,
+                ))
+            }
             None => Some((name, KeptReason::Unavailable)),
         });
         let staying: BTreeMap<&ServiceName, KeptReason> = staying.chain(renamed_writers(state, point)).collect_map();

@@ -1,6 +1,7 @@
 //! Turns a verdict into the leader's transaction.
 
 use crate::assess::Assessor;
+use crate::data_change::{DataPlan, DataRound, new_handovers};
 use crate::defaults::{UnsetOptions, mark};
 use crate::probes::{ProbePlan, ProbeRound};
 use crate::restore::{Restoration, is_current_data};
@@ -11,9 +12,10 @@ use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{
-    Config, DeploymentPolicy, Rollout, RolloutState, RouteAnswer, STACK_LABEL, Service, ServiceChange, ServiceId,
-    StackRollouts, Timestamp,
+    Config, DeploymentPolicy, Feature, Rollout, RolloutState, RouteAnswer, STACK_LABEL, Service, ServiceChange,
+    ServiceId, ServiceName, StackRollouts, Timestamp,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Change, Object, Snapshot, Transaction};
 
@@ -22,6 +24,8 @@ use store::{Change, Object, Snapshot, Transaction};
 pub struct Observations {
     /// The latest round of probes.
     pub routes: Option<ProbeRound>,
+    /// The latest answers about changed data.
+    pub data: Option<DataRound>,
     /// Whether the nodes are being asked. No step asks them again meanwhile.
     pub is_pending: bool,
     /// The errors that the proxies have counted.
@@ -34,6 +38,8 @@ pub enum Step {
     Commit(Transaction, Option<RolloutState>),
     /// Probe the routes, and add the result to the observations.
     ProbeRoutes(ProbePlan),
+    /// Ask whether services have changed their data, and add the result to the observations.
+    ExamineData(DataPlan),
 }
 
 fn is_active(record: &Config) -> bool {
@@ -97,33 +103,45 @@ pub fn next_step(
     if stored.active_state().is_none() {
         return probe_if(route_watch::is_due(state, &stored.routes, round, &observed.load, now));
     }
+    let handovers = rollout.restore.as_ref().map(|point| new_handovers(state, point)).unwrap_or_default();
+    if !handovers.is_empty() && rollout.policy.rolls_back_stack && state.supports(Feature::ReleaseChecks) {
+        let mut all = stored.clone();
+        all.latest.restore.iter_mut().for_each(|point| point.handed_over_at.extend(handovers.clone()));
+        return Some(Step::Commit(update_record(&record, all, Vec::new(), now), None));
+    }
     let is_superseded = rollout.record_version != record.data_version;
     let judged = (!is_superseded).then(|| judge(&Assessor::new(state, rollout, now), stack, round, &stored.routes));
     let verdict = match judged {
         Some(Judgment { verdict: None, needs_probes }) => return probe_if(needs_probes),
         judged => judged.and_then(|judged| judged.verdict),
     };
-    let step = act_on(state, stack, &record, verdict, new_id, now);
-    step.map(|(transaction, outcome)| Step::Commit(transaction, Some(outcome)))
+    let commit = |(transaction, outcome)| Step::Commit(transaction, Some(outcome));
+    let failure = verdict.as_ref().filter(|v| !v.changes_work && v.may_roll_back && rollout.policy.rolls_back_stack);
+    if let Some((verdict, point)) = failure.zip(rollout.restore.as_ref()) {
+        let unchanged = match observed.data.as_ref().filter(|round| round.is_current(rollout.index, now)) {
+            Some(round) => round.unchanged.clone(),
+            None => match DataPlan::new(state, point, now) {
+                Some(plan) => return (!observed.is_pending).then_some(Step::ExamineData(plan)),
+                None => BTreeSet::new(),
+            },
+        };
+        if let Some(step) = roll_back(state, stack, &record, verdict, &unchanged, new_id, now) {
+            return Some(commit(step));
+        }
+    }
+    conclude(state, stack, &record, verdict, now).map(commit)
 }
 
-/// Stores the verdict, or rolls the stack back. A deployment without a verdict was superseded.
-fn act_on(
+/// Stores the verdict. A deployment without one was superseded.
+fn conclude(
     state: &Snapshot,
     stack: &str,
     record: &Config,
     verdict: Option<Verdict>,
-    new_id: &dyn Fn() -> ServiceId,
     now: Timestamp,
 ) -> Option<(Transaction, RolloutState)> {
     let stored = record.rollouts.as_deref()?;
     let is_returning = stored.active_state()? == RolloutState::RollingBack;
-    if let Some(verdict) =
-        verdict.as_ref().filter(|v| !v.changes_work && v.may_roll_back && stored.latest.policy.rolls_back_stack)
-        && let Some(step) = roll_back(state, stack, record, verdict, new_id, now)
-    {
-        return Some(step);
-    }
     let mut all = stored.clone();
     let outcome = all.versions.entry(all.latest.version).or_default();
     // A service that another command has changed proves nothing about this version.
@@ -192,6 +210,7 @@ fn roll_back(
     stack: &str,
     record: &Config,
     verdict: &Verdict,
+    unchanged: &BTreeSet<ServiceName>,
     new_id: &dyn Fn() -> ServiceId,
     now: Timestamp,
 ) -> Option<(Transaction, RolloutState)> {
@@ -203,7 +222,7 @@ fn roll_back(
     if verdict.failures.iter().all(|failure| earlier.iter().any(|earlier| earlier.service == failure.service)) {
         return None;
     }
-    let mut restoration = Restoration::build(state, stack, (latest, point), &verdict.failures, new_id, now);
+    let mut restoration = Restoration::build(state, stack, (latest, point), &verdict.failures, unchanged, new_id, now);
     let answering = routes.iter().filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
     restoration.keep_answering(stack, &answering.map(|route| &route.id).collect_set());
     let Restoration { draft, restored, kept, .. } = restoration;

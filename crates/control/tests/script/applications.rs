@@ -7,15 +7,37 @@
 //! | `ANSWER=500` | It responds with this status, or is `silent`. The default is 200 |
 //! | `UNTIL=70s` | It does so only until this time, and then responds with 200 |
 //! | `UPSTREAM=app:8000` | It passes requests to that service, and responds with 502 if that fails |
+//! | `FORMAT=8` | It converts its volume to this format, and crashes on a newer one |
 //! | `VOLUME=/cache` | Its image declares a volume |
 //! | `SECRET=1` | It crashes if its secret is `typo` |
 
 use super::duration;
 use crate::common::World;
 use model::*;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
 use swarmlite_control::traffic_ports::serving_tasks;
+
+/// The format of each volume's data, and when it was written.
+#[derive(Default)]
+pub(super) struct Volumes(BTreeMap<VolumeName, (u32, Timestamp)>);
+
+impl Volumes {
+    pub(super) fn has_changed(&self, query: &DataChangeQuery) -> bool {
+        query.volumes.iter().filter_map(|name| self.0.get(name)).any(|(_, at)| *at >= query.since)
+    }
+
+    /// Converts the task's volume. Returns false if the task cannot read it.
+    fn open(&mut self, task: &Task, now: Timestamp) -> bool {
+        let (Some(own), Some(mount)) = (variable(task, "FORMAT"), task.local_mounts().next()) else { return true };
+        let (own, data) = (own.parse().unwrap(), self.0.entry(mount.name).or_default());
+        if data.0 < own {
+            *data = (own, now);
+        }
+        data.0 == own
+    }
+}
 
 fn variable<'a>(task: &'a Task, name: &str) -> Option<&'a str> {
     task.spec.container()?.env.iter().find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
@@ -74,7 +96,7 @@ fn crashes(state: &Snapshot, task: &Task) -> bool {
 }
 
 /// Reports the running tasks' containers and listeners, and ends those that crash.
-pub(super) fn report(world: &mut World) {
+pub(super) fn report(world: &mut World, volumes: &mut Volumes) {
     let (state, now) = (world.snapshot(), world.now);
     for (task, answer) in state.tasks().filter_map(|task| Some((task, route_fault(&state, task, now)?))) {
         if answer.patience().is_some_and(|patience| now.since(task.status.at) >= patience) {
@@ -88,7 +110,7 @@ pub(super) fn report(world: &mut World) {
         let container = ContainerStatus { id: task.id.to_string(), anonymous_volumes, ..ContainerStatus::default() };
         let listeners = task.job_iteration.is_none().then(|| Box::new(listeners(task, now)));
         let status = TaskStatus { container: Some(container), listeners, ..task.status.clone() };
-        if crashes(&state, task) {
+        if !volumes.open(task, now) || crashes(&state, task) {
             world.set_status(&task.id, TaskState::Failed);
         } else if status != task.status {
             world.commit(|t| _ = t.update(Task { status, ..Task::clone(task) }));

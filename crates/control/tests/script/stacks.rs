@@ -34,6 +34,7 @@ pub(crate) struct Stack {
     versions: Vec<File>,
     deployed_at: Timestamp,
     observed: Observations,
+    volumes: applications::Volumes,
 }
 
 /// Returns the name of a phase, without its details.
@@ -53,6 +54,7 @@ fn set(spec: &mut ServiceSpec, flag: &str, value: &str) -> Result<(), String> {
         "--volume" => {
             container.mounts = vec![Mount { source: value.into(), target: "/data".into(), ..Mount::default() }]
         }
+        "--built" => container.is_image_pushed = value == "true",
         "--env" => {
             container.env.retain(|old| old.split('=').next() != value.split('=').next());
             container.env.push(value.into());
@@ -224,7 +226,7 @@ impl Script {
         let end = self.world.now.plus(time);
         while self.world.now < end {
             self.world.run();
-            applications::report(&mut self.world);
+            applications::report(&mut self.world, &mut self.stack.volumes);
             self.world.run_for(TICK);
             self.judge();
         }
@@ -237,6 +239,11 @@ impl Script {
             match rollouts::next_step(&state, STACK, &self.stack.observed, &|| id.parse().unwrap(), self.world.now) {
                 None => return,
                 Some(Step::Commit(step, _)) => self.world.apply(&step).unwrap(),
+                Some(Step::ExamineData(plan)) => {
+                    let answer = |(_, query): &(NodeId, DataChangeQuery)| Some(self.stack.volumes.has_changed(query));
+                    let responses = Vec::from_iter(plan.calls.iter().map(answer));
+                    self.stack.observed.data = Some(plan.finish(&responses, self.world.now));
+                }
                 Some(Step::ProbeRoutes(plan)) => self.stack.observed.routes = Some(self.probe(plan)),
             }
         }

@@ -6,6 +6,7 @@
 //! ignores other entries in `ROOT/volumes/NAME` and deletes them with the volume. A transfer between nodes therefore
 //! stores its index of received files next to `_data`.
 
+mod changes;
 mod directories;
 mod host;
 mod keeper;

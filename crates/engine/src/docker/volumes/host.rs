@@ -1,6 +1,6 @@
 //! The [`Host`] implementation for Docker.
 
-use super::{host_dir, keeper, probes};
+use super::{changes, host_dir, keeper, probes};
 use crate::data_search::can_bind;
 use crate::docker::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
 use crate::{EngineError, ForeignSettings, ForeignSummary, Host, VolumePlace, bind_options};
@@ -175,6 +175,15 @@ impl Host for DockerEngine {
         let deadline = Instant::now() + PROBE_TIMEOUT;
         let found = stream::iter(paths.clone()).map(|path| self.examine_path(path, view, &mounts, deadline));
         found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect_map()
+    }
+
+    async fn are_unchanged_since(&self, paths: &BTreeSet<String>, since: model::Timestamp) -> bool {
+        let (view, mounts) = (self.view().await, MountTable::read().await);
+        // Another host's clock stamps the files of a network file system.
+        let is_local = |path: &Path| {
+            (view == View::All || view == View::Mounts && mounts.is_mounted(path)) && !mounts.is_shared(path)
+        };
+        paths.iter().all(|path| is_local(Path::new(path))) && changes::are_unchanged(paths, since).await
     }
 
     async fn resolve_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, PathBuf> {
