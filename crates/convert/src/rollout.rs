@@ -8,7 +8,7 @@ use control::{routing, stack_record};
 use diagnostics::route_state::{RouteEvidence, RouteState};
 use diagnostics::why::explain_service;
 use docker_api::{DeploymentFailure, DeploymentProgress, KeptObject, ServiceRolloutProgress};
-use model::{RolloutFailure, RouteId, RouteRecord, Service, Timestamp};
+use model::{KeptReason, RolloutFailure, RouteId, RouteRecord, Service, Timestamp};
 use rollouts::{Assessment, Assessor, Phase};
 use store::Snapshot;
 
@@ -70,17 +70,18 @@ pub fn progress(
         task_id: failure.task.as_ref().map(ToString::to_string).unwrap_or_default(),
         lines: failure.last_lines.lines().filter(|_| may_read_logs).map(str::to_owned).collect(),
     };
+    let kept = |(name, why): &(String, KeptReason)| {
+        let needs_newer = outcome.needs_newer.iter().any(|own| own.as_str() == name);
+        let reason = if needs_newer { "its earlier image does not work on its data" } else { why.message() };
+        KeptObject { name: name.clone(), reason: reason.to_owned(), needs_newer }
+    };
     let mut report = DeploymentProgress {
         stack: stack.to_owned(),
         version,
         state: outcome.state?.as_str().to_owned(),
         failures: outcome.failures.iter().map(failure).collect(),
         restored: outcome.restored,
-        kept: outcome
-            .kept
-            .iter()
-            .map(|(name, why)| KeptObject { name: name.clone(), reason: why.message().to_owned() })
-            .collect(),
+        kept: outcome.kept.iter().map(kept).collect(),
         ..DeploymentProgress::default()
     };
     let (is_active, mut is_busy) = (outcome.state?.is_active(), false);

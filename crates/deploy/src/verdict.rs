@@ -51,7 +51,8 @@ pub fn log_source<'a>(progress: &DeploymentProgress, failure: &'a DeploymentFail
 
 /// Returns the restored version, if the rollback left out a service that the user can still return to it.
 pub fn partly_restored(progress: &DeploymentProgress) -> Option<u64> {
-    let has_kept_service = progress.kept.iter().any(|kept| progress.services.iter().any(|s| s.name == kept.name));
+    let has_kept_service =
+        progress.kept.iter().any(|kept| !kept.needs_newer && progress.services.iter().any(|s| s.name == kept.name));
     progress.restored.filter(|number| *number > 0 && has_kept_service)
 }
 

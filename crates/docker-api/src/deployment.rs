@@ -163,5 +163,7 @@ bodies! {
         "Name" name: String;
         /// The reason.
         "Reason" reason: String;
+        /// Whether its earlier image was tried, and did not work.
+        "NeedsNewer" needs_newer: bool, "omit";
     }
 }

@@ -34,6 +34,9 @@ pub struct VersionOutcome {
     pub restored: Option<u64>,
     /// The services, secrets and configs that the automatic rollback left as they were, by name.
     pub kept: Vec<(String, KeptReason)>,
+    /// Those of the kept services whose earlier image was tried, and did not work on their data.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub needs_newer: BTreeSet<ServiceName>,
 }
 
 /// The state of a deployment.
@@ -114,6 +117,12 @@ pub struct Rollout {
     /// The routes that answered before the deployment, and so must answer after it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub answered: BTreeSet<crate::RouteId>,
+    /// Whether a user has asked for an earlier version.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_manual_rollback: bool,
+    /// In a rollback, the spec from before it of each service with data that gets another image.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub newer: BTreeMap<ServiceName, ServiceSpec>,
 }
 
 /// The reason why a service is judged.

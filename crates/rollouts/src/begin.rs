@@ -2,6 +2,7 @@
 
 use crate::assess::{Assessor, Phase};
 use crate::defaults::{UnsetOptions, mark, require_answers};
+use crate::newer::replaced_specs;
 use crate::probes::{ProbeRound, routes_of};
 use crate::reruns::{Reruns, with_new_run};
 use crate::route_check::answered_before;
@@ -87,7 +88,13 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     if is_same_version && was_active && !is_changed {
         return Some(tx);
     }
+    if request.restores.is_some() && request.policy.rolls_back_stack {
+        (rollout.is_manual_rollback, rollout.newer) = (true, replaced_specs(before, after, stack));
+        rollout.newer.retain(|_, spec| (request.may_run)(spec));
+    }
     if let Some(restore) = &mut rollout.restore {
+        // An inherited restore point may have the very image that the rollback tries.
+        restore.services.extend(rollout.newer.iter().map(|(name, spec)| (name.clone(), Some(spec.clone()))));
         restore.services.retain(|_, spec| spec.as_ref().is_none_or(request.may_run));
     }
     // The jobs of a version that has never worked may never have completed.

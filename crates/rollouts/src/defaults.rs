@@ -4,8 +4,8 @@ use crate::probes::ServiceRoutes;
 use control::planning::effective_config;
 use control::traffic_ports::{Entrance, entrances, is_exposed, moved_ports, port_check, serving_tasks};
 use model::{
-    DeploymentPolicy, FIRST_DYNAMIC_PORT, Listeners, PortCheck, RouteId, Service, ServiceRollout, Task, TaskSpec,
-    TaskState, Timestamp, UpdateOrder,
+    DeploymentPolicy, FIRST_DYNAMIC_PORT, FailureAction, Listeners, PortCheck, RouteId, Service, ServiceRollout, Task,
+    TaskSpec, TaskState, Timestamp, UpdateOrder,
 };
 use store::Snapshot;
 
@@ -64,6 +64,10 @@ pub(crate) fn mark(
     let config = spec.update.clone().unwrap_or_default();
     let starts_first = policy.starts_first && unset.order && is_server;
     let has_default_action = policy.rolls_back_stack && unset.failure_action;
+    // The updater's own rollback would give data to the earlier image without a check, and without a way back.
+    let has_data = spec.task.writes_data() || service.kept_volumes().next().is_some();
+    let leader_decides =
+        has_default_action || policy.rolls_back_stack && has_data && config.failure_action == FailureAction::Rollback;
     let rollout = ServiceRollout {
         spec_version: service.spec_version,
         starts_first,
@@ -71,7 +75,7 @@ pub(crate) fn mark(
             && unset.rollback_order
             && (starts_first || config.order == UpdateOrder::StartFirst),
         has_default_action,
-        retries: has_default_action && config.max_failure_ratio_ppm == 0,
+        retries: leader_decides && config.max_failure_ratio_ppm == 0,
         had_listener: listens == Some(true),
         old_ports: open.iter().flat_map(|open| open.ports.range(..FIRST_DYNAMIC_PORT)).copied().collect(),
         was_server: was_server(before, service, now),

@@ -29,6 +29,10 @@ pub(crate) struct Restoration<'a> {
 }
 
 impl<'a> Restoration<'a> {
+    fn new(state: &'a Snapshot, now: Timestamp) -> Restoration<'a> {
+        Restoration { draft: Draft::new(state.clone()), restored: BTreeMap::new(), kept: Vec::new(), state, now }
+    }
+
     /// Builds the rollback of a deployment with these `failures`. The services in `unchanged` have not changed their data.
     pub(crate) fn build(
         state: &'a Snapshot,
@@ -39,12 +43,12 @@ impl<'a> Restoration<'a> {
         new_id: &dyn Fn() -> ServiceId,
         now: Timestamp,
     ) -> Restoration<'a> {
-        let mut own =
-            Restoration { draft: Draft::new(state.clone()), restored: BTreeMap::new(), kept: Vec::new(), state, now };
+        let mut own = Restoration::new(state, now);
         let changed = rollout.services.iter().filter(|(_, change)| **change != ServiceChange::Unchanged);
         let staying = changed.filter_map(|(name, _)| match point.services.get(name) {
             Some(good) => {
-                let (service, is_data_safe) = (state.service_named(name)?, unchanged.contains(name));
+                let (service, is_data_safe) =
+                    (state.service_named(name)?, rollout.is_manual_rollback || unchanged.contains(name));
                 Some((
                     name,
                     Return { state, service, good: good.as_ref(), since: point.index, is_data_safe }
@@ -73,12 +77,26 @@ impl<'a> Restoration<'a> {
                     // The route of an unchanged service may be all that shows the failure of the changed ones.
                     let is_located = failures.iter().any(|failure| point.services.contains_key(&failure.service));
                     let failure = failures.iter().find(|failure| failure.service == *name || !is_located);
-                    own.restore_service(service, good, failure, dependencies.contains(name))
+                    let alert = failure.map(|failure| format!("its stack was rolled back: {}", failure.cause));
+                    own.restore_service(service, good, alert, dependencies.contains(name))
                 }
                 (None, Some(good)) => own.recreate_service(good, point, new_id()),
             };
             if own.apply(name.as_str(), step.map(|step| own.with_task_checks(name, step))) && good.is_some() {
                 own.restored.insert(name.clone(), ServiceChange::Updated);
+            }
+        }
+        own
+    }
+
+    /// Builds the return of services to the specs that they had before a rollback.
+    pub(crate) fn of_newer(state: &'a Snapshot, specs: &[&ServiceSpec], now: Timestamp) -> Restoration<'a> {
+        let mut own = Restoration::new(state, now);
+        for (spec, service) in specs.iter().filter_map(|spec| Some((spec, state.service_named(&spec.name)?))) {
+            let message = "its earlier image does not work on its data, so the newer one returned";
+            let step = own.restore_service(service, spec, Some(message.to_owned()), false);
+            if own.apply(spec.name.as_str(), step) {
+                own.restored.insert(spec.name.clone(), ServiceChange::Updated);
             }
         }
         own
@@ -139,13 +157,13 @@ impl<'a> Restoration<'a> {
         &self,
         service: &Service,
         good: &ServiceSpec,
-        failure: Option<&RolloutFailure>,
+        alert: Option<String>,
         has_dependents: bool,
     ) -> Option<Transaction> {
         let message = "rolled back with its stack, whose deployment failed".to_owned();
         let mut new = service::restore(&self.draft.snapshot(), service, good.clone(), message, self.now)?;
         // Only the service that failed raises an alert.
-        new.progress.rollback_reason = failure.map(|failure| format!("its stack was rolled back: {}", failure.cause));
+        new.progress.rollback_reason = alert;
         let rollout = new.progress.rollout.get_or_insert_default();
         (rollout.spec_version, rollout.retries) = (new.spec_version, good.rollback.is_none());
         require_ports(self.state, &mut new, model::DeploymentPolicy::DEPLOY, has_dependents);

@@ -3,6 +3,7 @@
 use crate::assess::Assessor;
 use crate::data_change::{DataPlan, DataRound, new_handovers};
 use crate::defaults::{UnsetOptions, mark};
+use crate::newer::{replaced_specs, returning};
 use crate::probes::{ProbePlan, ProbeRound};
 use crate::restore::{Restoration, is_current_data};
 use crate::route_watch;
@@ -12,8 +13,8 @@ use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{
-    Config, DeploymentPolicy, Feature, Rollout, RolloutState, RouteAnswer, STACK_LABEL, Service, ServiceChange,
-    ServiceId, ServiceName, StackRollouts, Timestamp,
+    Config, DeploymentPolicy, Feature, KeptReason, Rollout, RolloutFailure, RolloutState, RouteAnswer, STACK_LABEL,
+    Service, ServiceChange, ServiceId, ServiceName, ServiceSpec, StackRollouts, Timestamp,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -116,20 +117,51 @@ pub fn next_step(
         judged => judged.and_then(|judged| judged.verdict),
     };
     let commit = |(transaction, outcome)| Step::Commit(transaction, Some(outcome));
-    let failure = verdict.as_ref().filter(|v| !v.changes_work && v.may_roll_back && rollout.policy.rolls_back_stack);
-    if let Some((verdict, point)) = failure.zip(rollout.restore.as_ref()) {
+    let Some(verdict) = verdict else { return conclude(state, stack, &record, None, now).map(commit) };
+    let earlier = stored.versions.get(&rollout.version).map_or(&[][..], |outcome| &outcome.failures);
+    let needs_newer = returning(&Assessor::new(state, rollout, now), &verdict.failures, earlier);
+    // The failure of a manual rollback undoes all of it, whatever the failure actions say.
+    let may_roll_back = verdict.may_roll_back && rollout.policy.rolls_back_stack || !needs_newer.is_empty();
+    if let Some(point) = rollout.restore.as_ref().filter(|_| may_roll_back && !verdict.changes_work) {
+        let plan = || DataPlan::new(state, point, now).filter(|_| !rollout.is_manual_rollback);
         let unchanged = match observed.data.as_ref().filter(|round| round.is_current(rollout.index, now)) {
             Some(round) => round.unchanged.clone(),
-            None => match DataPlan::new(state, point, now) {
+            None => match plan() {
                 Some(plan) => return (!observed.is_pending).then_some(Step::ExamineData(plan)),
                 None => BTreeSet::new(),
             },
         };
-        if let Some(step) = roll_back(state, stack, &record, verdict, &unchanged, new_id, now) {
+        if let Some(step) = roll_back(state, stack, &record, &verdict, &unchanged, new_id, now) {
             return Some(commit(step));
         }
     }
-    conclude(state, stack, &record, verdict, now).map(commit)
+    let step = return_to_newer(state, &record, &needs_newer, &verdict.failures, now);
+    step.or_else(|| conclude(state, stack, &record, Some(verdict), now)).map(commit)
+}
+
+/// Gives services the `specs` that they had before the rollback that has ended with `failures`, and judges it again.
+fn return_to_newer(
+    state: &Snapshot,
+    record: &Config,
+    specs: &[&ServiceSpec],
+    failures: &[RolloutFailure],
+    now: Timestamp,
+) -> Option<(Transaction, RolloutState)> {
+    let Restoration { draft, restored, .. } = Restoration::of_newer(state, specs, now);
+    let mut all = record.rollouts.as_deref().filter(|_| !restored.is_empty())?.clone();
+    let outcome = all.versions.entry(all.latest.version).or_default();
+    for name in restored.keys() {
+        all.latest.newer.remove(name);
+        outcome.kept.push((name.to_string(), KeptReason::ConvertedData));
+        outcome.needs_newer.insert(name.clone());
+    }
+    outcome.failures.extend(failures.iter().filter(|failure| restored.contains_key(&failure.service)).map(|failure| {
+        RolloutFailure { cause: format!("with its earlier image, {}", failure.cause), ..failure.clone() }
+    }));
+    (all.latest.started_at, all.latest.index) = (now, state.index());
+    let (mut tx, outcome) = (draft.merged(now), all.active_state()?);
+    tx.update(Config { rollouts: Some(Arc::new(all)), ..record.clone() });
+    tx.encode().is_ok().then_some((tx, outcome))
 }
 
 /// Stores the verdict. A deployment without one was superseded.
@@ -152,7 +184,7 @@ fn conclude(
     let ended = match &verdict {
         None => RolloutState::Superseded,
         Some(verdict) if is_returning && verdict.changes_work => RolloutState::RolledBack,
-        Some(verdict) if verdict.failures.is_empty() => RolloutState::Succeeded,
+        Some(verdict) if verdict.failures.is_empty() && outcome.needs_newer.is_empty() => RolloutState::Succeeded,
         Some(_) => RolloutState::Failed,
     };
     if verdict.as_ref().is_none_or(|verdict| verdict.changes_work) {
@@ -242,6 +274,8 @@ fn roll_back(
         services: restored,
         is_unproven: false,
         restore: None,
+        // The undoing of a manual rollback has the newer images already.
+        newer: if latest.is_manual_rollback { Default::default() } else { replaced_specs(state, &after, stack) },
         ..latest.clone()
     };
     let mut tx = draft.merged(now);

@@ -167,7 +167,8 @@ fn certain_failures<'a>(
 fn patience_end(assessor: &Assessor<'_>, own: &Judged<'_>, running: &[&Judged<'_>]) -> Timestamp {
     let rollout = assessor.rollout;
     // Without a version to return to, nothing is gained by haste, and the database may be in another stack.
-    let has_nothing_to_lose = rollout.restore.is_none() || !rollout.policy.fails_early;
+    let can_return = rollout.restore.is_some() || rollout.newer.contains_key(&own.service.spec.name);
+    let has_nothing_to_lose = !can_return || !rollout.policy.fails_early;
     let earliest = has_nothing_to_lose.then(|| rollout.started_at.plus(PATIENCE.min(rollout.timeout)));
     loading_until(assessor, own.service, running).max(earliest.unwrap_or_default())
 }

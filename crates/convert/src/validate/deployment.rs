@@ -123,6 +123,9 @@ impl DryRun<'_> {
             self.check("service", name, |_| Err(Failure::bad_request(message).into()));
             return None;
         };
+        if request.restores.is_some() && request.policy.rolls_back_stack {
+            self.warnings.extend(rollouts::rollback_warnings(before, &after, &request.stack));
+        }
         self.store.apply(step).ok().map(|()| version)
     }
 }

@@ -29,6 +29,7 @@ fn record(watched: BTreeMap<ServiceName, u64>) -> Config {
         failures: vec![failure],
         restored: Some(1),
         kept: vec![("db".into(), KeptReason::ConvertedData)],
+        ..VersionOutcome::default()
     };
     let latest = Rollout {
         version: 3,

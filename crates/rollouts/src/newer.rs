@@ -1,0 +1,63 @@
+//! Returns a service to the image that it had before a rollback, if the earlier one does not work on its data.
+//!
+//! Nothing tells beforehand whether an image can read the files of its successor, so a rollback tries it.
+
+use crate::assess::{Assessor, Phase};
+use crate::data_change::{has_data, is_other_image};
+use crate::kept::Return;
+use compact::Collect;
+use control::change::stop::services_of;
+use model::{KeptReason, RolloutFailure, ServiceName, ServiceSpec};
+use std::collections::BTreeMap;
+use store::Snapshot;
+
+/// Returns the specs in `before` of the services with data to which the rollback to `after` gives another image.
+pub(crate) fn replaced_specs(before: &Snapshot, after: &Snapshot, stack: &str) -> BTreeMap<ServiceName, ServiceSpec> {
+    let replaced = services_of(before, stack).filter(|old| {
+        let has_data = || before.tasks_of_service(&old.id).any(|task| has_data(task) || task.has_anonymous_volumes());
+        let is_replaced =
+            after.service(&old.id).is_some_and(|new| is_other_image(&new.spec.task, &old.effective_spec().task));
+        is_replaced && !old.spec.mode.is_job() && has_data()
+    });
+    replaced.map(|old| (old.spec.name.clone(), old.effective_spec().clone())).collect_map()
+}
+
+/// Returns the services whose earlier images have failed in a rollback that ended with `failures`, each with its newer
+/// spec. One that starts, but whose route fails, returns only if its newer image is not among the `earlier` failures.
+pub(crate) fn returning<'a>(
+    assessor: &Assessor<'a>,
+    failures: &[RolloutFailure],
+    earlier: &[RolloutFailure],
+) -> Vec<&'a ServiceSpec> {
+    let is_among =
+        |failures: &[RolloutFailure], spec: &ServiceSpec| failures.iter().any(|own| own.service == spec.name);
+    let returns = |spec: &&ServiceSpec| {
+        let service = assessor.snapshot.service_named(&spec.name).filter(|own| own.progress.rollout.is_some());
+        match service.map(|service| assessor.assess(service).phase) {
+            None => false,
+            Some(Phase::Retrying | Phase::Crashed | Phase::Failed(_)) => true,
+            Some(phase) => is_among(failures, spec) && !(phase.works() && is_among(earlier, spec)),
+        }
+    };
+    assessor.rollout.newer.values().filter(|_| !failures.is_empty()).filter(returns).collect()
+}
+
+/// Returns the warnings about a manual rollback from `before` to `after`: the reasons for which an automatic one would
+/// keep a service.
+pub fn rollback_warnings(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<String> {
+    let warnings = services_of(before, stack).filter_map(|service| {
+        let (name, good) = (&service.spec.name, after.service_named(&service.spec.name).map(|good| &good.spec));
+        if good.is_some_and(|good| good.task.matches_ignoring_data_versions(&service.spec.task)) {
+            return None;
+        }
+        let reason = Return { state: before, service, good, since: 0, is_data_safe: false }.hazard()?;
+        let remedy = match reason {
+            KeptReason::ConvertedData => "; if the earlier image does not start, the newer one returns",
+            // Every deployment that removes them says so.
+            KeptReason::AnonymousVolumes => return None,
+            _ => "",
+        };
+        Some(format!("Warning: the rollback includes service {name}, although {}{remedy}", reason.message()))
+    });
+    warnings.collect()
+}
