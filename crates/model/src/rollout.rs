@@ -151,6 +151,9 @@ pub struct RestorePoint {
     /// The facts about the data of each pruned service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pruned: BTreeMap<ServiceName, crate::ServiceData>,
+    /// The services that were failing already. A rollback cannot repair them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub failing: BTreeSet<ServiceName>,
     /// The time of the first change.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub at: Timestamp,

@@ -11,7 +11,8 @@ use control::traffic_ports::{entrances, serving_tasks};
 use control::volume_location::hold_on;
 use diagnostics::why::{RouteFault, RouteHealth};
 use model::{
-    CanaryPhase, NodeId, NodeState, PortCheck, Rollout, Service, ServiceChange, Task, TaskState, Timestamp, UpdateState,
+    CanaryPhase, NodeId, NodeState, PortCheck, Rollout, Service, ServiceChange, Task, TaskCause, TaskState, Timestamp,
+    UpdateState,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,6 +149,24 @@ impl<'a> Assessor<'a> {
         let has_held_task =
             snapshot.tasks_of_service(&service.id).any(|t| t.is_active() && hold_on(snapshot, t).is_some());
         !(phase.works() || is_paused || failed.is_none() && (is_scaling || has_held_task))
+    }
+
+    /// Returns true if no task of the service works, because its tasks keep failing or fit on no node.
+    pub(crate) fn is_failing(&self, service: &Service) -> bool {
+        if serving_tasks(self.snapshot, service).any(|task| task.failures == 0) {
+            return false;
+        }
+        let has_failed = |task: &Task| {
+            task.failures > 0
+                || matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+                || task.status.cause == Some(TaskCause::NoSuitableNode)
+        };
+        let slots = slot::load(self.snapshot, &service.id);
+        let mut newest = slots.values().filter(|slot| slot.is_occupied()).filter_map(slot::Slot::newest);
+        match self.assess(service).phase {
+            Phase::Failed(_) => true,
+            phase => !phase.works() && !service.spec.mode.is_job() && newest.any(|item| has_failed(&item.task)),
+        }
     }
 
     fn is_recent_failure(&self, task: &Task) -> bool {

@@ -80,6 +80,10 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
         answered: answered_before(after, stack, request.answers),
         ..Rollout::default()
     };
+    let assessor = Assessor::new(before, &rollout, now);
+    let failing = services_of(before, stack).filter(|old| assessor.is_failing(old)).map(|old| old.spec.name.clone());
+    let failing = failing.collect_set();
+    rollout.restore.iter_mut().for_each(|point| point.failing.clone_from(&failing));
     let is_same_version = (all.latest.version, all.latest.record_version) == (request.version, record.data_version);
     let was_active = all.active_state().is_some();
     take_over(before, request, &mut all, &mut rollout, now);

@@ -86,7 +86,23 @@ impl<'a> Restoration<'a> {
                 own.restored.insert(name.clone(), ServiceChange::Updated);
             }
         }
+        own.skip_repeated_jobs(rollout, point, failures);
         own
+    }
+
+    /// Restores the unchanged jobs that failed when the deployment ran them again. They had completed before.
+    fn skip_repeated_jobs(&mut self, rollout: &Rollout, point: &RestorePoint, failures: &[RolloutFailure]) {
+        let is_repeated = |name: &&ServiceName| {
+            rollout.services.get(*name) == Some(&ServiceChange::Unchanged) && !point.failing.contains(*name)
+        };
+        let services = failures.iter().map(|failure| &failure.service).filter(is_repeated);
+        for job in services.filter_map(|name| self.state.service_named(name)).filter(|own| own.spec.mode.is_job()) {
+            let (mut job, mut step) = (Service::clone(job), Transaction::new(self.now));
+            service::skip_run(&mut job);
+            step.update(job);
+            // Without this step, the job stays failed until the next deployment.
+            _ = self.draft.apply(step);
+        }
     }
 
     /// Builds the return of services to the specs that they had before a rollback.

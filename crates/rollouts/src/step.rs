@@ -236,7 +236,7 @@ fn update_record(record: &Config, all: StackRollouts, services: Vec<Service>, no
     if tx.encode().is_ok() { tx } else { record_only }
 }
 
-/// Returns `None` if there is no version in which a failed service worked, or if it does not fit into a transaction.
+/// Returns `None` if the rollback does not fit into a transaction.
 fn roll_back(
     state: &Snapshot,
     stack: &str,
@@ -249,11 +249,6 @@ fn roll_back(
     let mut all = record.rollouts.as_deref()?.clone();
     let StackRollouts { versions, latest, routes } = &mut all;
     let point = latest.restore.as_ref()?;
-    let earlier =
-        versions.get(&point.version).filter(|outcome| !outcome.has_worked).map_or(&[][..], |outcome| &outcome.failures);
-    if verdict.failures.iter().all(|failure| earlier.iter().any(|earlier| earlier.service == failure.service)) {
-        return None;
-    }
     let mut restoration = Restoration::build(state, stack, (latest, point), &verdict.failures, unchanged, new_id, now);
     let answering = routes.iter().filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
     restoration.keep_answering(stack, &answering.map(|route| &route.id).collect_set());

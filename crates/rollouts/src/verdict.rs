@@ -55,8 +55,9 @@ pub(crate) fn judge(
         };
         all.push(Judged { service, change: *change, assessment: assessor.assess(service) });
     }
+    // A service that was failing before is judged like an unchanged one, because it says nothing about the changes.
     let (changed, unchanged): (Vec<&Judged<'_>>, Vec<&Judged<'_>>) =
-        all.iter().partition(|own| own.change != ServiceChange::Unchanged);
+        all.iter().partition(|own| own.change != ServiceChange::Unchanged && !was_failing(assessor, own));
     let routes = RouteCheck::new(assessor, stack, &changed);
     let verdict = match routes.as_ref().map_or(RouteVerdict::Passed, |check| check.verdict(latest, records)) {
         RouteVerdict::Failed(failures) => Some(of_routes(failures, &changed)),
@@ -64,6 +65,10 @@ pub(crate) fn judge(
         RouteVerdict::Pending | RouteVerdict::Passed => of_services(assessor, &all, &changed, &unchanged),
     };
     Judgment { verdict, needs_probes: routes.is_some_and(|check| check.needs_probes(latest)) }
+}
+
+fn was_failing(assessor: &Assessor<'_>, own: &Judged<'_>) -> bool {
+    assessor.rollout.restore.as_ref().is_some_and(|point| point.failing.contains(&own.service.spec.name))
 }
 
 /// Returns the verdict on routes that have stopped answering. If their own services did not change, any of the
@@ -83,8 +88,10 @@ fn of_services<'a>(
     changed: &[&'a Judged<'a>],
     unchanged: &[&'a Judged<'a>],
 ) -> Option<Verdict> {
-    let changes_work = changed.iter().all(|own| own.assessment.phase.works());
-    let mut failed = certain_failures(assessor, changed, changed);
+    let all_changed = Vec::from_iter(all.iter().filter(|own| own.change != ServiceChange::Unchanged));
+    let evidence = if changed.is_empty() { &all_changed[..] } else { changed };
+    let changes_work = evidence.iter().all(|own| own.assessment.phase.works());
+    let mut failed = certain_failures(assessor, changed, &all_changed);
     // A service that was broken before must not keep the changes from being judged, because they may repair it.
     if changed.iter().all(|own| own.assessment.phase.works() || own.assessment.phase == Phase::Waiting) {
         let watched = if unchanged.iter().any(|own| own.is_crashing()) { assess_watched(assessor) } else { Vec::new() };
@@ -110,7 +117,8 @@ fn of_services<'a>(
     // Canaries can wait for days. A crash of another service that late says nothing about the deployment.
     let is_parked = all.iter().any(|own| own.assessment.phase == Phase::AwaitingPromotion)
         && assessor.has_elapsed(assessor.rollout.started_at, assessor.rollout.timeout.saturating_mul(2));
-    let may_roll_back = !is_parked && failed.iter().all(|(own, _)| own.allows_rollback());
+    let is_new_failure = failed.iter().any(|(own, _)| !was_failing(assessor, own));
+    let may_roll_back = !is_parked && is_new_failure && failed.iter().all(|(own, _)| own.allows_rollback());
     let failures = failed.iter().map(|(own, summary)| failure(own.service, summary, own.assessment.failed.as_deref()));
     Some(Verdict { failures: failures.take(FAILURES_MAX).collect(), changes_work, may_roll_back })
 }
