@@ -39,8 +39,12 @@ impl<'a> Reruns<'a> {
     /// Returns true if the service needs new tasks that the deployment does not give it anyway.
     pub(crate) fn is_due(&self, service: &Service) -> bool {
         let (&Reruns { before, after, replaces_any_task }, progress) = (self, &service.progress);
-        if progress.stop.is_some() || progress.canary.is_some() || progress.waits.is_some() || progress.is_run_skipped {
+        if progress.stop.is_some() || progress.canary.is_some() || progress.waits.is_some() {
             return false;
+        }
+        // A rollback has restored the job without a run, so nothing shows that its work is done.
+        if progress.is_run_skipped {
+            return replaces_any_task;
         }
         let (rules, run) = (progress.start_rules.as_deref(), progress.job.map(|job| job.iteration));
         let slots = slot::load(after, &service.id);

@@ -116,7 +116,8 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
     let mut out = service_changes(&before.spec, &after.spec);
     let (b, a) = (&before.progress, &after.progress);
     if let Some(run) = a.job.filter(|run| b.job.is_some_and(|b| b.iteration != run.iteration)) {
-        out.push(format!("run #{} of the job", run.iteration + 1));
+        let number = run.iteration + 1;
+        out.push(if a.is_run_skipped { "restored without a run".into() } else { format!("run #{number} of the job") });
     }
     if b.stop != a.stop {
         out.push(if after.is_stopped() { "stopped" } else { "started" }.into());
