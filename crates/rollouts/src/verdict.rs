@@ -7,7 +7,7 @@ use crate::probes::ProbeRound;
 use crate::route_check::{RouteCheck, RouteVerdict};
 use control::planning::effective_config;
 use diagnostics::why::explain_service;
-use model::{RolloutFailure, RouteRecord, ServiceChange, Task, Timestamp};
+use model::{RolloutFailure, RouteRecord, ServiceChange, Task, TaskState, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -202,7 +202,10 @@ fn timed_out<'a>(assessor: &Assessor<'_>, all: &'a [Judged<'a>]) -> Option<Vec<(
             .map(|cluster| cluster.meta.updated_at);
         let since = tasks.chain(copy).fold(own.service.meta.updated_at.max(rollout.started_at), Timestamp::max);
         let config = effective_config(own.service);
-        let pauses = config.delay.saturating_add(config.monitor.unwrap_or_default());
+        let stopping = snapshot.tasks_of_service(&own.service.id);
+        let stopping = stopping.filter(|task| !task.should_run() && task.status.state == TaskState::Running);
+        let grace = stopping.map(|task| task.spec.stop_grace_period()).max().unwrap_or_default();
+        let pauses = config.delay.saturating_add(config.monitor.unwrap_or_default()).saturating_add(grace);
         assessor.has_elapsed(since, rollout.timeout.saturating_add(pauses))
     };
     if late.is_empty() || !late.iter().all(is_late) {
