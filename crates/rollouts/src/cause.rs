@@ -1,6 +1,6 @@
 //! Describes why a service has failed.
 
-use model::{RolloutFailure, Service, Task, TaskCause, TaskState};
+use model::{RestartCondition, RolloutFailure, Service, Task, TaskCause, TaskState};
 
 /// Describes the failure of a service. `summary` completes a sentence that starts with the service's name.
 pub fn failure(service: &Service, summary: &str, task: Option<&Task>) -> RolloutFailure {
@@ -20,9 +20,14 @@ fn task_failure(task: &Task) -> String {
     let has_start_period = check.and_then(|check| check.start_period).is_some_and(|period| !period.is_zero());
     let advice = match status.cause {
         _ if status.state == TaskState::Complete => {
-            return "its task exited with code 0; keep the command in the foreground, or set `restart: \"no\"` if it \
-                    should run only once"
-                .to_owned();
+            // Only a change of the policy shows that a service that kept running is now meant to end.
+            let has_no_restart =
+                task.spec.restart.as_ref().is_some_and(|own| own.condition() == RestartCondition::None);
+            let policy = if has_no_restart { "on-failure" } else { "\"no\"" };
+            return format!(
+                "its task exited with code 0; keep the command in the foreground, or set `restart: {policy}` if it \
+                 should run only once"
+            );
         }
         Some(TaskCause::Interrupted) => "; its node or Docker Engine was restarted",
         Some(TaskCause::BrokenHealthCheck) => "; the program of the health check cannot be run in this image",

@@ -26,8 +26,8 @@ fn listeners<'a>(snapshot: &'a Snapshot, service: &'a Service) -> Option<&'a Lis
     reporting.min_by_key(|task| task.meta.created_at)?.status.listeners.as_deref()
 }
 
-/// Returns true if the service's tasks in `before` show that it is no setup service: one listens, or, without a restart
-/// policy, has outlasted its monitoring period. A user overrules that by setting another policy.
+/// Returns true if the service's tasks in `before` show that it is no setup service: one listens, or has outlasted
+/// its monitoring period. A user overrules that by setting another restart policy.
 fn was_server(before: &Snapshot, service: &Service, now: Timestamp) -> bool {
     let policy = &service.spec.task.restart;
     let old = before.service(&service.id).filter(|old| policy.is_none() || old.spec.task.restart == *policy);
@@ -36,7 +36,7 @@ fn was_server(before: &Snapshot, service: &Service, now: Timestamp) -> bool {
         let listens = task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
         let has_lasted =
             task.status.running_at.is_some_and(|at| now.since(at) >= effective_config(old).monitor_period());
-        listens || policy.is_none() && has_lasted
+        listens || has_lasted
     };
     let has_completed_before = |task: &Task| {
         before.tasks_of_service(&old.id).filter(|earlier| earlier.status.state == TaskState::Complete).any(|earlier| {
