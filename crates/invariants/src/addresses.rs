@@ -140,9 +140,11 @@ impl AddressReuseChecker {
                 self.0.remove(&gone.id);
             }
             let (before, now) = (object_addresses(delta.before.as_ref()), object_addresses(delta.after.as_ref()));
-            // Standalone containers are exempt from round-robin allocation, because they may request a specific
-            // address.
-            let is_rotated = !matches!(delta.after, Some(Object::NetworkAttachment(_)));
+            // A standalone container may request a specific address, and a service that is created again gets its old one.
+            let is_rotated = !matches!(
+                (&delta.before, &delta.after),
+                (_, Some(Object::NetworkAttachment(_))) | (None, Some(Object::Service(_)))
+            );
             allocated.extend(now.iter().filter(|entry| is_rotated && !before.contains(entry)).copied());
             for (network, address) in before.into_iter().filter(|entry| !now.contains(entry)) {
                 if let Some(network) = after.network(network) {

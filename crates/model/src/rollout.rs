@@ -16,6 +16,9 @@ pub struct StackRollouts {
     /// The routes that probes have reached.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<crate::RouteRecord>,
+    /// The virtual IPs of the services that deployments have removed, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<(ServiceName, Vec<crate::VirtualIp>)>,
 }
 
 /// The outcome of deploying one version.

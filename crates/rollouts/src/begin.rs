@@ -1,5 +1,6 @@
 //! The part of a deployment's transaction that hands it over to the leader.
 
+use crate::addresses::{self, Removed};
 use crate::assess::{Assessor, Phase};
 use crate::defaults::{UnsetOptions, mark, require_answers};
 use crate::newer::replaced_specs;
@@ -105,12 +106,17 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     let skips_jobs = request
         .restores
         .is_some_and(|number| all.versions.get(&number).is_none_or(|v| v.has_worked || v.state.is_none()));
-    let judged = mark_services(before, after, request, &rollout, skips_jobs, &mut tx);
+    if request.policy.checks_routes {
+        addresses::remember(&mut all.removed, before, after, stack);
+    }
+    let judged = mark_services(before, after, request, (&rollout, &all.removed), skips_jobs, &mut tx);
     let was_proven = all.versions.get(&request.version).is_some_and(|v| v.state == Some(RolloutState::Succeeded));
     if judged.is_empty() && is_same_version && was_proven && !is_changed {
         return Some(tx);
     }
-    rollout.is_unproven = !judged.is_empty() && (rollout.is_unproven || is_changed);
+    // A deployment that only removes services has none to judge, but can break a route.
+    let is_judged = !judged.is_empty() || is_changed && !rollout.answered.is_empty();
+    rollout.is_unproven = is_judged && (rollout.is_unproven || is_changed);
     rollout.restore = rollout.restore.filter(|_| rollout.is_unproven);
     let data = |state: &Snapshot| data_of(state, stack).map(|data| data.payload_id()).collect();
     all.versions.entry(request.replaces).or_insert_with(|| {
@@ -135,8 +141,8 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     }
     let outcome = all.versions.entry(request.version).or_default();
     *outcome = VersionOutcome {
-        state: Some(if judged.is_empty() { RolloutState::Succeeded } else { RolloutState::InProgress }),
-        has_worked: outcome.has_worked || judged.is_empty(),
+        state: Some(if is_judged { RolloutState::InProgress } else { RolloutState::Succeeded }),
+        has_worked: outcome.has_worked || !is_judged,
         data: data(after),
         ..VersionOutcome::default()
     };
@@ -249,7 +255,7 @@ fn mark_services(
     before: &Snapshot,
     after: &Snapshot,
     request: &RolloutRequest<'_>,
-    rollout: &Rollout,
+    (rollout, removed): (&Rollout, &Removed),
     skips_jobs: bool,
     tx: &mut Transaction,
 ) -> BTreeMap<ServiceName, ServiceChange> {
@@ -261,6 +267,9 @@ fn mark_services(
     for stored in services_of(after, request.stack) {
         let (name, mut service) = (&stored.spec.name, stored.clone());
         service.progress.rollout = None;
+        if request.policy.checks_routes && before.service(&service.id).is_none() {
+            addresses::reuse(removed, after, &mut service, tx);
+        }
         let unset = request.services.get(name).copied();
         if has_reruns && unset.is_some() && reruns.is_due(&service) && (request.may_run)(&service.spec) {
             service = with_new_run(after, &service, tx.at).unwrap_or(service);

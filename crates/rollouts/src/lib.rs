@@ -8,6 +8,7 @@
 //! This crate must never do I/O, read a clock, or keep progress in memory.
 #![forbid(unsafe_code)]
 
+mod addresses;
 mod assess;
 mod begin;
 mod cause;

@@ -1,5 +1,6 @@
 //! Returns a stack to its last good version, as far as that endangers no data.
 
+use crate::addresses::{self, Removed};
 use crate::data_change::may_have_started;
 use crate::defaults::{require_answers, require_ports};
 use crate::kept::{Return, renamed_writers};
@@ -37,7 +38,7 @@ impl<'a> Restoration<'a> {
     pub(crate) fn build(
         state: &'a Snapshot,
         stack: &str,
-        (rollout, point): (&Rollout, &RestorePoint),
+        (rollout, point, addresses): (&Rollout, &RestorePoint, &Removed),
         failures: &[RolloutFailure],
         unchanged: &BTreeSet<ServiceName>,
         new_id: &dyn Fn() -> ServiceId,
@@ -80,7 +81,7 @@ impl<'a> Restoration<'a> {
                     let alert = failure.map(|failure| format!("its stack was rolled back: {}", failure.cause));
                     own.restore_service(service, good, alert, dependencies.contains(name))
                 }
-                (None, Some(good)) => own.recreate_service(good, point, new_id()),
+                (None, Some(good)) => own.recreate_service(good, point, addresses, new_id()),
             };
             if own.apply(name.as_str(), step.map(|step| own.with_task_checks(name, step))) && good.is_some() {
                 own.restored.insert(name.clone(), ServiceChange::Updated);
@@ -191,12 +192,19 @@ impl<'a> Restoration<'a> {
     }
 
     /// Creates a pruned service again. No check has protected its secrets and configs from other users in the meantime.
-    fn recreate_service(&self, good: &ServiceSpec, point: &RestorePoint, id: ServiceId) -> Option<Transaction> {
+    fn recreate_service(
+        &self,
+        good: &ServiceSpec,
+        point: &RestorePoint,
+        removed: &Removed,
+        id: ServiceId,
+    ) -> Option<Transaction> {
         let state = self.draft.snapshot();
         let has_its_data = good.task.payloads().all(|id| is_current_data(&state, &id));
         let (mut step, mut new) = service::build(&state, id, good.clone(), self.now).ok().filter(|_| has_its_data)?;
         service::skip_run(&mut new);
         new.progress.data = point.pruned.get(&good.name).cloned().unwrap_or_default();
+        addresses::reuse(removed, &state, &mut new, &mut step);
         step.create(new);
         Some(step)
     }

@@ -17,7 +17,7 @@ use compact::Collect;
 use control::change::stop::services_of;
 use control::traffic_ports::serving_tasks;
 use diagnostics::route_state::{RouteEvidence, RouteState};
-use model::{RolloutFailure, RouteAnswer, RouteId, RouteRecord, Service, Task, TaskState, Timestamp};
+use model::{RolloutFailure, RouteAnswer, RouteId, RouteRecord, Task, TaskState, Timestamp};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
@@ -106,13 +106,18 @@ impl<'a, 's> RouteCheck<'a, 's> {
         latest.is_none_or(|round| !self.is_current(round, PROBE_INTERVAL))
     }
 
-    /// Returns true if the answer of another service may come from a replaced server, over a connection that it keeps.
+    /// Returns true if the route's answer may come from the stopping task of another service, which the deployment has
+    /// replaced or removed. A client such as nginx keeps its connections to that task.
     fn old_task_may_answer(&self, route: &RouteId) -> bool {
-        let is_stopping = |task: &Task| !task.should_run() && task.status.state == TaskState::Running;
-        let had_listener = |own: &Service| own.progress.rollout.as_ref().is_some_and(|mark| mark.had_listener);
-        let others = self.changed.iter().map(|own| own.service).filter(|own| own.spec.name != route.service);
-        let mut upstreams = others.filter(|own| had_listener(own) && !own.spec.has_routes());
-        upstreams.any(|own| self.assessor.snapshot.tasks_of_service(&own.id).any(|task| is_stopping(task)))
+        let (snapshot, restore) = (self.assessor.snapshot, self.assessor.rollout.restore.as_ref());
+        let listens = |task: &Task| task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
+        let is_replaced = |task: &Task| {
+            task.service_name != route.service
+                && restore.is_some_and(|own| own.services.contains_key(&task.service_name))
+        };
+        let is_stopping = |task: &Task| !task.should_run() || snapshot.service(&task.service_id).is_none();
+        let mut running = snapshot.tasks().filter(|task| task.status.state == TaskState::Running);
+        running.any(|task| listens(task) && is_stopping(task) && is_replaced(task))
     }
 
     /// Judges the routes by the latest round, whose results are in `records`.

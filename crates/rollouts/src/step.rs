@@ -1,5 +1,6 @@
 //! Turns a verdict into the leader's transaction.
 
+use crate::addresses;
 use crate::assess::Assessor;
 use crate::data_change::{DataPlan, DataRound, new_handovers};
 use crate::defaults::{UnsetOptions, mark};
@@ -247,14 +248,16 @@ fn roll_back(
     now: Timestamp,
 ) -> Option<(Transaction, RolloutState)> {
     let mut all = record.rollouts.as_deref()?.clone();
-    let StackRollouts { versions, latest, routes } = &mut all;
+    let StackRollouts { versions, latest, routes, removed } = &mut all;
     let point = latest.restore.as_ref()?;
-    let mut restoration = Restoration::build(state, stack, (latest, point), &verdict.failures, unchanged, new_id, now);
+    let mut restoration =
+        Restoration::build(state, stack, (latest, point, removed), &verdict.failures, unchanged, new_id, now);
     let answering = routes.iter().filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
     restoration.keep_answering(stack, &answering.map(|route| &route.id).collect_set());
     let Restoration { draft, restored, kept, .. } = restoration;
     // Restored data has a new data version.
     let after = draft.snapshot();
+    addresses::remember(removed, state, &after, stack);
     for id in versions.get_mut(&point.version).into_iter().flat_map(|good| &mut good.data) {
         if let Some(current) = after.dependency(&id.of).filter(|_| is_current_data(&after, id)) {
             *id = current.payload_id();

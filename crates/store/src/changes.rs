@@ -64,6 +64,15 @@ type Message = Option<Arc<Commit>>;
 // === impl Delta ===
 
 impl Delta {
+    /// Returns false if the object's new addresses are not the next free ones. A standalone container gets random or
+    /// requested ones, and a service that is created with addresses has those of its predecessor.
+    pub fn allocates_in_turn(&self) -> bool {
+        !matches!(
+            (&self.before, &self.after),
+            (_, Some(Object::NetworkAttachment(_))) | (None, Some(Object::Service(_)))
+        )
+    }
+
     /// Returns the ID of the changed object.
     pub fn id(&self) -> ObjectId {
         self.after.as_ref().or(self.before.as_ref()).map(Object::id).expect("a delta has a before or an after")

@@ -348,9 +348,7 @@ impl Snapshot {
     /// furthest ahead of the old cursor.
     pub(crate) fn advance_address_cursors(&mut self, deltas: &[Delta]) {
         let before = self.last_allocated_addresses.clone();
-        // Standalone containers get random addresses, which must not move the cursor.
-        let is_sequential = |delta: &&Delta| !matches!(delta.after, Some(Object::NetworkAttachment(_)));
-        for delta in deltas.iter().filter(is_sequential) {
+        for delta in deltas.iter().filter(|delta| delta.allocates_in_turn()) {
             let had = delta.before.as_ref().map(Object::addresses).unwrap_or_default();
             let holds = delta.after.as_ref().map(Object::addresses).unwrap_or_default();
             for (network, address) in holds.into_iter().filter(|held| !had.contains(held)) {

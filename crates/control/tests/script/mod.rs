@@ -29,7 +29,7 @@
 //! | `deploy`, `stack deploy`, `rollback --to N` | Deploys it with `--prune`; see `applications.rs` for its variables |
 //! | `expect outcome` | Waits for the leader's verdict, and prints it |
 //! | `phases`, `versions` | Prints the phase of each service, or the outcome of each version |
-//! | `health NAME`, `alerts` | Prints a line of `swarmlite status`, or the alerts |
+//! | `health NAME`, `alerts`, `vip NAME` | Prints a line of `swarmlite status`, the alerts, or the virtual IPs |
 //! | `ls`, `ps [--all] NAME`, `status NAME` | Like `docker service ls`, `ps` and `inspect` |
 //!
 //! The image name selects a task's behavior: `crash` fails when it runs, `done` completes, `reject` cannot be prepared,
@@ -129,6 +129,7 @@ impl Script {
             ["expect", "outcome"] => self.expect_outcome(),
             ["phases"] => self.phases(),
             ["health", name] => self.health(name),
+            ["vip", name] => self.virtual_ips(name),
             ["alerts"] => Ok(self.alerts()),
             ["versions"] => self.versions(),
             ["policy", "routes=on"] => {

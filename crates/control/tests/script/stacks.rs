@@ -174,6 +174,11 @@ impl Script {
             let (state, id) = (self.world.snapshot(), self.world.id().parse().unwrap());
             let ingress = swarmlite_control::change::network::create_ingress_after_upgrade(&state, id, self.world.now);
             self.world.apply(&ingress.expect("the swarm has no ingress network")).unwrap();
+            let (state, id) = (self.world.snapshot(), self.world.id().parse().unwrap());
+            let spec = NetworkSpec::named("default".parse().unwrap());
+            self.world
+                .apply(&swarmlite_control::change::network::create(&state, id, spec, self.world.now).unwrap())
+                .unwrap();
         }
     }
 
@@ -187,6 +192,9 @@ impl Script {
         }
         for (name, (spec, _)) in &file.services {
             let (state, mut spec) = (draft.snapshot(), spec.clone());
+            let network = state.networks().find(|network| !network.spec.ingress).unwrap().id.clone();
+            Arc::make_mut(&mut spec.task).networks =
+                vec![NetworkRequest { network: NetworkTarget::Swarm(network), ..Default::default() }];
             let step = match state.service_named(name) {
                 None => service::create(&state, self.world.id().parse().unwrap(), spec, now),
                 Some(old) => {
@@ -269,6 +277,12 @@ impl Script {
         let found =
             diagnostics::service_health::ServiceHealth::of(&state, &service, &routes, &self.stack.observed.load, now);
         Ok(table(vec![vec![found.health.as_str().into(), found.problem.unwrap_or_default()]]))
+    }
+
+    /// `vip NAME`: the service's virtual IPs.
+    pub(super) fn virtual_ips(&self, name: &str) -> Result<String, String> {
+        let addresses = self.world.service(&self.service_id(name)?).endpoint.addresses;
+        Ok(table(vec![addresses.iter().map(|own| own.address.to_string()).collect()]))
     }
 
     /// `alerts`: the problems that would be reported without a delay.
