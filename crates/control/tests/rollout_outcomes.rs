@@ -48,6 +48,7 @@ impl Shop {
             restores: None,
             timeout: 600 * SECOND,
             answers: &rollouts::ProbeRound::default(),
+            retired: Default::default(),
             may_run: &|_| true,
         };
         let transaction = rollouts::begin(&before, &after, &request, self.world.now).unwrap();

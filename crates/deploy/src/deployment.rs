@@ -66,7 +66,7 @@ pub struct Options {
     pub policy: DeploymentPolicy,
     /// How long the services may go without progress.
     pub timeout: GoDuration,
-    /// Whether the caller waits for the outcome, and then removes [`AppliedStack::retired`].
+    /// Whether the caller waits for the outcome, so that it can remove [`AppliedStack::retired`].
     pub waits: bool,
     /// The Git commit of the files, or empty.
     pub commit: String,
@@ -132,6 +132,8 @@ pub struct AppliedStack {
     pub is_copy: bool,
     /// The pruned services that still serve the routes of their successors.
     pub retired: Vec<String>,
+    /// Whether the leader removes those after a success. Otherwise, the caller must.
+    pub leader_retires: bool,
     /// The manager's response, unless the changes were applied in sequence.
     pub committed: Option<Box<CommitResponse>>,
     /// The services before the deployment, by name.
@@ -150,7 +152,7 @@ struct Deployment<'a> {
     copy: Option<CopyDeployment>,
     /// The names of the services to remove.
     to_remove: BTreeSet<String>,
-    /// The names of the services that the caller removes after a success.
+    /// The names of the services that are removed after a success.
     retired: Vec<String>,
     /// The version that a `stack rollback` restores. A rollback must not wait for canaries to be promoted.
     restores: Option<u64>,
@@ -357,15 +359,14 @@ impl<'a> Deployment<'a> {
             self.validate(&stack, &steps, &changes).await?;
             return Ok(Outcome::Planned(Box::new(self.plan(&stack, steps, &changes).await?)));
         }
-        let mut committed = None;
+        let (mut committed, can_retire) = (None, self.leader_retires());
         let deployed = self.change(&stack).await.map(|response| committed = response);
         match self.copy.as_ref().filter(|_| self.has_begun) {
             Some(copy) => copy.finish(self.ctx, deployed).await?,
             None => deployed?,
         }
-        if self.options.policy.rolls_back_stack
-            && committed.as_ref().is_none_or(|response| response.deployment.is_none())
-        {
+        let is_judged = committed.as_ref().is_some_and(|response| response.deployment.is_some());
+        if self.options.policy.rolls_back_stack && !is_judged {
             self.ctx.warn(
                 "Warning: the managers cannot judge this deployment, because one runs an earlier release or the stack \
                  is too large. It follows only the file's update_config, and the stack is not rolled back if it fails.",
@@ -378,6 +379,7 @@ impl<'a> Deployment<'a> {
             ids,
             is_copy,
             retired,
+            leader_retires: can_retire && is_judged,
             committed,
             existing,
             is_rollback,

@@ -23,6 +23,8 @@ bodies! {
         "DeliversFiles" delivers_files: bool;
         /// Whether a node's engine is too old to mount a part of a volume.
         "LacksSubpaths" lacks_subpaths: bool;
+        /// Whether the leader can remove the services in a request's `Retired`, and judge its `DataOnly`.
+        "ChecksReleases" checks_releases: bool;
         /// The stack's services.
         "Services" services: Vec<Service>;
         /// All swarm networks that the client sees.
@@ -55,6 +57,8 @@ bodies! {
         "Restores" restores: Option<u64>;
         /// Whether the defaults of `swarmlite deploy` apply.
         "SafeDefaults" policy: model::DeploymentPolicy;
+        /// The services that the leader removes if the deployment succeeds.
+        "Retired" retired: Vec<String>, "omit";
         /// How long the services may go without progress.
         "Timeout" timeout: GoDuration;
         /// All services of the version, by name.

@@ -120,6 +120,9 @@ pub struct Rollout {
     /// The routes that answered before the deployment, and so must answer after it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub answered: BTreeSet<crate::RouteId>,
+    /// The renamed services, which keep serving until the deployment succeeds, with their IDs.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired: BTreeMap<ServiceName, crate::ServiceId>,
     /// Whether a user has asked for an earlier version.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_manual_rollback: bool,

@@ -10,9 +10,13 @@ const REMOVED_MAX: usize = 100;
 /// The addresses of removed services, oldest first.
 pub(crate) type Removed = Vec<(ServiceName, Vec<VirtualIp>)>;
 
-/// Adds the addresses of the stack's services that `before` has and `after` lacks.
-pub(crate) fn remember(removed: &mut Removed, before: &Snapshot, after: &Snapshot, stack: &str) {
-    let gone = services_of(before, stack).filter(|old| after.service(&old.id).is_none());
+/// Returns the stack's services that `before` has and `after` lacks.
+pub(crate) fn gone<'a>(before: &'a Snapshot, after: &'a Snapshot, stack: &'a str) -> impl Iterator<Item = &'a Service> {
+    services_of(before, stack).filter(|old| after.service(&old.id).is_none())
+}
+
+/// Adds the addresses of services that are being removed.
+pub(crate) fn remember<'a>(removed: &mut Removed, gone: impl Iterator<Item = &'a Service>) {
     for old in gone.filter(|old| !old.spec.mode.is_job() && !old.endpoint.addresses.is_empty()) {
         removed.retain(|(name, _)| *name != old.spec.name);
         removed.push((old.spec.name.clone(), old.endpoint.addresses.clone()));

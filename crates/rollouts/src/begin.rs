@@ -43,6 +43,8 @@ pub struct RolloutRequest<'a> {
     pub timeout: Duration,
     /// The results of probing the stack's routes just before the deployment.
     pub answers: &'a ProbeRound,
+    /// The services to remove if the deployment succeeds.
+    pub retired: BTreeMap<ServiceName, model::ServiceId>,
     /// Tells whether the user may run a spec. The user can provoke the rollback that restores it.
     pub may_run: &'a dyn Fn(&ServiceSpec) -> bool,
 }
@@ -78,7 +80,8 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
             at: now,
             ..RestorePoint::default()
         }),
-        answered: answered_before(after, stack, request.answers),
+        answered: answered_before(after, stack, request.answers, &request.retired),
+        retired: request.retired.clone(),
         ..Rollout::default()
     };
     let assessor = Assessor::new(before, &rollout, now);
@@ -107,7 +110,7 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
         .restores
         .is_some_and(|number| all.versions.get(&number).is_none_or(|v| v.has_worked || v.state.is_none()));
     if request.policy.checks_routes {
-        addresses::remember(&mut all.removed, before, after, stack);
+        addresses::remember(&mut all.removed, addresses::gone(before, after, stack));
     }
     let judged = mark_services(before, after, request, (&rollout, &all.removed), skips_jobs, &mut tx);
     let was_proven = all.versions.get(&request.version).is_some_and(|v| v.state == Some(RolloutState::Succeeded));
@@ -192,6 +195,8 @@ fn take_over(
     };
     let has_stayed =
         || active.is_none() && changed().filter_map(|(name, _)| before.service_named(name)).any(|s| is_in_use(s));
+    let retired = previous.retired.iter().filter(|(name, _)| active.is_some() && !request.services.contains_key(*name));
+    rollout.retired.extend(retired.map(|(name, id)| (name.clone(), id.clone())));
     if !is_unproven || works || has_stayed() {
         return;
     }

@@ -17,8 +17,8 @@ use compact::Collect;
 use control::change::stop::services_of;
 use control::traffic_ports::serving_tasks;
 use diagnostics::route_state::{RouteEvidence, RouteState};
-use model::{RolloutFailure, RouteAnswer, RouteId, RouteRecord, Task, TaskState, Timestamp};
-use std::collections::BTreeSet;
+use model::{RolloutFailure, RouteAnswer, RouteId, RouteRecord, ServiceId, ServiceName, Task, TaskState, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -59,12 +59,18 @@ struct RouteFault<'a, 's> {
 
 /// Returns the routes that answered in the round before the deployment that leads to `after`. That includes a route
 /// that has only moved to another service, or has another name.
-pub(crate) fn answered_before(after: &Snapshot, stack: &str, round: &ProbeRound) -> BTreeSet<RouteId> {
+pub(crate) fn answered_before(
+    after: &Snapshot,
+    stack: &str,
+    round: &ProbeRound,
+    retired: &BTreeMap<ServiceName, ServiceId>,
+) -> BTreeSet<RouteId> {
     let mut answered = round.answered().cloned().collect_set();
     if answered.is_empty() {
         return answered;
     }
-    let new = routes_of(after, stack).into_iter().flat_map(|(_, routes)| routes).map(|(id, _)| id).collect_set();
+    let new = routes_of(after, stack).into_iter().flat_map(|(_, routes)| routes).map(|(id, _)| id);
+    let new = new.filter(|id| !retired.contains_key(&id.service)).collect_set();
     let urls = |ids: &mut dyn Iterator<Item = &RouteId>| ids.map(|id| id.url.clone()).collect_set();
     let vacated = urls(&mut answered.difference(&new));
     let vacated = &vacated - &urls(&mut round.answers.keys().filter(|id| !answered.contains(id)));

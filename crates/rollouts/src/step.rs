@@ -211,7 +211,15 @@ fn conclude(
         .iter_mut()
         .filter(|route| route.answer.is_some_and(RouteAnswer::is_answer))
         .for_each(|route| route.since = now);
-    Some((update_record(record, all, marked.map(unmarked).collect(), now), ended))
+    let retired = std::mem::take(&mut all.latest.retired).into_values().filter_map(|id| state.service(&id));
+    let retired = Vec::from_iter(retired.filter(|_| ended == RolloutState::Succeeded));
+    addresses::remember(&mut all.removed, retired.iter().map(|service| service.as_ref()));
+    let marked = marked.filter(|service| retired.iter().all(|gone| gone.id != service.id));
+    let mut tx = update_record(record, all, marked.map(unmarked).collect(), now);
+    for service in retired {
+        tx.remove(&service.id, service.meta.version);
+    }
+    Some((tx, ended))
 }
 
 /// Extends the deployment to the unchanged services that have stopped working. Returns them with their marks, whose
@@ -257,7 +265,7 @@ fn roll_back(
     let Restoration { draft, restored, kept, .. } = restoration;
     // Restored data has a new data version.
     let after = draft.snapshot();
-    addresses::remember(removed, state, &after, stack);
+    addresses::remember(removed, addresses::gone(state, &after, stack));
     for id in versions.get_mut(&point.version).into_iter().flat_map(|good| &mut good.data) {
         if let Some(current) = after.dependency(&id.of).filter(|_| is_current_data(&after, id)) {
             *id = current.payload_id();
@@ -272,6 +280,7 @@ fn roll_back(
         services: restored,
         is_unproven: false,
         restore: None,
+        retired: Default::default(),
         // The undoing of a manual rollback has the newer images already.
         newer: if latest.is_manual_rollback { Default::default() } else { replaced_specs(state, &after, stack) },
         ..latest.clone()

@@ -33,6 +33,7 @@ pub(crate) async fn state(api: &Api, request: &Request, stack: &str) -> Result<R
         manager: api.own_hostname().unwrap_or_default(),
         client: access::own_grant(api),
         delivers_files: state.require(model::Feature::ProjectFiles).is_ok(),
+        checks_releases: state.supports(model::Feature::ReleaseChecks),
         lacks_subpaths: super::volumes::host_paths::lacks_subpaths(&state),
         is_copy: state.cluster().is_some_and(|cluster| cluster.stack_copies.contains_key(stack)),
         services: services_of(&state, stack).map(convert::service).collect(),

@@ -154,6 +154,7 @@ impl Script {
             } else {
                 ProbeRound::default()
             },
+            retired: Default::default(),
             may_run: &|_| true,
         };
         let step = rollouts::begin(&before, &draft.snapshot(), &request, now).ok_or("no leader can judge it")?;

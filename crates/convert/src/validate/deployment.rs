@@ -6,8 +6,9 @@ use compact::Collect;
 use control::change::stop::services_of;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use docker_api::{Data, DeploymentRequest, Failure, SecretOrConfigSpec};
-use model::{DependencyKind, Feature, Service};
+use model::{DependencyKind, Feature, Service, ServiceId, ServiceName};
 use rollouts::{RolloutRequest, UnsetOptions};
+use std::collections::BTreeMap;
 use store::{Change, Object, Snapshot, Transaction};
 
 impl DryRun<'_> {
@@ -88,8 +89,24 @@ impl DryRun<'_> {
         }
     }
 
+    /// Returns the services that the leader is to remove after a success. The client must be allowed to remove them now.
+    fn retired_services(&mut self, request: &DeploymentRequest) -> BTreeMap<ServiceName, ServiceId> {
+        let state = self.store.snapshot();
+        let is_named = |own: &&Service| request.retired.iter().any(|name| name == own.spec.name.as_str());
+        let named =
+            services_of(&state, &request.stack).filter(|_| state.supports(Feature::ReleaseChecks)).filter(is_named);
+        let mut retired = BTreeMap::new();
+        for service in named {
+            let (name, removal) = (service.spec.name.clone(), control::change::service::remove(&service.id, self.now));
+            self.check("service", name.to_string(), |run| Ok((run.author.authorize)(&state, &removal)?));
+            retired.insert(name, service.id.clone());
+        }
+        retired
+    }
+
     /// Asks the leader to judge `version`. Returns it, or `None` if the leader cannot.
     pub(super) fn hand_over(&mut self, request: &DeploymentRequest, version: u64) -> Option<u64> {
+        let retired = self.retired_services(request);
         let services = request.services.iter().filter_map(|(name, set)| {
             let unset = UnsetOptions {
                 order: !set.order,
@@ -109,6 +126,7 @@ impl DryRun<'_> {
             restores: request.restores,
             timeout: request.timeout.to_std().unwrap_or_default(),
             answers: self.author.answers.unwrap_or(&unprobed),
+            retired,
             may_run: &|spec| self.authorize_spec(spec.clone()).is_ok(),
         };
         let (before, after) = (self.store.base(), self.store.snapshot());

@@ -75,6 +75,7 @@ impl Deployment<'_> {
             repeats,
             restores: self.restores,
             policy: self.options.policy,
+            retired: self.retired.clone(),
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),

@@ -324,8 +324,11 @@ impl<'a> Invocation<'a> {
         } else if waits {
             converge::wait(ctx, stack, timeout, quiet).await?;
         }
-        for retired in &stack.retired {
-            ctx.client.delete(&format!("/services/{retired}"), &[]).await?;
+        let has_succeeded = Verdict::of(&self.report.progress) == Verdict::Succeeded;
+        for retired in stack.retired.iter().filter(|_| has_succeeded || !stack.leader_retires) {
+            if !stack.leader_retires {
+                ctx.client.delete(&format!("/services/{retired}"), &[]).await?;
+            }
             ctx.line(format!("service {retired}: removed"))?;
         }
         if is_judged {
