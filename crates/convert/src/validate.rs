@@ -202,7 +202,7 @@ impl<'a> DryRun<'a> {
                 self.check(kind.as_str(), object.name.clone(), |run| run.put_dependency(kind, object));
             }
         }
-        deployment.iter().for_each(|deployment| self.restore_configs(deployment));
+        let kept_data = deployment.as_ref().map(|deployment| self.restore_configs(deployment)).unwrap_or_default();
         // Stop here: services that refer to a rejected network, secret or config would only add "not found" errors.
         if self.has_swarm && !self.errors.is_empty() {
             return Err(self.errors);
@@ -232,6 +232,9 @@ impl<'a> DryRun<'a> {
         }
         for (name, login) in logins.iter().filter(|(name, _)| !sent.contains(*name)) {
             self.check("service", name.clone(), |run| run.renew_login(name, &login.0));
+        }
+        if let Some(deployment) = deployment.as_ref().filter(|_| self.errors.is_empty()) {
+            self.report_kept_data(deployment, kept_data);
         }
         // A service that stays would only add "in use" errors.
         if !self.errors.is_empty() {

@@ -263,6 +263,12 @@ fn roll_back(
     let answering = routes.iter().filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
     restoration.keep_answering(stack, &answering.map(|route| &route.id).collect_set());
     let Restoration { draft, restored, kept, .. } = restoration;
+    if draft.steps().iter().all(Transaction::is_empty) {
+        // All changes stay, so the stack is not rolled back.
+        versions.entry(latest.version).or_default().kept = kept;
+        let record = Config { rollouts: Some(Arc::new(all)), ..record.clone() };
+        return conclude(state, stack, &record, Some(verdict.clone()), now);
+    }
     // Restored data has a new data version.
     let after = draft.snapshot();
     addresses::remember(removed, addresses::gone(state, &after, stack));

@@ -18,6 +18,7 @@ const OOM_REPORT_TIME: Duration = Duration::from_secs(1);
 const FAILURES_MAX: usize = 5;
 
 /// The outcome of a deployment.
+#[derive(Clone)]
 pub(crate) struct Verdict {
     /// The failures. A deployment without any has succeeded.
     pub(crate) failures: Vec<RolloutFailure>,

@@ -12,6 +12,7 @@ use convert::secrets::certificate_scope;
 use diagnostics::alerts::AlertInputs;
 use docker_api::{Failure, StackReport, StackState};
 use features::access::Purpose;
+use model::RolloutState;
 use store::{Kind, Snapshot};
 
 /// `GET /swarmlite/stacks/{name}/state`
@@ -98,6 +99,10 @@ fn add_version(state: &Snapshot, stack: &mut StackReport) -> Option<String> {
         rolled_back.filter(|_| rollouts.latest.version == newest)?.kept.iter().map(|(name, _)| name.as_str()),
     );
     let exceptions = if kept.is_empty() { String::new() } else { format!(", except for {}", kept.join(", ")) };
-    let verb = if rollouts.active_state().is_some() { "is being" } else { "was" };
-    Some(format!("version {newest} of stack {} failed and {verb} rolled back{exceptions}", stack.name))
+    let result = match rolled_back?.state {
+        Some(RolloutState::RollingBack) => format!("is being rolled back{exceptions}"),
+        Some(RolloutState::Failed) => "so did its rollback".to_owned(),
+        _ => format!("was rolled back{exceptions}"),
+    };
+    Some(format!("version {newest} of stack {} failed and {result}", stack.name))
 }

@@ -13,13 +13,12 @@ use store::{Change, Object, Snapshot, Transaction};
 
 impl DryRun<'_> {
     /// Gives the stack's configs the data that they had in the version that a rollback restores. A secret keeps its
-    /// data, which may have replaced a leaked value, and so does a config that a user has updated by hand.
-    pub(super) fn restore_configs(&mut self, request: &DeploymentRequest) {
-        let state = self.store.snapshot();
-        let Some(all) = stack_record(&state, &request.stack).and_then(|record| record.rollouts.clone()) else { return };
-        let Some((number, version)) = request.restores.and_then(|number| all.versions.get_key_value(&number)) else {
-            return;
-        };
+    /// data, which may have replaced a leaked value, and so does a config that a user has updated by hand. Returns the
+    /// kinds and names of those.
+    pub(super) fn restore_configs(&mut self, request: &DeploymentRequest) -> Vec<(&'static str, String)> {
+        let (state, mut kept) = (self.store.snapshot(), Vec::new());
+        let all = stack_record(&state, &request.stack).and_then(|record| record.rollouts.clone()).unwrap_or_default();
+        let Some(version) = request.restores.and_then(|number| all.versions.get(&number)) else { return kept };
         for id in &version.data {
             let Some(current) = state.dependency(&id.of).filter(|current| current.data_version != id.version) else {
                 continue;
@@ -33,26 +32,55 @@ impl DryRun<'_> {
                     let sent = SecretOrConfigSpec { name: name.clone(), labels, data, ..SecretOrConfigSpec::default() };
                     self.check(kind.as_str(), name, |run| run.put_dependency(kind, sent));
                 }
-                _ => self.notes.push(format!(
-                    "{0} {name} has changed since version {number}, and keeps its current data: to change it, run \
-                     `swarmlite {0} update`",
-                    kind.as_str()
-                )),
+                _ => kept.push((kind.as_str(), name)),
             }
         }
+        kept
+    }
+
+    /// Names the secrets and configs that a rollback has `kept`. It fails if it can restore nothing else.
+    pub(super) fn report_kept_data(&mut self, request: &DeploymentRequest, kept: Vec<(&'static str, String)>) {
+        let (number, stack) = (request.restores.unwrap_or_default(), &request.stack);
+        let restores_nothing = request.policy.returns_to_good_version && !self.changes_stack(stack);
+        for (kind, name) in kept {
+            if !restores_nothing {
+                self.notes.push(format!(
+                    "{kind} {name} has changed since version {number}, and keeps its current data: to change it, run \
+                     `swarmlite {kind} update`"
+                ));
+                continue;
+            }
+            let why = if kind == "secret" {
+                "the old value may have leaked"
+            } else {
+                "it was not a deployment that changed it"
+            };
+            let message = format!(
+                "cannot roll back to version {number}: only its data has changed since, and a rollback does not restore \
+                 that, because {why}. Deploy the old value again, run `swarmlite {kind} update {name} FILE`, or choose \
+                 an earlier version with --to"
+            );
+            self.check(kind, name, |_| Err(Failure::bad_request(message).into()));
+        }
+    }
+
+    /// Returns true if a step has changed the data of a secret or config.
+    fn has_new_data(&self) -> bool {
+        let mut changes = self.store.steps().iter().flat_map(|step| &step.changes);
+        changes.any(|change| matches!(change, Change::Put(Object::Payload(data)) if data.id.version > 1))
+    }
+
+    /// Returns true if the steps have changed any data, or any of the stack's services.
+    fn changes_stack(&self, stack: &str) -> bool {
+        let specs =
+            |state: &Snapshot| Vec::from_iter(services_of(state, stack).map(|s| (s.id.clone(), s.spec_version)));
+        self.has_new_data() || specs(self.store.base()) != specs(&self.store.snapshot())
     }
 
     /// Records the new version, unless the deployment only repeats the current one. Returns the version's number.
     pub(super) fn record(&mut self, request: &DeploymentRequest) -> Option<u64> {
-        let (before, after) = (self.store.base(), self.store.snapshot());
-        let mut changes = self.store.steps().iter().flat_map(|step| &step.changes);
-        let has_new_data =
-            changes.any(|change| matches!(change, Change::Put(Object::Payload(data)) if data.id.version > 1));
-        let specs = |state: &Snapshot| {
-            Vec::from_iter(services_of(state, &request.stack).map(|s| (s.id.clone(), s.spec_version)))
-        };
         // A change that can be rolled back needs a version of its own, to which its outcome belongs.
-        let is_new = has_new_data || request.policy.rolls_back_stack && specs(before) != specs(&after);
+        let is_new = self.has_new_data() || request.policy.rolls_back_stack && self.changes_stack(&request.stack);
         if let Some(current) = request.repeats.filter(|_| !is_new) {
             return Some(current);
         }

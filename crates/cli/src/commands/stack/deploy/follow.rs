@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The pause between two requests is a hundredth of the wait so far, within these limits.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(150);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How long the managers may fail to answer, which covers an election and the restart of a daemon.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -102,6 +102,9 @@ pub(super) async fn check(
     let summary = match Verdict::of(progress) {
         Verdict::Succeeded | Verdict::InProgress => return Ok(()),
         Verdict::Superseded => "was superseded by another deployment before it had an outcome".to_owned(),
+        Verdict::RolledBack(to) if !progress.kept.is_empty() => {
+            format!("failed, and only a part of the stack returned to {}", good(to))
+        }
         Verdict::RolledBack(to) => format!("failed, and the stack was rolled back to {}", good(to)),
         Verdict::RollbackFailed(to) => format!("failed, and so did the rollback to {}", good(to)),
         Verdict::Failed => format!("failed, and the stack was not rolled back: see `swarmlite logs --stack {stack}`"),
@@ -119,6 +122,9 @@ pub(super) async fn check(
     }
     if let Some(number) = verdict::partly_restored(progress) {
         message += &format!("\nTo roll that back too, run `swarmlite rollback --to {number} {stack}`.");
+    }
+    if progress.restored.is_none() && progress.kept.iter().any(|kept| !kept.needs_newer) {
+        message += &format!("\nTo try the earlier version anyway, run `swarmlite rollback {stack}`.");
     }
     if shows_services && !progress.services.is_empty() {
         message += &format!("\n\n{}", service_table(stack, &progress.services).trim_end());
