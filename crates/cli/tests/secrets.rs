@@ -85,6 +85,7 @@ async fn secret_content_is_never_printed() {
     let daemon = FakeDaemon::start()
         .on("POST /secrets/create", error)
         .on("GET /secrets/db", Reply::json(object("db", &json!({}))))
+        .on("GET /services", Reply::json(json!([])))
         .on(&format!("POST /secrets/{ID}/update"), Reply::raw(200, "text/plain", ""));
     for args in [&["-D", "secret", "create", "db", "-"][..], &["-D", "secret", "update", "db", "-"]] {
         let run = with_input(&daemon, args, MARKER.as_bytes()).await;
@@ -98,6 +99,7 @@ async fn update_sends_content_only_if_given() {
     let now = object("site", &json!({"Data": "aGVsbG8K", "Templating": {"Name": "golang"}}));
     let daemon = FakeDaemon::start()
         .on("GET /configs/site", Reply::json(now))
+        .on("GET /services", Reply::json(json!([])))
         .on(&format!("POST /configs/{ID}/update"), Reply::raw(200, "text/plain", ""));
     let run = daemon.run(&["config", "update", "--label-add", "c=3", "--label-rm", "a", "site"]).await;
     assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("site\n", "", Some(0)));

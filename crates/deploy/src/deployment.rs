@@ -2,6 +2,7 @@
 
 mod checks;
 mod commit;
+pub(super) mod data_update;
 mod dry_run;
 mod image;
 mod pre_start;

@@ -23,6 +23,8 @@ bodies! {
         "DeliversFiles" delivers_files: bool;
         /// Whether a node's engine is too old to mount a part of a volume.
         "LacksSubpaths" lacks_subpaths: bool;
+        /// Whether the latest deployment had the defaults of `swarmlite deploy`.
+        "SafeDefaults" policy: model::DeploymentPolicy;
         /// Whether the leader can remove the services in a request's `Retired`, and judge its `DataOnly`.
         "ChecksReleases" checks_releases: bool;
         /// The stack's services.
@@ -59,6 +61,8 @@ bodies! {
         "SafeDefaults" policy: model::DeploymentPolicy;
         /// The services that the leader removes if the deployment succeeds.
         "Retired" retired: Vec<String>, "omit";
+        /// Whether only a secret or config changes. No job runs, and the services keep their start rules.
+        "DataOnly" is_data_only: bool, "omit";
         /// How long the services may go without progress.
         "Timeout" timeout: GoDuration;
         /// All services of the version, by name.

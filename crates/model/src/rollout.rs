@@ -19,6 +19,9 @@ pub struct StackRollouts {
     /// The virtual IPs of the services that deployments have removed, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<(ServiceName, Vec<crate::VirtualIp>)>,
+    /// The secrets to which a rollback has given their old values, each with that data version and the time.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restored_secrets: Vec<(PayloadId, Timestamp)>,
 }
 
 /// The outcome of deploying one version.

@@ -45,6 +45,8 @@ pub struct RolloutRequest<'a> {
     pub answers: &'a ProbeRound,
     /// The services to remove if the deployment succeeds.
     pub retired: BTreeMap<ServiceName, model::ServiceId>,
+    /// Whether only a secret or config changes, which is no reason to run a job.
+    pub is_data_only: bool,
     /// Tells whether the user may run a spec. The user can provoke the rollback that restores it.
     pub may_run: &'a dyn Fn(&ServiceSpec) -> bool,
 }
@@ -224,7 +226,10 @@ fn add_changes(before: &Snapshot, after: &Snapshot, stack: &str, rollout: &mut R
     let mut unused = RestorePoint::default();
     let restore = rollout.restore.as_mut().unwrap_or(&mut unused);
     let mut new_data = BTreeSet::new();
-    for new in data_of(after, stack) {
+    // An update of data can also concern an external secret or config.
+    let used = services_of(after, stack).flat_map(|service| service.spec.task.dependencies());
+    let all = used.chain(data_of(after, stack).map(|own| own.id)).collect_set();
+    for new in all.iter().filter_map(|id| after.dependency(id)) {
         let Some(old) = before.dependency(&new.id).filter(|old| old.data_version != new.data_version) else { continue };
         match restore.data.iter_mut().find(|(good, _)| good.of == new.id) {
             Some((_, written)) => *written = new.data_version,
@@ -266,7 +271,7 @@ fn mark_services(
 ) -> BTreeMap<ServiceName, ServiceChange> {
     let (assessor, mut judged) = (Assessor::new(after, rollout, tx.at), BTreeMap::new());
     let dependencies = services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect_set();
-    let has_reruns = request.policy.follows_compose && request.restores.is_none();
+    let has_reruns = request.policy.follows_compose && request.restores.is_none() && !request.is_data_only;
     let reruns = Reruns::new(before, after, request.stack);
     let routes = if rollout.answered.is_empty() { Vec::new() } else { routes_of(after, request.stack) };
     for stored in services_of(after, request.stack) {
@@ -292,6 +297,7 @@ fn mark_services(
                 service::skip_run(&mut service);
             } else if (is_job || service.is_pre_start_step())
                 && matches!(phase, Phase::Failed(_))
+                && !request.is_data_only
                 && (request.may_run)(&service.spec)
             {
                 // A failed migration would otherwise block its dependents until its spec changes.

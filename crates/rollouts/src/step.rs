@@ -14,8 +14,8 @@ use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{
-    Config, DeploymentPolicy, Feature, KeptReason, Rollout, RolloutFailure, RolloutState, RouteAnswer, STACK_LABEL,
-    Service, ServiceChange, ServiceId, ServiceName, ServiceSpec, StackRollouts, Timestamp,
+    Config, DependencyKind, DeploymentPolicy, Feature, KeptReason, PayloadId, Rollout, RolloutFailure, RolloutState,
+    RouteAnswer, STACK_LABEL, Service, ServiceChange, ServiceId, ServiceName, ServiceSpec, StackRollouts, Timestamp,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -256,7 +256,7 @@ fn roll_back(
     now: Timestamp,
 ) -> Option<(Transaction, RolloutState)> {
     let mut all = record.rollouts.as_deref()?.clone();
-    let StackRollouts { versions, latest, routes, removed } = &mut all;
+    let StackRollouts { versions, latest, routes, removed, restored_secrets } = &mut all;
     let point = latest.restore.as_ref()?;
     let mut restoration =
         Restoration::build(state, stack, (latest, point, removed), &verdict.failures, unchanged, new_id, now);
@@ -272,6 +272,11 @@ fn roll_back(
     // Restored data has a new data version.
     let after = draft.snapshot();
     addresses::remember(removed, addresses::gone(state, &after, stack));
+    let is_latest = |id: &PayloadId| after.dependency(&id.of).is_some_and(|own| own.data_version == id.version);
+    restored_secrets.retain(|(id, _)| is_latest(id));
+    let secrets =
+        point.data.iter().filter(|(good, _)| good.of.kind() == DependencyKind::Secret && is_current_data(&after, good));
+    restored_secrets.extend(secrets.filter_map(|(good, _)| Some((after.dependency(&good.of)?.payload_id(), now))));
     for id in versions.get_mut(&point.version).into_iter().flat_map(|good| &mut good.data) {
         if let Some(current) = after.dependency(&id.of).filter(|_| is_current_data(&after, id)) {
             *id = current.payload_id();

@@ -35,6 +35,7 @@ pub(crate) async fn state(api: &Api, request: &Request, stack: &str) -> Result<R
         client: access::own_grant(api),
         delivers_files: state.require(model::Feature::ProjectFiles).is_ok(),
         checks_releases: state.supports(model::Feature::ReleaseChecks),
+        policy: rollouts.latest.policy,
         lacks_subpaths: super::volumes::host_paths::lacks_subpaths(&state),
         is_copy: state.cluster().is_some_and(|cluster| cluster.stack_copies.contains_key(stack)),
         services: services_of(&state, stack).map(convert::service).collect(),
@@ -99,10 +100,13 @@ fn add_version(state: &Snapshot, stack: &mut StackReport) -> Option<String> {
         rolled_back.filter(|_| rollouts.latest.version == newest)?.kept.iter().map(|(name, _)| name.as_str()),
     );
     let exceptions = if kept.is_empty() { String::new() } else { format!(", except for {}", kept.join(", ")) };
+    let secrets = rollouts.restored_secrets.iter().filter(|(_, at)| *at >= rollouts.latest.started_at);
+    let secrets = secrets.filter_map(|(id, _)| state.dependency(&id.of));
+    let secrets = String::from_iter(secrets.map(|own| format!("; secret {} has its old value again", own.spec.name)));
     let result = match rolled_back?.state {
         Some(RolloutState::RollingBack) => format!("is being rolled back{exceptions}"),
         Some(RolloutState::Failed) => "so did its rollback".to_owned(),
         _ => format!("was rolled back{exceptions}"),
     };
-    Some(format!("version {newest} of stack {} failed and {result}", stack.name))
+    Some(format!("version {newest} of stack {} failed and {result}{secrets}", stack.name))
 }

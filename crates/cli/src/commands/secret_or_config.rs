@@ -14,6 +14,7 @@ use crate::opts;
 use clap::{Arg, Args};
 use compact::Sort;
 use docker_api::{Data, Driver, IdResponse, SecretOrConfig, SecretOrConfigSpec};
+use model::DependencyKind;
 use serde_json::json;
 use std::fmt::{self, Write as _};
 use std::path::Path;
@@ -152,7 +153,7 @@ pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateArgs) -
         None => Vec::new(),
     };
     let current: SecretOrConfig = ctx.client.get(&format!("{}/{}", kind.path, escape(&args.name)), &[]).await?;
-    let mut spec = current.spec;
+    let mut spec = current.spec.clone();
     // Empty data leaves the content unchanged.
     spec.data = Data(data);
     for label in &args.label_rm {
@@ -166,7 +167,15 @@ pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateArgs) -
     if args.plan.plan {
         return plan::post(ctx, &path, &version, &spec, &[]).await;
     }
-    ctx.client.post(&path, &version, &spec).await?;
+    let has_new_data = !spec.data.0.is_empty();
+    let of_kind = if kind.name == "secret" { DependencyKind::Secret } else { DependencyKind::Config };
+    let stack = if has_new_data { deploy::update_data(ctx, of_kind, &current, &spec).await? } else { None };
+    match stack {
+        Some(stack) => ctx.note(format_args!(
+            "Stack {stack} returns to the old data if a service fails with the new one: see `swarmlite status {stack}`."
+        )),
+        None => _ = ctx.client.post(&path, &version, &spec).await?,
+    }
     ctx.line(args.name)
 }
 

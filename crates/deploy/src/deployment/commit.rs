@@ -16,7 +16,7 @@ use docker_api::{
 use labels::RELATIVE_MOUNT;
 use stack::Stack;
 
-const PATH: &str = "/swarmlite/commit";
+pub(super) const PATH: &str = "/swarmlite/commit";
 
 /// The result of an attempt to commit.
 pub(super) enum Attempt {
@@ -29,7 +29,7 @@ pub(super) enum Attempt {
     TooLarge,
 }
 
-fn explicit_options(spec: &ServiceSpec) -> ExplicitOptions {
+pub(super) fn explicit_options(spec: &ServiceSpec) -> ExplicitOptions {
     let has_order = |config: &Option<UpdateConfig>| config.as_ref().is_some_and(|config| !config.order.is_empty());
     ExplicitOptions {
         order: has_order(&spec.update_config),
@@ -76,6 +76,7 @@ impl Deployment<'_> {
             restores: self.restores,
             policy: self.options.policy,
             retired: self.retired.clone(),
+            is_data_only: false,
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),

@@ -27,6 +27,21 @@ pub(super) fn conditions(snapshot: &Snapshot, service: &Service, delay: Duration
     [update, missing_port(service, delay), aborted_rebalance(snapshot, service, now)].into_iter().flatten().collect()
 }
 
+/// Returns the conditions of the secrets to which a rollback has given their old values. The user may have replaced
+/// them because they leaked, so each lasts for a day, or until the secret has another value.
+pub(super) fn restored_secrets(snapshot: &Snapshot, now: Timestamp) -> impl Iterator<Item = Condition> {
+    let all = snapshot.configs().filter_map(|record| record.rollouts.as_ref()).flat_map(|all| &all.restored_secrets);
+    all.filter(move |(_, at)| now.since(*at) < ROLLBACK_ALERT_DURATION).filter_map(|(id, at)| {
+        let name = snapshot.dependency(&id.of).filter(|secret| secret.data_version == id.version)?.spec.name;
+        let summary = format!(
+            "secret {name} has its old value again, because its stack failed with the new one; if the old value has \
+             leaked, replace it with `swarmlite secret update {name}`"
+        );
+        let condition = Condition::new(AlertKind::UpdateFailed.key(&format!("secret {name}")), summary, Duration::ZERO);
+        Some(Condition { since: Some(*at), ..condition })
+    })
+}
+
 /// Returns the condition of an update that waits for a dependency. A new service that waits has no running replica, and
 /// is reported as degraded instead.
 fn deferred_update(snapshot: &Snapshot, service: &Service, delay: Duration) -> Option<Condition> {
