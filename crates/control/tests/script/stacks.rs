@@ -195,8 +195,11 @@ impl Script {
         for (name, (spec, _)) in &file.services {
             let (state, mut spec) = (draft.snapshot(), spec.clone());
             let network = state.networks().find(|network| !network.spec.ingress).unwrap().id.clone();
-            Arc::make_mut(&mut spec.task).networks =
-                vec![NetworkRequest { network: NetworkTarget::Swarm(network), ..Default::default() }];
+            Arc::make_mut(&mut spec.task).networks = vec![NetworkRequest {
+                network: NetworkTarget::Swarm(network),
+                aliases: vec![],
+                options: BTreeMap::new(),
+            }];
             let step = match state.service_named(name) {
                 None => service::create(&state, self.world.id().parse().unwrap(), spec, now),
                 Some(old) => {
