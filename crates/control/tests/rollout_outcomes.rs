@@ -49,7 +49,7 @@ impl Shop {
             timeout: 600 * SECOND,
             answers: &rollouts::ProbeRound::default(),
             retired: Default::default(),
-            is_data_only: false,
+            is_partial: false,
             may_run: &|_| true,
         };
         let transaction = rollouts::begin(&before, &after, &request, self.world.now).unwrap();

@@ -4,7 +4,7 @@
 import { describeUser, mayPlanStack } from "./access.js";
 import * as api from "./api.js";
 import { VERBATIM, element, labeled } from "./dom.js";
-import { confirmPlan, showCustomForm } from "./plan.js";
+import { confirmPlan, planChange, showCustomForm } from "./plan.js";
 
 /** The properties of a field for a stack's name. */
 export const STACK_NAME = { pattern: "\\w[\\w.\\-]*", title: "Letters, digits, dots, dashes and underscores" };
@@ -24,15 +24,31 @@ function parseVariables(text) {
 }
 
 /**
+ * Returns whether `swarmlite deploy` manages the stack. Its changes are then judged and rolled back in the same way.
+ * @param {string | undefined} stack
+ * @returns {Promise<boolean>}
+ */
+export async function hasSafeDefaults(stack) {
+  if (!stack || !mayPlanStack(stack)) return false;
+  try {
+    return Boolean((await api.get(`/swarmlite/stacks/${encodeURIComponent(stack)}/state`)).SafeDefaults);
+  } catch (error) {
+    if (error instanceof api.ApiError && error.status === 404) return false;
+    throw error;
+  }
+}
+
+/**
  * Plans a deployment or a rollback, for `confirmPlan`.
  * @param {string} stack
  * @param {"deploy" | "rollback"} operation
  * @param {object} body
  */
 export async function planStackOperation(stack, operation, body) {
+  const policy = (await hasSafeDefaults(stack)) ? { SafeDefaults: true } : {};
   /** @param {boolean} isPlan */
   const send = async (isPlan) => {
-    const response = await api.call("POST", `/swarmlite/stacks/${encodeURIComponent(stack)}/${operation}`, { ...body, Plan: isPlan });
+    const response = await api.call("POST", `/swarmlite/stacks/${encodeURIComponent(stack)}/${operation}`, { ...body, ...policy, Plan: isPlan });
     /** @type {{Plan: unknown, Output: string, Notes: string[], Error: string}} */
     const outcome = await response.json();
     // The API returns status 200 even if the operation fails. `Output` then lists the steps that were completed.
@@ -41,6 +57,25 @@ export async function planStackOperation(stack, operation, body) {
   };
   const { Plan: plan, Notes: notes } = await send(true);
   return { plan, notes, apply: () => send(false) };
+}
+
+/**
+ * Like `previewChange`, for a new spec that replaces a service's tasks. In a stack that `swarmlite deploy` manages, it
+ * becomes a version of the stack.
+ * @param {string} title
+ * @param {Promise<import("./plan.js").Change>} pendingChange
+ * @param {import("./plan.js").Callbacks} [callbacks]
+ */
+export function previewServiceUpdate(title, pendingChange, callbacks) {
+  return confirmPlan(title, async () => {
+    const change = await pendingChange;
+    const spec = /** @type {any} */ (change.body);
+    const stack = spec.Labels?.[api.STACK_LABEL];
+    if (!(await hasSafeDefaults(stack))) return planChange(change);
+    const version = Number(new URLSearchParams(change.path.split("?")[1]).get("version"));
+    const planned = await planStackOperation(stack, "deploy", { Service: spec, ServiceVersion: version });
+    return { ...planned, notes: [...(change.notes ?? []), ...(planned.notes ?? [])] };
+  }, callbacks);
 }
 
 /** @param {string} [stackName] the initial name in the form */

@@ -2,9 +2,10 @@
 // The form that edits a service's environment, reservations and limits. Untouched fields keep their exact values.
 
 import * as api from "./api.js";
+import { previewServiceUpdate } from "./deploy.js";
 import { element, labeled } from "./dom.js";
 import { pairEditor } from "./pairs.js";
-import { previewChange, showCustomForm, showError } from "./plan.js";
+import { showCustomForm, showError } from "./plan.js";
 
 const RESOURCE_FIELDS = [
   { name: "reserve-cpu", label: "CPU reservation (cores)", group: "Reservations", key: "NanoCPUs", unit: 1e9 },
@@ -69,5 +70,5 @@ export async function editService({ ID: id, Name: name }) {
   }
   const resources = element("fieldset", {}, element("legend", {}, "Resources of each task"),
     element("div.columns", {}, RESOURCE_FIELDS.map(({ label }, at) => labeled(label, inputs[at]))));
-  showCustomForm(title, [environment.view, resources], (back) => previewChange(`Update ${name}`, updateRequest(), { back }));
+  showCustomForm(title, [environment.view, resources], (back) => previewServiceUpdate(`Update ${name}`, updateRequest(), { back }));
 }

@@ -72,11 +72,16 @@ export function showCustomForm(title, fields, onSubmit) {
  * @param {Callbacks} [callbacks]
  */
 export function previewChange(title, pendingChange, callbacks) {
-  return confirmPlan(title, async () => {
-    const { method, path, body, notes } = await pendingChange;
-    const plan = await (await api.call(method, `${path}${path.includes("?") ? "&" : "?"}plan=1`, body)).json();
-    return { plan, notes, apply: () => api.call(method, path, body) };
-  }, callbacks);
+  return confirmPlan(title, async () => planChange(await pendingChange), callbacks);
+}
+
+/**
+ * Plans a change, for `confirmPlan`.
+ * @param {Change} change
+ */
+export async function planChange({ method, path, body, notes }) {
+  const plan = await (await api.call(method, `${path}${path.includes("?") ? "&" : "?"}plan=1`, body)).json();
+  return { plan, notes, apply: () => api.call(method, path, body) };
 }
 
 /**

@@ -5,14 +5,16 @@ import { may } from "./access.js";
 import * as api from "./api.js";
 import { AUTOSCALE_LABEL, editBounds } from "./autoscale.js";
 import { canarySection } from "./canary.js";
+import { hasSafeDefaults, previewServiceUpdate } from "./deploy.js";
 import { detailPage } from "./detail.js";
 import { element, fill, list, patch, row, table, withCode } from "./dom.js";
 import { editService } from "./edit.js";
 import { historySection } from "./history.js";
 import { pin } from "./pin.js";
-import { showForm, previewChange } from "./plan.js";
+import { showError, showForm, previewChange } from "./plan.js";
 import { usageCells, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
+import { rollBackStack } from "./versions.js";
 import { withoutDigest, compareNames, formatTime, taskTone, updateLabel, updateTone, formatShortTime, sentence } from "./words.js";
 
 /** The minimum interval between requests for the service's details. */
@@ -247,9 +249,12 @@ function actions(service, isAutoscaled) {
   };
   const updateImage = () =>
     showForm(`Update ${name}`, [{ name: "image", label: "Image", value: withoutDigest(current().Image) }], ({ image }, back) =>
-      previewChange(`Update ${name} to ${image}`, imageUpdateRequest(image), { back }));
-  const restart = () => previewChange(`Restart ${name}`, updateRequest((spec) => (spec.TaskTemplate.ForceUpdate = (spec.TaskTemplate.ForceUpdate ?? 0) + 1)));
-  const rollBack = () => previewChange(`Roll back ${name}`, updateRequest(() => {}, "&rollback=previous"));
+      previewServiceUpdate(`Update ${name} to ${image}`, imageUpdateRequest(image), { back }));
+  const restart = () => previewServiceUpdate(`Restart ${name}`, updateRequest((spec) => (spec.TaskTemplate.ForceUpdate = (spec.TaskTemplate.ForceUpdate ?? 0) + 1)));
+  // Alone, a migration would run again, and a database could get an image that cannot read its files.
+  const rollBack = () => hasSafeDefaults(service.Stack).then(
+    (isManaged) => (isManaged ? rollBackStack(service.Stack ?? "", null, () => {}) : previewChange(`Roll back ${name}`, updateRequest(() => {}, "&rollback=previous"))),
+    (error) => showError(`Roll back ${name}`, error));
   const remove = () => previewChange(`Remove ${name}`, { method: "DELETE", path: `/services/${service.ID}` }, { done: () => (location.hash = "#/services") });
   return [
     service.Mode === "replicated" && element("button", { click: () => (isAutoscaled() ? editBounds(service.ID, name) : scale()) }, "Scale"),

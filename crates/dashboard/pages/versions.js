@@ -20,14 +20,14 @@ const shortCommit = (commit) => commit.replace(/^([0-9a-f]{12})[0-9a-f]+/, "$1")
 
 /**
  * @param {string} stack
- * @param {number} version
+ * @param {number | null} version the default is the previous good one
  * @param {() => void} done
  */
-function rollBack(stack, version, done) {
-  const title = `Roll back ${stack} to version ${version}`;
+export function rollBackStack(stack, version, done) {
+  const title = `Roll back ${stack} to ${version === null ? "its previous good version" : `version ${version}`}`;
   const force = /** @type {HTMLInputElement} */ (element("input", { name: "force", type: "checkbox" }));
   const fields = [
-    element("p", {}, "Secrets and configs keep their newest data, and volumes are not restored."),
+    element("p", {}, "Configs return to their data of that version. Secrets and volumes keep their current data."),
     element("label.check", {}, force, "Discard changes that were made after the last deployment (--force)"),
   ];
   showCustomForm(title, fields, (back) => {
@@ -59,7 +59,7 @@ export function versionsSection(stack) {
           element("div", {}, summary),
           cause && element("div", {}, withCode(cause)),
           element("div.quiet", {}, [time && formatTime(time), user, commit && `commit ${shortCommit(commit)}`].filter(Boolean).join(" · "))),
-        element("button", { click: () => rollBack(stack, number, refresh) }, `${isLatest ? "Restore" : "Roll back to"} version ${number}`)),
+        element("button", { click: () => rollBackStack(stack, number, refresh) }, `${isLatest ? "Restore" : "Roll back to"} version ${number}`)),
       changes.length > 0 && element("details", { open: isLatest }, element("summary", {}, caption),
         element("div.changes.mono", {}, changes.map((line) => element("p", {}, line)))));
   }
@@ -69,7 +69,7 @@ export function versionsSection(stack) {
     failure.hidden = true;
     entries.hidden = false;
     list(entries, versions, (one) => String(one.Version), (one) => JSON.stringify([one, one === versions[0]]), (one) => render(one, one === versions[0]),
-      "No versions are recorded. The dashboard and `swarmlite stack deploy` record them, but `docker stack deploy` does not.");
+      "No versions are recorded. The dashboard, `swarmlite deploy` and `swarmlite stack deploy` record them, but `docker stack deploy` does not.");
   }
 
   function refresh() {

@@ -2,9 +2,9 @@
 
 mod checks;
 mod commit;
-pub(super) mod data_update;
 mod dry_run;
 mod image;
+pub(super) mod partial;
 mod pre_start;
 pub(super) mod problems;
 mod renames;

@@ -39,7 +39,7 @@ impl LiveStack {
     }
 
     /// Returns the spec with names instead of IDs, and without the counter of forced updates.
-    fn without_ids(&self, spec: &ServiceSpec) -> ServiceSpec {
+    pub(super) fn without_ids(&self, spec: &ServiceSpec) -> ServiceSpec {
         let mut spec = spec.clone();
         let task = &mut spec.task_template;
         task.force_update = 0;

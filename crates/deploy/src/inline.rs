@@ -1,8 +1,9 @@
-//! Runs `stack deploy` and `stack rollback` inside the daemon. Compose text from the API has no access to the
+//! Runs deployments and rollbacks inside the daemon. Compose text from the API has no access to the
 //! manager's files, environment or registry credentials, and cannot run commands.
 
 use crate::context::{Context, print_notes};
 use crate::copy::{CopyFlags, load_project};
+use crate::deployment::partial::update_service;
 use crate::deployment::rollback::rollback;
 use crate::deployment::{Options, Outcome, deploy};
 use crate::error::CommandError;
@@ -11,9 +12,9 @@ use crate::secrets::reject_commands;
 use crate::session::StackSession;
 use crate::validate::stack_name;
 use docker_api::client::Transport;
-use docker_api::{StackDeployRequest, StackDeployResponse, StackRollbackRequest};
+use docker_api::{DryRunReport, StackDeployRequest, StackDeployResponse, StackRollbackRequest};
 use seams::Clock;
-use stack::{FileSource, ProjectDirectory, Source, Stack};
+use stack::{Dialect, FileSource, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
 use std::io;
 use std::time::Duration;
@@ -54,24 +55,32 @@ pub async fn rollback_inline(
     let ctx = Captured { client, clock, response: RefCell::default() };
     let work = async {
         stack_name(name).map_err(CommandError::Text)?;
-        let options = Options { plan: request.plan, force: request.force, ..Options::default() };
-        rollback(&StackSession::open(&ctx, name).await?, request.version, options).await
+        let options =
+            Options { plan: request.plan, force: request.force, policy: request.policy, ..Options::default() };
+        rollback(&StackSession::open(&ctx, name).await?, request.version, options).await.map(plan_of)
     };
     respond(&ctx, name, Box::pin(work)).await
+}
+
+fn plan_of(outcome: Outcome) -> Option<DryRunReport> {
+    match outcome {
+        Outcome::Planned(plan) => Some(*plan),
+        Outcome::Applied(_) => None,
+    }
 }
 
 async fn respond(
     ctx: &Captured<'_>,
     name: &str,
-    work: impl Future<Output = Result<Outcome, CommandError>>,
+    work: impl Future<Output = Result<Option<DryRunReport>, CommandError>>,
 ) -> StackDeployResponse {
     let result = tokio::time::timeout(TIMEOUT, work).await;
     let mut response = ctx.response.take();
     match result {
-        Ok(Ok(Outcome::Applied(_))) => {}
-        Ok(Ok(Outcome::Planned(plan))) => {
+        Ok(Ok(None)) => {}
+        Ok(Ok(Some(plan))) => {
             response.output.push_str(&format_plan(&plan));
-            response.plan = Some(*plan);
+            response.plan = Some(plan);
         }
         Ok(Err(error)) => response.error = error.to_string(),
         Err(_) => {
@@ -82,18 +91,29 @@ async fn respond(
     response
 }
 
-async fn run(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Outcome, CommandError> {
+async fn run(
+    ctx: &dyn Context,
+    name: &str,
+    request: &StackDeployRequest,
+) -> Result<Option<DryRunReport>, CommandError> {
     stack_name(name).map_err(CommandError::Text)?;
-    let options = Options { plan: request.plan, prune: request.prune, ..Options::default() };
+    if let Some(spec) = &request.service {
+        if !request.compose.0.is_empty() {
+            return Err(CommandError::text("the request has both Compose and Service: send only one of them"));
+        }
+        return update_service(&StackSession::open(ctx, name).await?, spec, request.service_version, request.plan)
+            .await;
+    }
+    let options = Options { plan: request.plan, prune: request.prune, policy: request.policy, ..Options::default() };
     let stack = convert(ctx, name, request).await?;
-    deploy(&StackSession::open(ctx, name).await?, stack, options, &CopyFlags::default(), None).await
+    deploy(&StackSession::open(ctx, name).await?, stack, options, &CopyFlags::default(), None).await.map(plan_of)
 }
 
 async fn convert(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Stack, CommandError> {
     let sources = [Source { name: FILE_NAME.to_owned(), text: request.compose.0.clone().into_bytes() }];
     let variables = RequestVariables(request);
-    let loaded =
-        load_project(ctx, name, &CopyFlags::default(), &sources, &[], &variables, stack::Dialect::Swarm).await?;
+    let dialect = if request.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };
+    let loaded = load_project(ctx, name, &CopyFlags::default(), &sources, &[], &variables, dialect).await?;
     print_notes(ctx, &loaded.notes);
     let (stack, notes) = stack::convert(name, &loaded, &ProjectDirectory::NONE, &variables)?;
     print_notes(ctx, &notes);

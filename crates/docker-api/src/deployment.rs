@@ -25,7 +25,7 @@ bodies! {
         "LacksSubpaths" lacks_subpaths: bool;
         /// Whether the latest deployment had the defaults of `swarmlite deploy`.
         "SafeDefaults" policy: model::DeploymentPolicy;
-        /// Whether the leader can remove the services in a request's `Retired`, and judge its `DataOnly`.
+        /// Whether the leader can remove the services in a request's `Retired`, and judge its `Partial`.
         "ChecksReleases" checks_releases: bool;
         /// The stack's services.
         "Services" services: Vec<Service>;
@@ -61,8 +61,8 @@ bodies! {
         "SafeDefaults" policy: model::DeploymentPolicy;
         /// The services that the leader removes if the deployment succeeds.
         "Retired" retired: Vec<String>, "omit";
-        /// Whether only a secret or config changes. No job runs, and the services keep their start rules.
-        "DataOnly" is_data_only: bool, "omit";
+        /// Whether one object changes, without a Compose file. No other job runs, and the start rules stay.
+        "Partial" is_partial: bool, "omit";
         /// How long the services may go without progress.
         "Timeout" timeout: GoDuration;
         /// All services of the version, by name.

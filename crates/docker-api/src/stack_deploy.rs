@@ -12,8 +12,14 @@ bodies! {
         "Env" env: BTreeMap<String, Secret>;
         /// Whether to remove the stack's services that the Compose file does not define.
         "Prune" prune: bool;
+        /// Instead of `Compose`, the new spec of one of the stack's services.
+        "Service" service: Option<crate::ServiceSpec>;
+        /// The object version of the service on which that spec is based.
+        "ServiceVersion" service_version: u64;
         /// Whether to return a plan instead of changing anything.
         "Plan" plan: bool;
+        /// Whether the defaults of `swarmlite deploy` and `swarmlite rollback` apply.
+        "SafeDefaults" policy: model::DeploymentPolicy;
     }
 
     /// The outcome of a deployment.

@@ -38,5 +38,7 @@ bodies! {
         "Force" force: bool;
         /// Whether to return a plan instead of changing anything.
         "Plan" plan: bool;
+        /// Whether the defaults of `swarmlite deploy` and `swarmlite rollback` apply.
+        "SafeDefaults" policy: model::DeploymentPolicy;
     }
 }

@@ -45,8 +45,8 @@ pub struct RolloutRequest<'a> {
     pub answers: &'a ProbeRound,
     /// The services to remove if the deployment succeeds.
     pub retired: BTreeMap<ServiceName, model::ServiceId>,
-    /// Whether only a secret or config changes, which is no reason to run a job.
-    pub is_data_only: bool,
+    /// Whether one object changes without a Compose file, which is no reason to run another job.
+    pub is_partial: bool,
     /// Tells whether the user may run a spec. The user can provoke the rollback that restores it.
     pub may_run: &'a dyn Fn(&ServiceSpec) -> bool,
 }
@@ -271,7 +271,7 @@ fn mark_services(
 ) -> BTreeMap<ServiceName, ServiceChange> {
     let (assessor, mut judged) = (Assessor::new(after, rollout, tx.at), BTreeMap::new());
     let dependencies = services_of(after, request.stack).flat_map(|service| service.spec.after.keys()).collect_set();
-    let has_reruns = request.policy.follows_compose && request.restores.is_none() && !request.is_data_only;
+    let has_reruns = request.policy.follows_compose && request.restores.is_none() && !request.is_partial;
     let reruns = Reruns::new(before, after, request.stack);
     let routes = if rollout.answered.is_empty() { Vec::new() } else { routes_of(after, request.stack) };
     for stored in services_of(after, request.stack) {
@@ -297,7 +297,7 @@ fn mark_services(
                 service::skip_run(&mut service);
             } else if (is_job || service.is_pre_start_step())
                 && matches!(phase, Phase::Failed(_))
-                && !request.is_data_only
+                && !request.is_partial
                 && (request.may_run)(&service.spec)
             {
                 // A failed migration would otherwise block its dependents until its spec changes.

@@ -29,9 +29,9 @@ use tokio::sync::Semaphore;
 /// The maximum size of the Compose text and its variables.
 const INPUT_BYTES_MAX: usize = 512 << 10;
 /// The fields of a request to deploy.
-const DEPLOY_FIELDS: [&str; 4] = ["Compose", "Env", "Prune", "Plan"];
+const DEPLOY_FIELDS: [&str; 7] = ["Compose", "Env", "Prune", "Plan", "SafeDefaults", "Service", "ServiceVersion"];
 /// The fields of a request to roll back.
-const ROLLBACK_FIELDS: [&str; 3] = ["Version", "Force", "Plan"];
+const ROLLBACK_FIELDS: [&str; 4] = ["Version", "Force", "Plan", "SafeDefaults"];
 /// The buffer size of an in-memory connection.
 const PIPE_BYTES: usize = 64 << 10;
 /// How errors name the other end of an in-memory connection.

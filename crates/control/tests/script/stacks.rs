@@ -155,7 +155,7 @@ impl Script {
                 ProbeRound::default()
             },
             retired: Default::default(),
-            is_data_only: false,
+            is_partial: false,
             may_run: &|_| true,
         };
         let step = rollouts::begin(&before, &draft.snapshot(), &request, now).ok_or("no leader can judge it")?;

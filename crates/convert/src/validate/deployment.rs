@@ -155,7 +155,7 @@ impl DryRun<'_> {
             timeout: request.timeout.to_std().unwrap_or_default(),
             answers: self.author.answers.unwrap_or(&unprobed),
             retired,
-            is_data_only: request.is_data_only,
+            is_partial: request.is_partial,
             may_run: &|spec| self.authorize_spec(spec.clone()).is_ok(),
         };
         let (before, after) = (self.store.base(), self.store.snapshot());

@@ -21,10 +21,10 @@ fn start_rules(service: &Service, sent: &docker_api::StartRules) -> StartRules {
 }
 
 impl DryRun<'_> {
-    /// Replaces the rules of the deployed services. A rollback and an update of data have no file, and keep them.
+    /// Replaces the rules of the deployed services. A rollback and a partial deployment have no file, and keep them.
     pub(super) fn set_start_rules(&mut self, request: &DeploymentRequest) {
         let (state, mut step) = (self.store.snapshot(), Transaction::new(self.now));
-        if request.restores.is_some() || request.is_data_only || !state.supports(Feature::Rollouts) {
+        if request.restores.is_some() || request.is_partial || !state.supports(Feature::Rollouts) {
             return;
         }
         for service in services_of(&state, &request.stack) {

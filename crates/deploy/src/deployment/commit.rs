@@ -76,7 +76,7 @@ impl Deployment<'_> {
             restores: self.restores,
             policy: self.options.policy,
             retired: self.retired.clone(),
-            is_data_only: false,
+            is_partial: false,
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),

@@ -1,0 +1,151 @@
+//! Makes the change of one secret, config or service a version of its stack, so that the leader judges it.
+
+use super::commit::{PATH, explicit_options};
+use super::{Deployment, DeploymentRecord, MAX_CONFLICT_RETRIES, Options, names};
+use crate::context::Context;
+use crate::drift::LiveStack;
+use crate::error::CommandError;
+use crate::grant::user_name;
+use crate::lookup::stack_services;
+use crate::plan;
+use crate::session::StackSession;
+use compact::Collect;
+use docker_api::client::{ClientError, decode};
+use docker_api::{
+    CommitResponse, DeploymentRequest, DryRunReport, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec,
+    StackChanges,
+};
+use model::DependencyKind;
+use stack::STACK_LABEL;
+use std::collections::BTreeMap;
+
+/// Replaces the secret or config `current` by `new`, if one stack uses it and `swarmlite deploy` manages that stack.
+/// Returns the stack if so, and otherwise changes nothing.
+///
+/// # Errors
+/// Fails if the swarm rejects the change.
+pub async fn update_data(
+    ctx: &dyn Context,
+    kind: DependencyKind,
+    current: &SecretOrConfig,
+    new: &SecretOrConfigSpec,
+) -> Result<Option<String>, CommandError> {
+    let Some(stack) = only_stack(ctx, current).await? else { return Ok(None) };
+    let session = match StackSession::open(ctx, &stack).await {
+        // A grant may cover the secret, but not the stack.
+        Err(CommandError::Client(ClientError::Daemon { status: 403, .. })) => return Ok(None),
+        session => session?,
+    };
+    let mut changes = StackChanges::default();
+    if kind == DependencyKind::Secret { &mut changes.secrets } else { &mut changes.configs }.push(new.clone());
+    // The plain request reports its own errors, and needs no right to the stack's record.
+    let is_applied = commit(&session, changes).await?.is_some_and(|response| response.errors.is_empty());
+    Ok(is_applied.then(|| stack.clone()))
+}
+
+/// Gives a service of a stack that `swarmlite deploy` manages a new spec, or returns the plan for that. `version` is
+/// the object version on which the spec is based.
+pub(crate) async fn update_service(
+    session: &StackSession<'_>,
+    spec: &ServiceSpec,
+    version: u64,
+    is_plan: bool,
+) -> Result<Option<DryRunReport>, CommandError> {
+    let (stack, name) = (session.stack, &spec.name);
+    let services = stack_services(session, stack).await?;
+    let old = services
+        .iter()
+        .find(|old| old.spec.name == *name && spec.labels.get(STACK_LABEL).is_some_and(|own| own == stack));
+    let old = old.ok_or_else(|| CommandError::text(format!("stack {stack} has no service {name}")))?;
+    // This dry run fails if the spec is invalid, or if someone else has changed the service.
+    let (path, version) = (format!("/services/{}/update", old.id), [("version", version.to_string())]);
+    let alone = plan::request(session, &path, &version, spec, &[]).await?;
+    let changes = StackChanges { services: vec![spec.clone()], ..StackChanges::default() };
+    if is_plan {
+        return Ok(Some(match new_version(session, Some(spec)).await? {
+            None => alone,
+            deployment => plan::request_joint(session, &StackChanges { deployment, ..changes }).await?,
+        }));
+    }
+    match commit(session, changes).await?.map(|response| response.errors) {
+        None => drop(session.client().post(&path, &version, spec).await?),
+        Some(errors) => errors.first().map_or(Ok(()), |error| Err(CommandError::text(error.message.clone())))?,
+    }
+    Ok(None)
+}
+
+/// Commits a change with a new version. Returns `None`, and changes nothing, if the leader would not judge it.
+async fn commit(session: &StackSession<'_>, mut changes: StackChanges) -> Result<Option<CommitResponse>, CommandError> {
+    for _ in 0..MAX_CONFLICT_RETRIES {
+        let Some(request) = new_version(session, changes.services.first()).await? else { return Ok(None) };
+        changes.deployment = Some(request);
+        let response: CommitResponse =
+            decode(&format!("POST {PATH}"), &session.client().post(PATH, &[], &changes).await?)?;
+        if !response.is_outdated {
+            return Ok(Some(response).filter(|response| !response.is_too_large));
+        }
+        session.refresh().await?;
+    }
+    Err(CommandError::text(format!("cannot change stack {}: other clients kept changing it; try again", session.stack)))
+}
+
+/// Returns the stack of the services that use a secret or config, if they all belong to one.
+async fn only_stack(ctx: &dyn Context, object: &SecretOrConfig) -> Result<Option<String>, CommandError> {
+    let services: Vec<Service> = ctx.client().get("/services", &[]).await?;
+    let is_user = |service: &&Service| {
+        service.spec.task_template.container_spec.as_ref().is_some_and(|container| {
+            container.secrets.iter().any(|own| own.secret_id == object.id)
+                || container.configs.iter().any(|own| own.config_id == object.id)
+        })
+    };
+    let mut stacks = services.iter().filter(is_user).map(|service| service.spec.labels.get(STACK_LABEL)).collect_set();
+    Ok(stacks.pop_first().flatten().filter(|_| stacks.is_empty()).cloned())
+}
+
+/// Returns the request that records the services as they are now, but with the spec `edited`. Returns `None` if the
+/// leader would not judge it.
+async fn new_version(
+    session: &StackSession<'_>,
+    edited: Option<&ServiceSpec>,
+) -> Result<Option<DeploymentRequest>, CommandError> {
+    let stack = session.stack;
+    let Some(state) = session.state().filter(|state| state.checks_releases && state.policy.rolls_back_stack) else {
+        return Ok(None);
+    };
+    let mut record = DeploymentRecord::read(session, stack).await?.unwrap_or_default();
+    let Some(running) = record.effective().next().cloned() else { return Ok(None) };
+    let existing: BTreeMap<String, Service> =
+        stack_services(session, stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
+    let live = LiveStack::read(session, &existing).await?;
+    let mut now = live.replaced_by(running.specs.clone(), &names(&running.specs.services));
+    if let Some((edited, old)) = edited.and_then(|spec| Some((spec, &existing.get(&spec.name)?.spec))) {
+        for recorded in now.services.iter_mut().filter(|recorded| recorded.name == edited.name) {
+            let mut new = live.without_ids(edited);
+            // The API reports defaults for the options that the file left unset.
+            if (&edited.update_config, &edited.rollback_config) == (&old.update_config, &old.rollback_config) {
+                (new.update_config, new.rollback_config) =
+                    (recorded.update_config.take(), recorded.rollback_config.take());
+            }
+            *recorded = new;
+        }
+    }
+    let options = Options { policy: state.policy, commit: running.stamp.commit.clone(), ..Options::default() };
+    let (policy, timeout) = (options.policy, options.timeout);
+    let deployment = Deployment { existing, ..Deployment::new(session, options) };
+    let repeats = deployment.add_version(&mut record, &live, &user_name(session).await, &now);
+    let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
+    let as_in_file = running.specs.services.iter().filter(|spec| deployment.existing.contains_key(&spec.name));
+    Ok(Some(DeploymentRequest {
+        stack: stack.to_owned(),
+        revision: state.revision.clone(),
+        record: Some(config),
+        versions: record.versions.iter().take(count).map(|version| version.stamp.number).collect(),
+        replaces: record.effective().nth(1).map_or(0, |version| version.stamp.number),
+        repeats,
+        policy,
+        is_partial: true,
+        timeout,
+        services: as_in_file.map(|spec| (spec.name.clone(), explicit_options(spec))).collect_map(),
+        ..DeploymentRequest::default()
+    }))
+}
