@@ -17,6 +17,10 @@ pub const LOAD: &str = "localhost/swarmlite-load:1";
 pub const APP: &str = "localhost/swarmlite-app:1";
 /// The same application, in an image that declares `/data` as a volume.
 pub const APP_WITH_VOLUME: &str = "localhost/swarmlite-app:volume";
+/// An image without programs, for a container that mounts the host's `/usr` as in [`HOST_USR`].
+pub const HOST_PROGRAMS: &str = "localhost/swarmlite-host:1";
+/// The mount that gives a container the programs that are installed on the host.
+pub const HOST_USR: &str = "/usr:/usr:ro";
 /// The same application, with a binary for another architecture.
 pub const FOREIGN_APP: &str = "localhost/swarmlite-app:foreign";
 
@@ -64,6 +68,20 @@ pub async fn import_foreign_app(engine: &ApiClient) -> Outcome<()> {
     let header = layer.windows(4).position(|bytes| bytes == b"\x7fELF").ok_or("the application is not an ELF file")?;
     layer[header + MACHINE_OFFSET] = ITANIUM;
     import(engine, FOREIGN_APP, &["ENTRYPOINT [\"/app\"]".to_string()], layer).await
+}
+
+/// Imports [`HOST_PROGRAMS`].
+pub async fn import_host_programs(engine: &ApiClient) -> Outcome<()> {
+    let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))?;
+    let fill = |root: &Path| {
+        ["etc", "tmp", "data"].into_iter().try_for_each(|name| std::fs::create_dir(root.join(name)))?;
+        std::fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
+        std::fs::write(root.join("etc/group"), "root:x:0:\n")?;
+        let link = |name| std::os::unix::fs::symlink(format!("usr/{name}"), root.join(name));
+        ["bin", "lib", "lib64"].into_iter().try_for_each(link)
+    };
+    fill(scratch.path()).map_err(|error| format!("failed to build {HOST_PROGRAMS}: {error}"))?;
+    import(engine, HOST_PROGRAMS, &[], tar(scratch.path())?).await
 }
 
 /// Imports the load generator's image. `program` is the result of [`compile_load_program`].

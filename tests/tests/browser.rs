@@ -20,6 +20,8 @@ mod manager;
 mod operations;
 #[path = "browser/reading.rs"]
 mod reading;
+#[path = "browser/release.rs"]
+mod release;
 #[path = "browser/story.rs"]
 mod story;
 #[path = "browser/volumes.rs"]

@@ -12,6 +12,8 @@ mod canary;
 mod compose;
 #[path = "operations/deploy.rs"]
 mod deploy;
+#[path = "operations/deploy_servers.rs"]
+mod deploy_servers;
 #[path = "operations/maintenance.rs"]
 mod maintenance;
 #[path = "operations/support.rs"]

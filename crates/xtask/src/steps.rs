@@ -98,8 +98,13 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
         on_hosts(c, "operations", &skip(&[DEPLOY_TESTS, COMPOSE_TESTS].concat()))
     }),
-    step("deploy", "`swarmlite deploy` with bad releases under traffic", Foreground, 25, |c| {
+    step("deploy", "`swarmlite deploy` with bad releases under traffic", Foreground, 35, |c| {
+        tools::ensure(tools::SERVERS).map_err(Outcome::failed)?;
         on_hosts(c, "operations", DEPLOY_TESTS)
+    }),
+    step("deploy-browser", "bad releases and rollbacks from the dashboard under traffic", Foreground, 10, |c| {
+        tools::ensure(tools::BROWSER).map_err(Outcome::failed)?;
+        on_hosts(c, "browser", BROWSER_RELEASE_TESTS)
     }),
     step("compose", "the same projects under a real Docker Compose, and a move of WordPress", Foreground, 40, compose),
     step("internet", "DNS failover, encryption of all traffic, and NAT", Foreground, 25, internet),
@@ -130,7 +135,9 @@ const BASIC_VOLUME_TESTS: &[&str] = &["basic::"];
 /// The volume tests of the `copies` step. The `volumes` step skips them.
 const COPY_TESTS: &[&str] = &["copies::", "debugging::", "drills::", "restores::"];
 /// The tests of the `deploy` step. The `operations` step skips them.
-const DEPLOY_TESTS: &[&str] = &["deploy::"];
+const DEPLOY_TESTS: &[&str] = &["deploy::", "deploy_servers::"];
+/// The browser tests that need Docker.
+const BROWSER_RELEASE_TESTS: &[&str] = &["release::"];
 /// The tests of the `compose` step. The `operations` step skips them.
 const COMPOSE_TESTS: &[&str] = &["compose::"];
 /// The volume tests of the `postgres-ha` step. The `volumes` step skips them.
@@ -197,9 +204,10 @@ fn pages(context: Context) -> StepResult {
 }
 
 fn browser(context: Context) -> StepResult {
-    tools::ensure(&[("chromedriver", "chromium-driver")]).map_err(Outcome::failed)?;
+    tools::ensure(tools::BROWSER).map_err(Outcome::failed)?;
     let mut command = context.test_command("browser")?;
-    Ok(context.tests(end_to_end::set_test_env(command.args(end_to_end::test_args("browser")), None)))
+    command.args(end_to_end::test_args("browser")).args(skip(BROWSER_RELEASE_TESTS));
+    Ok(context.tests(end_to_end::set_test_env(&mut command, None)))
 }
 
 /// Runs a test target that starts real processes on the shared engine.

@@ -15,6 +15,10 @@ pub(crate) type Tool = (&'static str, &'static str);
 pub(crate) const NETWORK: &[Tool] = &[("ip", "iproute2"), ("nft", "nftables"), ("iptables", "iptables")];
 /// The programs that the power cut test needs.
 pub(crate) const POWER_CUT: &[Tool] = &[("mkfs.ext4", "e2fsprogs"), ("kill", "procps")];
+/// The program that the browser tests need.
+pub(crate) const BROWSER: &[Tool] = &[("chromedriver", "chromium-driver")];
+/// The servers whose releases the `deploy` step judges. Unlike `redis-server`, these packages start no daemon.
+pub(crate) const SERVERS: &[Tool] = &[("gunicorn", "gunicorn"), ("redis-cli", "redis-tools")];
 /// The programs that the `internet` step needs.
 pub(crate) const INTERNET: &[Tool] = &[
     ("conntrack", "conntrack"),

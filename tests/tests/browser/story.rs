@@ -2,6 +2,7 @@
 
 use crate::browser::{Browser, TIMEOUT};
 use serde_json::json;
+use std::path::Path;
 use std::process::Command;
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::programs::BackgroundProcess;
@@ -18,18 +19,23 @@ async fn dashboard_manages_a_service_and_shows_failures() -> Outcome<()> {
     cluster.run_scenario(async |cluster| scenario(cluster).await).await
 }
 
-async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let host = cluster.nodes[0].host();
+/// Starts `swarmlite dashboard` for the first node, and returns it with its sign-in link.
+pub(crate) async fn start_dashboard(cluster: &Cluster, dir: &Path) -> Outcome<(BackgroundProcess, String)> {
     let mut command = Command::new(node::binary());
-    command.args(["--host", &host, "dashboard", "--port", "0"]);
-    let dashboard = BackgroundProcess::start("dashboard", dir.path(), &mut command)?;
+    command.args(["--host", &cluster.nodes[0].host(), "dashboard", "--port", "0"]);
+    let dashboard = BackgroundProcess::start("dashboard", dir, &mut command)?;
     let link = wait::until("the dashboard prints a link", TIMEOUT, || async {
         let output = dashboard.log_tail();
         let link = output.split_whitespace().find(|word| word.starts_with("http://127.0.0.1:"));
         link.map(str::to_owned).ok_or(output)
     });
     let link = link.await?;
+    Ok((dashboard, link))
+}
+
+async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let (dashboard, link) = start_dashboard(cluster, dir.path()).await?;
     let browser = Browser::open().await?;
 
     log_step("a sign-in link works only once");
