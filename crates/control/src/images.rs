@@ -2,32 +2,28 @@
 
 use crate::stack_record::STACK_RECORD_PREFIX;
 use compact::Collect;
-use model::{NodeId, Task, image_key};
+use model::{NodeId, RecordedImages, Task, image_key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The start of the newest two versions, with which a stack's record ends. No string can contain it, because JSON escapes
-/// the quotes.
-const LAST_TWO_VERSIONS: &str = r#""now":{"#;
-
 /// Returns the keys ([`image_key`]) of the images that the node must keep: those of its current and past tasks, those
 /// of all services, and those that a rollback by one version would use. It can download those of older versions again.
 pub fn needed_images(snapshot: &Snapshot, node: &NodeId) -> BTreeSet<String> {
-    needed(snapshot, snapshot.tasks_on_node(node), |record| &record[record.find(LAST_TWO_VERSIONS).unwrap_or(0)..])
+    needed(snapshot, snapshot.tasks_on_node(node), RecordedImages::last_two)
 }
 
 /// Returns the keys of the images that are named by `tasks`, by any version of a service, or by any recorded version of a
 /// stack.
 pub fn needed_with_tasks<'a>(snapshot: &'a Snapshot, tasks: impl Iterator<Item = &'a Arc<Task>>) -> BTreeSet<String> {
-    needed(snapshot, tasks, |record| record)
+    needed(snapshot, tasks, RecordedImages::all)
 }
 
-/// Like [`needed_with_tasks`], but reads only the part of each stack's record that `versions` returns.
+/// Like [`needed_with_tasks`], but `recorded` selects the images of each stack's record.
 fn needed<'a>(
     snapshot: &'a Snapshot,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
-    versions: fn(&str) -> &str,
+    recorded: fn(RecordedImages<'a>) -> Vec<String>,
 ) -> BTreeSet<String> {
     let of_services = snapshot.services().flat_map(|service| service.specs()).map(|spec| &spec.task);
     let specs = of_services.chain(tasks.map(|task| &task.spec));
@@ -35,17 +31,10 @@ fn needed<'a>(
         specs.filter_map(|spec| spec.container()).map(|c| image_key(&c.image)).collect_set();
     for config in snapshot.configs().filter(|config| config.spec.name.as_str().starts_with(STACK_RECORD_PREFIX)) {
         if let Some(payload) = snapshot.payload(&config.payload_id()) {
-            keys.extend(recorded_images(versions(&String::from_utf8_lossy(payload.data.expose()))).map(image_key));
+            keys.extend(recorded(RecordedImages::new(payload.data.expose())).iter().map(|image| image_key(image)));
         }
     }
     keys
-}
-
-/// Returns the value of every `Image` field in a stack's record, which is compact JSON. A text search is enough,
-/// because image references never need escaping in JSON. A label that is named `Image` also matches, which at worst
-/// keeps an unneeded image.
-fn recorded_images(record: &str) -> impl Iterator<Item = &str> {
-    record.split(r#""Image":""#).skip(1).filter_map(|rest| rest.split('"').next())
 }
 
 #[cfg(test)]
@@ -71,9 +60,13 @@ mod tests {
         let elsewhere =
             Task { id: testing::id(2), spec: spec("web:1"), node_id: Some(testing::id(9)), ..ended.clone() };
         let config = testing::config("swarmlite.stack.shop");
-        let record =
-            br#"{"older":[{"Image":"db:1"}],"now":{"Image":"db:2"},"before":{"Image":"docker.io/library/db"}}"#;
-        let payload = testing::payload(config.payload_id(), record.to_vec());
+        let [older, now, before] = ["db:1", "db:2", "docker.io/library/db"]
+            .map(|image| format!(r#"{{"TaskTemplate":{{"ContainerSpec":{{"Image":"{image}"}}}}}}"#));
+        let record = format!(
+            r#"{{"now":{{"services":[{now}]}},"before":{{"services":[{before}]}},
+                "older":[{{"services":[{{"spec":{older}}}]}}]}}"#
+        );
+        let payload = testing::payload(config.payload_id(), record.into_bytes());
         let objects = [service.into(), ended.into(), elsewhere.into(), config.into(), payload.into()];
         let store = Store::new();
         store

@@ -1,6 +1,6 @@
 //! Records the last ten versions of a stack, for `stack history` and `stack rollback`. The record is a config of
-//! the stack, so that it is available from any host and is removed with the stack. The managers also read the record's
-//! `Image` fields to protect those images from cleanup (see `control/src/images.rs`).
+//! the stack, so that it is available from any host and is removed with the stack. The managers protect the record's
+//! images from cleanup, and read them with [`model::RecordedImages`].
 //!
 //! The record is one JSON object with the fields of [`History`] and of [`LastTwo`]. Release 0.2.0 reads the latter,
 //! and drops the former when it writes.
@@ -113,7 +113,8 @@ enum OlderService {
     Spec(Box<ServiceSpec>),
 }
 
-/// The stored form of a record. The newest two versions come last, because nodes keep only the images from there on.
+/// The stored form of a record. The newest two versions come last, because managers up to release 0.5.0 tell nodes to
+/// keep only the images from there on.
 #[derive(Serialize)]
 struct Stored<'a> {
     #[serde(flatten)]
@@ -449,6 +450,24 @@ mod tests {
         let text = String::from_utf8(encode(&versions(4, 1, 1)).unwrap().0).unwrap();
         let (_, end) = text.split_once(r#""now":{"#).unwrap();
         assert_eq!(["4w", "3w", "2w", "1w"].map(|label| end.contains(label)), [true, true, false, false]);
+    }
+
+    #[test]
+    fn managers_find_the_images_of_all_versions() {
+        let mut all = versions(4, 1, 1);
+        for RecordedVersion { stamp, specs } in &mut all {
+            let web = specs.services[1].task_template.container_spec.get_or_insert_default();
+            web.image = format!("web:{}", stamp.number);
+            web.labels.insert("Image".into(), "label".into());
+        }
+        let data = encode(&all).unwrap().0;
+        let images = model::RecordedImages::new(&data);
+        assert_eq!(images.last_two(), ["web:4", "web:3"]);
+        assert_eq!(images.all(), ["web:4", "web:3", "web:2", "web:1"]);
+        let mut broken: Value = serde_json::from_slice(&data).unwrap();
+        broken["older"] = json!(1);
+        assert_eq!(model::RecordedImages::new(broken.to_string().as_bytes()).all(), ["web:4", "web:3"]);
+        assert!(model::RecordedImages::new(b"{").all().is_empty());
     }
 
     #[test]

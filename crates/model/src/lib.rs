@@ -79,6 +79,7 @@ mod scaling;
 mod secret;
 mod service;
 mod stack_copy;
+mod stack_history;
 mod start_fault;
 mod stop;
 mod task;
@@ -192,6 +193,7 @@ pub use service::{
     UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
 };
 pub use stack_copy::{CopiedData, CopiedVolume, CopyPhase, StackCopies, StackCopy};
+pub use stack_history::RecordedImages;
 pub use start_fault::{StartFailures, StartFault};
 pub use stop::{ServiceStop, StartOrder};
 pub use task::{ContainerStatus, Departure, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
