@@ -6,4 +6,4 @@
 
 mod logins;
 
-pub use logins::{LoginError, config_path, header, is_login, registry_of};
+pub use logins::{LoginError, config_path, header, header_from_variable, is_login, password_of, registry_of};
