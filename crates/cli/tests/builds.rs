@@ -311,3 +311,15 @@ secrets: {token: {environment: TOKEN}}";
     }
     assert!(fixture.has_sent("missing-chunks") && !fixture.has_sent("shop_token"), "{}", run.stderr);
 }
+
+#[tokio::test]
+async fn services_with_the_same_build_are_built_once() {
+    let services = "{web: {build: .}, worker: {build: ., platform: linux/arm64}, test: {build: {target: test}}}";
+    let fixture = Fixture::with_nodes(services, &["x86_64", "aarch64"], true);
+    let run = fixture.deploy().await;
+    assert_eq!(fixture.builds().len(), 4, "two builds for two platforms: {}", run.stderr);
+    for name in ["shop-web:latest", "shop-worker:latest", "shop-test:latest"] {
+        assert!(fixture.has_sent(&format!("{name}@sha256:")), "{name}: {}", run.stderr);
+        assert!(fixture.dir.path().join("tags").join(name).exists(), "{name}");
+    }
+}

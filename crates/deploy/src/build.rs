@@ -37,6 +37,8 @@ pub struct PlannedImage {
     pub named_bases: Vec<usize>,
     /// Whether this image is among the `named_bases` of another one.
     pub is_named_base: bool,
+    /// The earlier images with the same instructions and bases. Their builds serve this image too.
+    pub twins: Vec<usize>,
 }
 
 impl PlannedImage {
@@ -113,6 +115,7 @@ pub async fn complete(
     }
     choose_platforms(ctx, stack, nodes, planned).await?;
     find_bases(planned);
+    find_twins(planned);
     Ok(())
 }
 
@@ -193,6 +196,24 @@ fn find_bases(planned: &mut [PlannedImage]) {
                 base.base_platforms.extend(needed);
             }
         }
+    }
+}
+
+/// Finds the images that differ from earlier ones only in their names and platforms.
+fn find_twins(planned: &mut [PlannedImage]) {
+    let instructions =
+        |plan: &PlannedImage| ImageBuild { original_name: None, platforms: Vec::new(), ..plan.build.clone() };
+    for at in 1..planned.len() {
+        let (earlier, rest) = planned.split_at_mut(at);
+        let (plan, own) = (&rest[0], instructions(&rest[0]));
+        let mut twins = Vec::from_iter((0..at).filter(|other| instructions(&earlier[*other]) == own));
+        // An image that is built in between may be a base. A remote Dockerfile is not taken for its own base.
+        let bases = |of: &PlannedImage| {
+            let is_guess = |base: &usize| of.dockerfile.is_none() && instructions(&earlier[*base]) == own;
+            Vec::from_iter(of.named_bases.iter().copied().filter(|base| !is_guess(base)))
+        };
+        twins.retain(|twin| earlier[*twin].contexts == plan.contexts && bases(&earlier[*twin]) == bases(plan));
+        rest[0].twins = twins;
     }
 }
 
@@ -289,6 +310,27 @@ mod tests {
         assert_eq!(base.build_order(|platform| platform != "linux/amd64"), ["linux/arm64", "linux/amd64"]);
         assert!(base.may_skip("linux/arm64", true));
         assert!(!base.may_skip("linux/arm64", false) && !web.may_skip("linux/arm64", true));
+    }
+
+    #[test]
+    fn twins_have_the_same_instructions_and_bases() {
+        let image = |name: &str, context: &str, dockerfile: Option<&str>| PlannedImage {
+            name: name.into(),
+            build: ImageBuild { context: context.into(), ..ImageBuild::default() },
+            dockerfile: dockerfile.map(str::to_owned),
+            ..PlannedImage::default()
+        };
+        let mut planned = [
+            image("early", "/app", Some("FROM base")),
+            image("base", "/base", Some("FROM alpine")),
+            image("web", "/app", Some("FROM base")),
+            image("worker", "/app", Some("FROM base")),
+            image("remote", "https://git.test/app", None),
+            image("again", "https://git.test/app", None),
+        ];
+        find_bases(&mut planned);
+        find_twins(&mut planned);
+        assert_eq!(planned.map(|plan| plan.twins), [vec![], vec![], vec![], vec![2], vec![], vec![4]]);
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub(crate) struct ExportedImage {
 }
 
 /// The part of an image for one platform.
+#[derive(Clone)]
 pub(crate) struct Variant {
     pub(crate) platform: Platform,
     manifest: Manifest,

@@ -14,7 +14,8 @@ use std::path::Path;
 /// The builds of one image.
 struct BuiltImage {
     name: String,
-    builds: Vec<Built>,
+    /// The positions in [`Builds::results`].
+    builds: Vec<usize>,
     /// The platforms whose builds failed.
     skipped: Vec<String>,
 }
@@ -25,12 +26,25 @@ struct Built {
     tag: PrivateTag,
     /// The result of [`docker::inspect`].
     inspected: Value,
+    /// The result of [`export`], once an image has needed it.
+    exported: Option<Vec<Variant>>,
 }
 
-impl BuiltImage {
-    /// Returns the build for a platform, or else the latest build.
-    fn build_for(&self, platform: &str) -> Option<&Built> {
-        self.builds.iter().find(|built| is_same(&built.platform, platform)).or(self.builds.last())
+/// Everything that this command has built so far.
+#[derive(Default)]
+struct Builds {
+    /// The images, in the order of the plan.
+    images: Vec<BuiltImage>,
+    /// The results, which images with the same instructions share.
+    results: Vec<Built>,
+    layers: KnownLayers,
+}
+
+impl Builds {
+    /// Returns an image's build for a platform, or else its latest build.
+    fn build_for(&self, image: &BuiltImage, platform: &str) -> Option<&Built> {
+        let mut own = image.builds.iter().map(|at| &self.results[*at]);
+        own.clone().find(|built| is_same(&built.platform, platform)).or(own.next_back())
     }
 }
 
@@ -55,36 +69,30 @@ pub(super) async fn build_images(
     let nodes = Nodes::read(ctx).await?;
     build::complete(ctx, stack, &nodes, &mut planned).await?;
     let builder = ImageBuilder::detect().await.map_err(|error| CliError::text(error.to_string()))?;
-    let (mut earlier, mut layers) = (Vec::new(), KnownLayers::default());
+    let mut builds = Builds::default();
     for plan in planned {
-        let (built, variants) = build_variants(ctx, &builder, &plan, &earlier, &mut layers, quiet).await?;
+        let variants = build_variants(ctx, &builder, &plan, &mut builds, quiet).await?;
         let image = ExportedImage::new(&plan.name, variants);
         plan.accept(ctx, stack, &nodes, &image.reference(), &image.platforms)?;
         images.push(image);
-        earlier.push(built);
     }
     Ok(images)
 }
 
-/// Builds an image for each of its platforms, and returns the builds and the variants to push.
+/// Builds an image for each of its platforms, and returns the variants to push.
 async fn build_variants(
     ctx: &Context,
     builder: &ImageBuilder,
     plan: &PlannedImage,
-    earlier: &[BuiltImage],
-    layers: &mut KnownLayers,
+    builds: &mut Builds,
     quiet: bool,
-) -> Result<(BuiltImage, Vec<Variant>), CliError> {
+) -> Result<Vec<Variant>, CliError> {
     let mut image = BuiltImage { name: plan.name.clone(), builds: Vec::new(), skipped: Vec::new() };
     let (mut variants, mut unexpected) = (Vec::new(), Vec::new());
     for platform in &plan.build_order(|platform| builder.is_foreign(platform)) {
         let name = &plan.name;
-        if !quiet {
-            ctx.note(format_args!("Building {name} for {platform}"));
-        }
-        let result = build_one(ctx, builder, plan, platform, earlier, quiet).await;
-        let mut built = match result {
-            Ok(built) => built,
+        let at = match build_once(ctx, builder, plan, platform, builds, quiet).await {
+            Ok(at) => at,
             Err(error) if plan.may_skip(platform, builder.is_foreign(platform)) => {
                 ctx.note(format_args!("Warning: skipping the platform {platform} of image {name}: {error}"));
                 image.skipped.push(platform.clone());
@@ -94,10 +102,15 @@ async fn build_variants(
                 return Err(CliError::text(format!("failed to build image {name}: {error}. Nothing was deployed.")));
             }
         };
+        let built = &mut builds.results[at];
+        name_image(ctx, plan, &mut built.tag).await;
         plan.warn_about_final_stage(ctx, platform, builder.is_foreign(platform));
         if plan.platforms.contains(platform) {
-            let wanted = std::slice::from_ref(platform);
-            for variant in export(ctx, name, &mut built.tag, &built.inspected, wanted, layers).await? {
+            if built.exported.is_none() {
+                let (wanted, layers) = (std::slice::from_ref(platform), &mut builds.layers);
+                built.exported = Some(export(ctx, name, &mut built.tag, &built.inspected, wanted, layers).await?);
+            }
+            for variant in built.exported.iter().flatten().cloned() {
                 if parse(platform).allows(&variant.platform) {
                     variants.push(variant);
                     continue;
@@ -110,44 +123,74 @@ async fn build_variants(
                 unexpected.push(variant);
             }
         }
-        image.builds.push(built);
+        image.builds.push(at);
     }
     variants.extend(unexpected);
-    Ok((image, variants))
+    builds.images.push(image);
+    Ok(variants)
 }
 
-/// Builds an image for one platform. `earlier` has the images that this command built before.
-async fn build_one(
+/// Builds an image for one platform, unless a twin was built for it. Returns the position in [`Builds::results`].
+async fn build_once(
     ctx: &Context,
     builder: &ImageBuilder,
     plan: &PlannedImage,
     platform: &str,
-    earlier: &[BuiltImage],
+    builds: &mut Builds,
+    quiet: bool,
+) -> io::Result<usize> {
+    for twin in plan.twins.iter().map(|at| &builds.images[*at]) {
+        if twin.skipped.iter().any(|skipped| skipped == platform) {
+            return Err(io::Error::other(format!("the same build of {} for {platform} failed", twin.name)));
+        }
+        if let Some(at) = twin.builds.iter().find(|at| builds.results[**at].platform == platform) {
+            return Ok(*at);
+        }
+    }
+    if !quiet {
+        ctx.note(format_args!("Building {} for {platform}", plan.name));
+    }
+    let built = build_one(builder, plan, platform, builds, quiet).await?;
+    builds.results.push(built);
+    Ok(builds.results.len() - 1)
+}
+
+/// Builds an image for one platform. `earlier` has the images that this command built before.
+async fn build_one(
+    builder: &ImageBuilder,
+    plan: &PlannedImage,
+    platform: &str,
+    earlier: &Builds,
     quiet: bool,
 ) -> io::Result<Built> {
-    for base in plan.contexts.values().chain(&plan.named_bases).map(|at| &earlier[*at]) {
+    for base in plan.contexts.values().chain(&plan.named_bases).map(|at| &earlier.images[*at]) {
         if base.skipped.iter().any(|skipped| is_same(skipped, platform)) {
             return Err(io::Error::other(format!("the build of its base {} for {platform} failed", base.name)));
         }
     }
     let mut contexts = Vec::new();
     for (name, at) in &plan.contexts {
-        let base = earlier[*at].build_for(platform);
+        let base = earlier.build_for(&earlier.images[*at], platform);
         contexts.extend(base.map(|base| format!("--build-context={name}=docker-image://{}", base.tag.as_str())));
     }
     let mut bases = Vec::new();
-    for base in plan.named_bases.iter().map(|at| &earlier[*at]) {
-        let Some(built) = base.build_for(platform) else { continue };
+    for base in plan.named_bases.iter().map(|at| &earlier.images[*at]) {
+        let Some(built) = earlier.build_for(base, platform) else { continue };
         // On the engine, a name refers to one platform at a time.
         if base.builds.len() > 1 {
             docker::output(&["tag", built.tag.as_str(), &base.name]).await?;
         }
         bases.push((base.name.as_str(), &built.inspected));
     }
-    let mut tag = builder.build(&plan.build, platform, &contexts, quiet).await?;
+    let tag = builder.build(&plan.build, platform, &contexts, quiet).await?;
     check_base_images(&bases).await?;
-    let (name, inspected) = (&plan.name, docker::inspect(tag.as_str()).await?);
-    // The name serves the user and later builds. The export does not depend on it.
+    let inspected = docker::inspect(tag.as_str()).await?;
+    Ok(Built { platform: platform.to_owned(), tag, inspected, exported: None })
+}
+
+/// Gives a build the name of an image. The name serves the user and later builds. The export does not depend on it.
+async fn name_image(ctx: &Context, plan: &PlannedImage, tag: &mut PrivateTag) {
+    let name = &plan.name;
     let named = match (plan.build.is_temporary, plan.is_named_base) {
         (false, _) => docker::output(&["tag", tag.as_str(), name.as_str()]).await.map(drop),
         (true, true) => tag.add_alias(name).await,
@@ -156,7 +199,6 @@ async fn build_one(
     if let Err(error) = named {
         ctx.note(format_args!("Warning: the new image does not have the name {name} on your engine: {error}"));
     }
-    Ok(Built { platform: platform.to_owned(), tag, inspected })
 }
 
 /// Fails if a finished build may have used another command's image in place of one that this command built. A
