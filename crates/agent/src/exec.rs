@@ -306,10 +306,10 @@ async fn look_up_images(node: &RequestContext, query: ImageQuery) -> Result<Vec<
     }
     let unknown = RegistryAnswer::Unknown("the node could not complete the lookup".into());
     let mut results = vec![ImageAccess { registry: Some(unknown), is_missing: false }; query.images.len()];
-    let mut lookups = Vec::new();
+    let (mut lookups, known) = (Vec::new(), &query.known);
     for (image, result) in query.images.iter().zip(&mut results) {
         lookups.push(async move {
-            match node.context.engine.image_access(image).await {
+            match node.context.engine.image_access(image, known).await {
                 Ok(access) => *result = access,
                 Err(error) => tracing::debug!(image, "failed to look up the image for a manager: {error}"),
             }

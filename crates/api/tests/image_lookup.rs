@@ -38,6 +38,7 @@ impl FakeEngine {
             path if has_login || path.contains("public") => {
                 (200, json!({"Descriptor": {"digest": DIGEST}, "Platforms": [{"os": "linux", "architecture": "arm"}]}))
             }
+            path if path.contains("limited") => (500, json!({"message": "toomanyrequests: slow down"})),
             _ => (401, json!({"message": "unauthorized:\nlog in"})),
         };
         Response::builder().status(status).body(Full::new(body.to_string().into()))
@@ -198,4 +199,38 @@ async fn rebuild_names_the_services_of_the_earlier_build() {
     let results = resolve(&world, "shop", &[("app:1", ""), ("dead:1", "")]).await;
     assert_eq!(results[0].rebuilt_for, ids[..1]);
     assert_eq!((results[0].is_rebuild_unknown, results[1].is_rebuild_unknown), (false, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn unchanged_tag_is_resolved_without_its_manifest() {
+    let (running, moved) = (format!("sha256:{}", "7".repeat(64)), format!("sha256:{}", "8".repeat(64)));
+    // The engine's full lookup finds `DIGEST`, for the architecture `arm`.
+    for (deployed, in_registry, digest, expected) in [
+        (vec!["amd64", "arm64"], &running, running.as_str(), vec!["amd64", "arm64"]),
+        (vec![], &running, running.as_str(), vec![]),
+        (vec!["amd64", "arm64"], &moved, DIGEST, vec!["arm"]),
+        // The Compose file may no longer ask for this platform.
+        (vec!["s390x"], &running, DIGEST, vec!["arm"]),
+    ] {
+        let (world, _) = manager().await;
+        let mut spec = support::minimal("db", 1);
+        spec["Labels"][STACK_LABEL] = json!("shop");
+        spec["TaskTemplate"]["ContainerSpec"]["Image"] = json!(format!("public:1@{running}"));
+        let platforms = deployed.iter().map(|name| json!({"OS": "linux", "Architecture": name}));
+        spec["TaskTemplate"]["Placement"] = json!({"Platforms": Vec::from_iter(platforms)});
+        world.post("/services/create", &spec).await.ok(201);
+        world.engine.set_registry_digest("public:1", in_registry.parse().unwrap());
+        let found = resolve(&world, "shop", &[("public:1", "")]).await.remove(0);
+        let architectures = Vec::from_iter(found.platforms.iter().map(|platform| platform.architecture.as_str()));
+        assert_eq!((found.digest.as_str(), architectures), (digest, expected), "{deployed:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rate_limit_leads_to_the_logins() {
+    let (world, _) = manager().await;
+    let result = resolve(&world, "shop", &[("limited", "")]).await.remove(0);
+    assert_eq!((result.needs_login, result.is_denied), (true, false), "{result:?}");
+    create(&world, "web", "limited:1", LOGIN).await;
+    assert_eq!(resolve(&world, "shop", &[("limited", "")]).await[0].digest, DIGEST);
 }

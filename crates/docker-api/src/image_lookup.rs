@@ -36,7 +36,8 @@ bodies! {
         "Denied" is_denied: bool, "omit";
         /// Whether the login of the request resolved the image.
         "LoginAccepted" is_login_accepted: bool, "omit";
-        /// Whether the first lookup was denied, and some ready node is not known to have a working login of its own.
+        /// Whether the first lookup was denied or exceeded a rate limit, and some ready node is not known to have a
+        /// working login of its own.
         "NeedsLogin" needs_login: bool, "omit";
         /// Whether the reference has a digest, and the swarm certainly cannot get that image.
         "Gone" is_gone: bool, "omit";

@@ -4,7 +4,7 @@ use crate::EngineError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::channel::mpsc::Receiver;
-use model::ImageAccess;
+use model::{Digest, ImageAccess};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An image that the engine has.
@@ -42,7 +42,11 @@ pub trait Images {
     /// Returns the image with this reference or ID, or `None` if the engine does not have it.
     async fn image(&self, reference: &str) -> Result<Option<ImageState>, EngineError>;
     /// Looks up an image in its registry with the node's own login. Without such a login, no registry is contacted.
-    async fn image_access(&self, reference: &str) -> Result<ImageAccess, EngineError>;
+    /// If the image has one of the `known` digests, the answer may lack the platforms.
+    async fn image_access(&self, reference: &str, known: &[Digest]) -> Result<ImageAccess, EngineError>;
+    /// Asks an image's registry for its digest, in a way that does not count as a pull. `auth` is a value of
+    /// `X-Registry-Auth`. Returns `None` after any failure, of which only a full lookup tells the reason.
+    async fn registry_digest(&self, reference: &str, auth: Option<&str>) -> Option<Digest>;
     /// Returns the references of all images, by image ID.
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError>;
     /// Returns the digests of an image's uncompressed layers, starting with the base layer. Returns `None` unless the

@@ -15,4 +15,5 @@ mod mock_engine;
 mod plugins;
 mod pull;
 mod registries;
+mod registry_digests;
 mod support;

@@ -9,6 +9,10 @@ use std::time::Duration;
 pub struct ImageQuery {
     /// The references, each with a tag or a digest.
     pub images: Vec<String>,
+    /// The digests whose platforms the manager knows. A node that finds one of them omits the platforms, and so does
+    /// not fetch the manifest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub known: Vec<Digest>,
 }
 
 /// A node's access to an image.
@@ -39,6 +43,13 @@ pub enum RegistryAnswer {
     },
     /// There is no usable response, for the given reason.
     Unknown(String),
+}
+
+/// Returns whether the engine's error for a lookup or a pull means that the registry limits the client's rate. The
+/// engine often reports that with status 500.
+pub fn is_rate_limit(status: u16, message: &str) -> bool {
+    let message = message.to_ascii_lowercase();
+    status == 429 || message.contains("toomanyrequests") || message.contains("too many requests")
 }
 
 impl ImageQuery {

@@ -137,7 +137,7 @@ pub use id::{
 pub use image::{
     Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, familiar_name, image_key,
 };
-pub use image_lookup::{ImageAccess, ImageQuery, RegistryAnswer};
+pub use image_lookup::{ImageAccess, ImageQuery, RegistryAnswer, is_rate_limit};
 pub use listeners::{Listeners, most_common_route_port};
 pub use local_data::{
     AnonymousMount, AnonymousVolumes, CopyOrigin, DataSource, LeftData, Parked, PathLocation, ServiceData, TaskData,

@@ -3,8 +3,11 @@
 //! The sources are, in this order: the pushed images, the registry with the client's login or none, the registry with
 //! a login that a service of the stack has stored, and the registry with each node's own login. The time limits of the
 //! steps add up to 40 s, and the client waits for 60 s.
+//!
+//! An image that a service already has costs no pull: see [`known`].
 
 mod evidence;
+mod known;
 mod rebuilds;
 
 use crate::Api;
@@ -20,6 +23,7 @@ use features::access::image_name;
 use features::backed_up_images;
 use futures::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue};
+use known::KnownImages;
 use model::{Digest, ImageAccess, ImageQuery, NodeId, NodeState, RegistryAnswer, RegistryAuth, STACK_LABEL, Service};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -225,6 +229,11 @@ impl Lookup<'_> {
         if Instant::now() >= self.deadline {
             return late();
         }
+        let Ok(unchanged) = timeout_at(self.deadline, self.find_unchanged(name, auth)).await else { return late() };
+        if let Some(answer) = unchanged {
+            self.timeouts.lock().remove(&registry);
+            return answer;
+        }
         let (path, mut headers) = (format!("/distribution/{name}/json"), HeaderMap::new());
         if let Some(mut value) = auth.and_then(|auth| HeaderValue::from_str(&auth.0).ok()) {
             value.set_sensitive(true);
@@ -243,6 +252,17 @@ impl Lookup<'_> {
         }
     }
 
+    fn known(&self, name: &str) -> KnownImages {
+        KnownImages::of(self.view, &self.services, name)
+    }
+
+    /// Returns the answer for an image, if its registry names a digest that one of the services has.
+    async fn find_unchanged(&self, name: &str, auth: Option<&RegistryAuth>) -> Option<RegistryAnswer> {
+        let known = self.known(name);
+        known.digests().next()?;
+        known.answer(&self.api.deps().engine.registry_digest(name, auth.map(|auth| auth.0.as_str())).await?)
+    }
+
     /// Returns the ready nodes, starting with those that have tasks of the stack.
     fn ready_nodes(&self) -> Vec<&NodeId> {
         let tasks = self.services.iter().flat_map(|service| self.view.tasks_of_service(&service.id));
@@ -255,12 +275,19 @@ impl Lookup<'_> {
 
     /// Adds the nodes' answers to the evidence, for as long as they can change a result.
     async fn ask_nodes(&self, nodes: &[&NodeId], mut open: Vec<&mut Evidence>) {
-        let query = ImageQuery { images: open.iter().map(|evidence| evidence.name.clone()).collect() };
+        let known: Vec<KnownImages> = open.iter().map(|evidence| self.known(&evidence.name)).collect();
+        let query = ImageQuery {
+            images: open.iter().map(|evidence| evidence.name.clone()).collect(),
+            known: known.iter().flat_map(KnownImages::digests).cloned().collect(),
+        };
         let calls: Vec<_> = nodes.iter().map(|node| self.ask_node(node, &query)).collect();
         let mut answers = stream::iter(calls).buffer_unordered(CONCURRENT_NODES);
         while open.iter().any(|evidence| evidence.needs_nodes()) {
             let Some(answer) = answers.next().await else { return };
-            for (evidence, access) in open.iter_mut().zip(answer.unwrap_or_default()) {
+            for (evidence, mut access) in open.iter_mut().zip(answer.unwrap_or_default()) {
+                if let Some(RegistryAnswer::Found { digest, .. }) = &access.registry {
+                    access.registry = known.iter().find_map(|known| known.answer(digest)).or(access.registry);
+                }
                 evidence.add_node(access);
             }
         }

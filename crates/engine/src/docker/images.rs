@@ -106,10 +106,14 @@ impl Images for DockerEngine {
         Ok(self.inspect_image(reference, "").await?.as_ref().and_then(image_state))
     }
 
-    async fn image_access(&self, reference: &str) -> Result<ImageAccess, EngineError> {
-        let registry = self.look_up_with_node_login(reference).await?;
+    async fn image_access(&self, reference: &str, known: &[model::Digest]) -> Result<ImageAccess, EngineError> {
+        let registry = self.look_up_with_node_login(reference, known).await?;
         let is_missing = reference.contains('@') && self.inspect_image(reference, "").await == Ok(None);
         Ok(ImageAccess { registry, is_missing })
+    }
+
+    async fn registry_digest(&self, reference: &str, auth: Option<&str>) -> Option<model::Digest> {
+        self.head_manifest(reference, auth).await
     }
 
     async fn image_layers(&self, reference: &str) -> Result<Option<Vec<String>>, EngineError> {

@@ -95,6 +95,7 @@ pub struct DockerEngine {
     /// See [`crate::Networks::mapped_hosts_dir`].
     mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
     pulls: Arc<pull::RecentPulls>,
+    registry_settings: Arc<registry::SettingsCache>,
     /// The results of probing the engine's log options on this connection.
     missing_rotation: Arc<Mutex<log_rotation::MissingOptions>>,
     /// The lock of the container creation that adds to `missing_rotation`.
@@ -169,6 +170,7 @@ impl DockerEngine {
             root: Arc::default(),
             mapped_hosts_dir: Arc::default(),
             pulls: Arc::default(),
+            registry_settings: Arc::default(),
             missing_rotation: Arc::default(),
             logging_probe: Arc::default(),
             data_dirs: Arc::default(),

@@ -9,7 +9,8 @@
 //! image is missing, the much longer [`PULL_IDLE_TIMEOUT`] applies, because the engine may send nothing while a pull is
 //! queued or the registry is slow.
 //!
-//! A pull that the registry rejects is retried with the node's `docker login` credentials, and then anonymously.
+//! A pull that the registry rejects, also because of a rate limit, is retried with the node's `docker login`
+//! credentials, and then anonymously.
 
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT};
@@ -193,7 +194,7 @@ impl DockerEngine {
         let anonymous = registry_auth.map(|_| None);
         for auth in own.as_deref().map(Some).into_iter().chain(anonymous) {
             let login = if auth.is_some() { "with this node's login" } else { "without a login" };
-            tracing::info!(image, "the registry denied access; retrying the pull {login}: {rejection}");
+            tracing::info!(image, "the registry rejected the pull; retrying {login}: {rejection}");
             if self.pull_once(reference, auth, local).await?.is_none() {
                 return Ok(());
             }
@@ -262,11 +263,13 @@ impl DockerEngine {
 fn is_login_rejected(error: &Bollard) -> bool {
     const PHRASES: [&str; 7] =
         ["unauthorized", "denied", "forbidden", "authenticat", "authoriz", "credentials", "docker login"];
-    matches!(
-        error,
-        Bollard::DockerResponseServerError { message, .. } | Bollard::DockerStreamError { error: message }
-            if PHRASES.iter().any(|phrase| message.to_ascii_lowercase().contains(phrase))
-    )
+    let (status, message) = match error {
+        Bollard::DockerResponseServerError { status_code, message } => (*status_code, message),
+        Bollard::DockerStreamError { error } => (200, error),
+        _ => return false,
+    };
+    // A registry's rate limit applies to each login separately.
+    model::is_rate_limit(status, message) || PHRASES.iter().any(|phrase| message.to_ascii_lowercase().contains(phrase))
 }
 
 pub(super) fn sensitive_header(auth: &str) -> Result<http::HeaderValue, EngineError> {
@@ -310,6 +313,9 @@ mod tests {
     #[test]
     fn only_the_engine_reports_a_rejected_login() {
         assert!(is_login_rejected(&Bollard::DockerStreamError { error: "Unauthorized".into() }));
+        for error in ["toomanyrequests: retry later", "unexpected status code: 429 Too Many Requests"] {
+            assert!(is_login_rejected(&Bollard::DockerStreamError { error: error.into() }), "{error}");
+        }
         assert!(!is_login_rejected(&Bollard::DockerStreamError { error: "manifest unknown".into() }));
         assert!(!is_login_rejected(&Bollard::SocketNotFoundError("denied".into())));
     }

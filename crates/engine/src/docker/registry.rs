@@ -1,10 +1,14 @@
 //! Looks up images in their registries through the Docker Engine.
 
+mod head;
+
+pub(super) use head::SettingsCache;
+
 use super::DockerEngine;
 use super::pull::{check_reference, sensitive_header};
 use super::raw::{self, RawResponse};
 use crate::EngineError;
-use model::{ImageQuery, Platform, RegistryAnswer};
+use model::{Digest, ImageQuery, Platform, RegistryAnswer};
 use serde_json::Value;
 
 /// Size limit for the engine's response.
@@ -32,9 +36,18 @@ pub fn registry_answer(status: http::StatusCode, body: &[u8]) -> RegistryAnswer 
 
 impl DockerEngine {
     /// Looks up an image with the node's login. Returns `None` if the node has none for the image's registry.
-    pub(super) async fn look_up_with_node_login(&self, image: &str) -> Result<Option<RegistryAnswer>, EngineError> {
+    pub(super) async fn look_up_with_node_login(
+        &self,
+        image: &str,
+        known: &[Digest],
+    ) -> Result<Option<RegistryAnswer>, EngineError> {
         check_reference(image)?;
         let Some(login) = self.node_login(image).await else { return Ok(None) };
+        if !known.is_empty()
+            && let Some(digest) = self.head_manifest(image, Some(&login)).await.filter(|found| known.contains(found))
+        {
+            return Ok(Some(RegistryAnswer::Found { digest, platforms: Vec::new() }));
+        }
         let version = self.client().await?.client_version();
         let request = http::Request::get(format!("/v{version}/distribution/{image}/json"))
             .header("x-registry-auth", sensitive_header(&login)?);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use compact::Collect;
 use futures::StreamExt as _;
 use futures::channel::mpsc::Receiver;
-use model::{ImageAccess, image_key};
+use model::{Digest, ImageAccess, image_key};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The size of the disk.
@@ -24,6 +24,8 @@ pub(super) struct ImageTable {
     by_id: BTreeMap<String, BTreeSet<String>>,
     /// The free space that a test has set. Removing an image increases it.
     free_bytes: Option<u64>,
+    /// The digests that a test has given to references in a registry.
+    in_registry: BTreeMap<String, Digest>,
 }
 
 /// Returns the ID that an image gets when it is pulled with this reference.
@@ -41,6 +43,11 @@ impl EmbeddedEngine {
     /// Adds a name to an image, as `docker tag` does. The image is created if it is missing.
     pub fn tag_image(&self, reference: &str, name: &str) {
         self.inner.with(|s, _| s.images.by_id.entry(id_of(reference)).or_default().insert(name.to_owned()));
+    }
+
+    /// Sets the result of [`Images::registry_digest`] for a reference.
+    pub fn set_registry_digest(&self, reference: &str, digest: Digest) {
+        self.inner.with(|s, _| s.images.in_registry.insert(reference.to_owned(), digest));
     }
 
     /// Returns the references of all images, sorted.
@@ -71,8 +78,12 @@ impl Images for EmbeddedEngine {
     }
 
     /// A simulated pull needs no registry, so no image counts as missing.
-    async fn image_access(&self, _reference: &str) -> Result<ImageAccess, EngineError> {
+    async fn image_access(&self, _reference: &str, _known: &[Digest]) -> Result<ImageAccess, EngineError> {
         self.image_call(|_| ImageAccess::default())
+    }
+
+    async fn registry_digest(&self, reference: &str, _auth: Option<&str>) -> Option<Digest> {
+        self.inner.with(|s, _| s.images.in_registry.get(reference).cloned())
     }
 
     async fn images(&self) -> Result<BTreeMap<String, BTreeSet<String>>, EngineError> {

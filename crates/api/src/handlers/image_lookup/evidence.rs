@@ -2,7 +2,7 @@
 
 use control::alert_kind::one_line;
 use docker_api::{ResolvedImage, is_registry_denial};
-use model::{Digest, ImageAccess, Platform, RegistryAnswer};
+use model::{Digest, ImageAccess, Platform, RegistryAnswer, is_rate_limit};
 
 /// The answers so far about an image that has no record in the swarm.
 pub(super) struct Evidence {
@@ -14,7 +14,7 @@ pub(super) struct Evidence {
     has_sent_login: bool,
     /// Whether the image was pushed to the swarm, so that no registry is expected to have it.
     was_pushed: bool,
-    /// Whether the registry has refused every lookup.
+    /// Whether the registry has refused every lookup, and not because of a rate limit.
     is_always_refused: bool,
     answering_nodes: usize,
     nodes_with_login: usize,
@@ -41,7 +41,15 @@ pub(super) fn unresolved(name: &str, reason: &str) -> ResolvedImage {
 
 /// Returns whether another login may find the image. Some registries report a private image as not found.
 pub(super) fn is_refusal(answer: &RegistryAnswer) -> bool {
-    is_denial(answer) || is_not_found(answer)
+    wants_login(answer) || is_not_found(answer)
+}
+
+fn wants_login(answer: &RegistryAnswer) -> bool {
+    is_denial(answer) || is_limited(answer)
+}
+
+fn is_limited(answer: &RegistryAnswer) -> bool {
+    matches!(answer, RegistryAnswer::Failed { status, message } if is_rate_limit(*status, message))
 }
 
 fn is_denial(answer: &RegistryAnswer) -> bool {
@@ -61,7 +69,7 @@ impl Evidence {
         Evidence {
             name: name.to_owned(),
             best: first.clone(),
-            is_always_refused: is_refusal(&first),
+            is_always_refused: is_refusal(&first) && !is_limited(&first),
             first,
             has_sent_login,
             was_pushed,
@@ -86,7 +94,7 @@ impl Evidence {
 
     /// Adds the answer to a lookup with another login.
     pub(super) fn add_answer(&mut self, answer: RegistryAnswer) {
-        self.is_always_refused &= is_refusal(&answer);
+        self.is_always_refused &= is_refusal(&answer) && !is_limited(&answer);
         if !self.is_resolved() && self.is_login_working(&answer) {
             self.best = answer;
         }
@@ -103,13 +111,13 @@ impl Evidence {
 
     /// Returns whether a login got further than the first lookup.
     fn is_login_working(&self, answer: &RegistryAnswer) -> bool {
-        is_found(answer) || is_denial(&self.first) && is_not_found(answer)
+        is_found(answer) || wants_login(&self.first) && is_not_found(answer)
     }
 
     pub(super) fn conclude(&self, ready_nodes: usize) -> ResolvedImage {
         let is_all = |nodes: usize| nodes > 0 && nodes == ready_nodes;
         let is_denied = is_denial(&self.best);
-        let is_private = is_denied || is_refusal(&self.first) && self.is_resolved();
+        let is_private = wants_login(&self.best) || is_refusal(&self.first) && self.is_resolved();
         let is_unavailable = !self.is_resolved() && (self.is_always_refused || self.was_pushed);
         let result = match &self.best {
             RegistryAnswer::Found { digest, platforms } => resolved(&self.name, digest, platforms.iter()),
@@ -151,6 +159,10 @@ mod tests {
             (401, vec![(Some(500), true), (None, true)], "denied login"),
             (404, vec![(None, true), (None, false)], ""),
             (404, vec![(None, true)], ""),
+            (429, vec![(Some(200), true), (Some(200), true)], "resolved"),
+            (429, vec![(Some(200), true), (None, true)], "resolved login"),
+            (429, vec![(None, true), (None, true)], "login"),
+            (401, vec![(Some(429), true), (None, true)], "denied login"),
             (500, vec![(None, true), (None, true)], ""),
         ] {
             let mut evidence = Evidence::new("app@sha256:a", answer(first), false, false);
