@@ -105,6 +105,25 @@ async fn save(context: &AgentContext) {
 
 // === Pulls ===
 
+/// Gets the image of a task's container, as far as the task's pull policy allows that.
+pub(crate) async fn pull_for_task(
+    context: &AgentContext,
+    task: &model::Task,
+    container: &model::ContainerSpec,
+) -> Result<(), EngineError> {
+    let (image, settings) = (&container.image, task.inherited.as_deref());
+    if settings.is_some_and(|own| own.prefers_local_image) && context.engine.image_layers(image).await?.is_some() {
+        return Ok(());
+    }
+    if settings.is_some_and(|own| own.forbids_pull) && !container.is_image_pushed {
+        return Err(EngineError::NotFound(format!(
+            "No such image: {image} (the service has `pull_policy: never`: load the image on this node, send it with \
+             `swarmlite image push`, or change the policy)"
+        )));
+    }
+    pull(context, image, container.registry_auth.as_ref().map(|auth| auth.0.as_str())).await
+}
+
 /// Pulls an image. A pushed image comes from the managers, and any other image from its registry.
 pub(crate) async fn pull(context: &AgentContext, reference: &str, auth: Option<&str>) -> Result<(), EngineError> {
     match image_key(reference).parse() {

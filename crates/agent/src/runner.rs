@@ -371,15 +371,7 @@ impl Runner {
             return Ok(());
         }
         container.spec.image = container.spec.engine_image();
-        let auth = container.spec.registry_auth.as_ref().map(|a| a.0.as_str());
-        let pull = async {
-            let image = &container.spec.image;
-            let prefers_local = directive.task.inherited.as_ref().is_some_and(|settings| settings.prefers_local_image);
-            if prefers_local && context.engine.image_layers(image).await?.is_some() {
-                return Ok(());
-            }
-            crate::images::pull(&context, image, auth).await
-        };
+        let pull = crate::images::pull_for_task(&context, &directive.task, &container.spec);
         self.attempts.is_pulling = true;
         if self.await_slow_call(directive, "pulling the image", None, pull).await?.is_none() {
             return Ok(());

@@ -119,3 +119,22 @@ async fn image_is_pulled_during_restart_delay() {
     fixture.until_state(1, TaskState::Running).await;
     assert!(started_at.elapsed() < Duration::from_secs(1), "{:?}", started_at.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn pull_policy_decides_whether_the_node_pulls() {
+    // Pulling `slow:…` takes a day.
+    for (image, is_present, forbids_pull, expected) in [
+        ("slow:86400000", true, false, TaskState::Running),
+        ("web", false, false, TaskState::Running),
+        ("web", true, true, TaskState::Running),
+        ("web", false, true, TaskState::Rejected),
+    ] {
+        let (fixture, mut task) = (Fixture::started(1).await, task(1, image));
+        if is_present {
+            fixture.engine.tag_image(image, image);
+        }
+        task.inherited = Some(Arc::new(Inherited { prefers_local_image: true, forbids_pull, ..Inherited::default() }));
+        fixture.manager().assign(1, vec![task]);
+        fixture.until_state(1, expected).await;
+    }
+}

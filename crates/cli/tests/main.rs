@@ -16,6 +16,7 @@ mod encryption;
 mod extensions;
 mod logs;
 mod networks;
+mod pull_policy;
 mod release;
 mod route_dns;
 mod secrets;

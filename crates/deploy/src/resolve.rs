@@ -1,13 +1,14 @@
 //! Pins an image to its digest, so that all nodes run the same image even if its tag is moved.
 
 use crate::context::Context;
+use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{ImageLookupRequest, Platform, PushedImage, ResolvedImage, ServiceSpec};
 use logins::{is_login, registry_of};
 use model::familiar_name;
 use serde::Deserialize;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The endpoint that looks up several images. A manager that has it tries the swarm's logins in every lookup.
@@ -107,7 +108,7 @@ pub(crate) async fn look_up(
             ResolvedImage {
                 error: message.replace(char::is_control, " "),
                 is_denied,
-                needs_login: is_denied,
+                needs_login: is_denied || model::is_rate_limit(status, &message),
                 ..unresolved
             }
         }
@@ -140,8 +141,17 @@ pub(crate) fn pin_to(
 
 /// Returns whether the image was pushed to the swarm, so that resolving it needs no registry.
 async fn is_pushed(ctx: &dyn Context, image: &str) -> bool {
-    let pushed: Vec<PushedImage> = ctx.client().get("/swarmlite/images", &[]).await.unwrap_or_default();
-    pushed.iter().any(|pushed| pushed.tags.contains(&familiar_name(image)))
+    pushed_tags(ctx).await.is_ok_and(|tags| tags.contains(&familiar_name(image)))
+}
+
+/// Returns the tags of the images that were pushed to the swarm.
+pub(crate) async fn pushed_tags(ctx: &dyn Context) -> Result<BTreeSet<String>, ClientError> {
+    match ctx.client().get::<Vec<PushedImage>>("/swarmlite/images", &[("copies", "0".to_owned())]).await {
+        Ok(pushed) => Ok(pushed.into_iter().flat_map(|image| image.tags).collect_set()),
+        // Docker has no pushed images, and a proxy in front of it may deny the path.
+        Err(ClientError::Daemon { status: 403 | 404, .. }) => Ok(BTreeSet::new()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Copies the existing image into the spec, together with the platforms that were resolved with its digest.

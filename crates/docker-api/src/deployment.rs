@@ -83,6 +83,10 @@ bodies! {
         "RestartsWith" restarts_with: Vec<String>, "omit";
         /// Whether the service is a job only because another one waits for its completion.
         "ImpliedJob" is_implied_job: bool, "omit";
+        /// Whether a node skips the pull if it has the image.
+        "PreferLocalImage" prefers_local_image: bool, "omit";
+        /// Whether a node never pulls the image from a registry.
+        "ForbidPull" forbids_pull: bool, "omit";
     }
 
     /// The update options that a service's Compose file sets, and that no default may override.

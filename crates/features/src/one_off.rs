@@ -88,6 +88,15 @@ pub fn create(
         is_overdue: false,
         task: OneOffTask { shares_volumes: command.shares_volumes, follows_data: home.is_some() },
     }));
+    // A pull for the command would move the node's tag, and so give the service another image.
+    job.progress.start_rules =
+        source.progress.start_rules.as_deref().filter(|rules| rules.prefers_local_image).map(|rules| {
+            Box::new(model::StartRules {
+                prefers_local_image: true,
+                forbids_pull: rules.forbids_pull,
+                ..Default::default()
+            })
+        });
     tx.create(job);
     Ok((tx, notes))
 }

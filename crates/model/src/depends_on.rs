@@ -26,6 +26,12 @@ pub struct StartRules {
     pub restarts_with: BTreeSet<ServiceName>,
     /// Whether the service is a job only because another one waits for its completion.
     pub is_implied_job: bool,
+    /// Whether a node skips the pull if it has the image (`pull_policy: missing` or `never`).
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub prefers_local_image: bool,
+    /// Whether a node never pulls the image from a registry (`pull_policy: never`).
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub forbids_pull: bool,
 }
 
 /// A service creation or update that is waiting for the service's dependencies.

@@ -112,6 +112,7 @@ features! {
     StateChecks: 6, Managers, "alerts about restored, cloned and damaged disks";
     // Release 0.6.0.
     ReleaseChecks: 7, ManagersAndTaskNode, "observing the routes and the data of a deployment";
+    PullPolicies: 7, Managers, "pull policies";
 }
 
 /// The error for a request that needs a feature that a node lacks.

@@ -121,9 +121,13 @@ pub struct Inherited {
     /// Whether to rotate the container's log. Applies only to a `json-file` log without a size limit.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub rotates_logs: bool,
-    /// Whether the node skips the pull if it has the image. Set for the first task after a migration from Docker Swarm.
+    /// Whether the node skips the pull if it has the image. Set by a pull policy, and for the first task after a
+    /// migration from Docker Swarm.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub prefers_local_image: bool,
+    /// Whether the task fails if its node would have to pull the image from a registry.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub forbids_pull: bool,
     /// Present if the task is a one-off command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<crate::OneOffTask>,

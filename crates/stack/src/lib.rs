@@ -36,7 +36,7 @@ mod write;
 mod yaml;
 
 pub use convert::{
-    BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, Origin, RelativeSource,
+    BuildMode, DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, ImageBuild, Origin, PullPolicy, RelativeSource,
     SECRET_ENV_LABEL, STACK_LABEL, Stack, StackService, convert, convert_leniently, convert_with, pre_start_owner,
 };
 pub use dialect::Dialect;

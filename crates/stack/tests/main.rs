@@ -6,5 +6,6 @@ mod dialects;
 mod files;
 mod limits;
 mod pre_start;
+mod pull_policy;
 mod secrets;
 mod support;

@@ -22,7 +22,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 /// `GET /swarmlite/images`. With `unfinished`, it also lists the unfinished pushes on this manager.
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let state = api.read(request).await?;
-    let copies = if state.images().len() == 0 { BTreeMap::new() } else { repository(api)?.copies().await };
+    // Counting the copies waits for every manager.
+    let skips_copies = state.images().len() == 0 || request.query.get("copies") == "0";
+    let copies = if skips_copies { BTreeMap::new() } else { repository(api)?.copies().await };
     let mut services: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
     for service in state.services() {
         if let Some((id, _)) = service.spec.task.container().and_then(|container| container.pushed_image()) {

@@ -19,12 +19,14 @@ pub(crate) fn inherited(snapshot: &Snapshot, service: &Service) -> Option<Arc<In
         driver.may_be_unlimited() && (driver.options.is_empty() || snapshot.supports(Feature::RotationWithOptions))
     };
     let rotates_logs = configured.is_none_or(may_rotate) && cluster.is_some_and(model::ClusterSpec::rotates_logs);
+    let rules = service.progress.start_rules.as_deref();
     let inherited = Inherited {
         log_driver,
         service_labels: labels(spec),
         docker_socket,
         rotates_logs,
-        prefers_local_image: false,
+        prefers_local_image: rules.is_some_and(|rules| rules.prefers_local_image),
+        forbids_pull: rules.is_some_and(|rules| rules.forbids_pull),
         one_off,
         port_check: None,
     };

@@ -1,5 +1,8 @@
 //! Images in a deployment: resolves each tag once, chooses the logins to send, and detects local rebuilds.
 
+mod moved_tags;
+mod pull_policy;
+
 use super::{Deployment, ResolveImage};
 use crate::error::CommandError;
 use crate::resolve::LOOKUP_PATH;
@@ -10,31 +13,41 @@ use docker_api::{ImageLookup, ImageLookupRequest, ResolvedImage, Secret, Service
 use logins::{is_login, registry_of};
 use model::familiar_name;
 use serde_json::Value;
-use stack::{IMAGE_LABEL, Stack};
-use std::collections::BTreeMap;
+use stack::{IMAGE_LABEL, PullPolicy, Stack, StackService};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The number of images in one request.
 const LOOKUP_BATCH: usize = 200;
-/// How long the manager's engine may take to tell whether an image was rebuilt.
-const REBUILD_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the manager's engine may take to describe an image, or to tell whether it was rebuilt.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lookup results and logins of a deployment, by familiar image name. They are reused if it starts over.
 #[derive(Default)]
 pub(super) struct KnownImages {
     found: BTreeMap<String, ResolvedImage>,
-    /// The `X-Registry-Auth` values that the services receive.
+    /// The `X-Registry-Auth` values that the services receive, by [`tag_of`] their images.
     logins: BTreeMap<String, String>,
+    /// The services whose image does not come from a lookup, by name. Each has a spec with the image that it gets.
+    kept: BTreeMap<String, ServiceSpec>,
+    /// The tags whose running images the user has chosen to keep.
+    held: BTreeSet<String>,
+    moved: Vec<moved_tags::MovedTag>,
 }
 
 pub(super) fn image_of(spec: &ServiceSpec) -> &str {
     spec.task_template.container_spec.as_ref().map_or("", |container| &container.image)
 }
 
+/// Returns the familiar name of an image, without its digest.
+fn tag_of(image: &str) -> String {
+    familiar_name(image.split_once('@').map_or(image, |(tag, _)| tag))
+}
+
 impl KnownImages {
     /// Returns the headers with the login for an image.
     pub(super) fn auth(&self, image: &str) -> Vec<(&'static str, String)> {
-        Vec::from_iter(self.logins.get(&familiar_name(image)).map(|login| ("X-Registry-Auth", login.clone())))
+        Vec::from_iter(self.logins.get(&tag_of(image)).map(|login| ("X-Registry-Auth", login.clone())))
     }
 }
 
@@ -42,24 +55,38 @@ impl Deployment<'_> {
     /// Looks up the stack's images, and fails if the services cannot all get the release.
     pub(super) async fn look_up_images(&mut self, stack: &Stack) -> Result<(), CommandError> {
         let specs = || stack.services.iter().map(|service| &service.spec);
-        for name in specs().map(|spec| familiar_name(image_of(spec))).collect_set() {
+        for name in specs().map(|spec| tag_of(image_of(spec))).collect_set() {
             if let Some(images) = self.images.filter(|_| self.options.sends_logins == Some(true)) {
                 self.known.logins.insert(name.clone(), images.registry_auth(&name).await?);
             }
         }
         let built = stack.services.iter().filter(|s| s.build.is_some()).map(|s| image_of(&s.spec)).collect_set();
-        let wanted = specs().filter(|spec| !built.contains(image_of(spec)) && self.needs_lookup(spec));
-        let mut names = wanted.map(|spec| familiar_name(image_of(spec))).collect_set();
+        let pushed = self.apply_pull_policies(stack).await?;
+        let pulled = stack.services.iter().filter(|service| !built.contains(image_of(&service.spec)));
+        let mut names = pulled.filter_map(|service| self.name_to_look_up(service)).collect_set();
         names.retain(|name| !self.known.found.contains_key(name));
         let with_login = |name: String| ImageLookup {
-            auth: Secret(self.known.logins.get(&name).cloned().unwrap_or_default()),
+            auth: Secret(self.known.logins.get(&tag_of(&name)).cloned().unwrap_or_default()),
             name,
         };
         let found = self.look_up(names.into_iter().map(with_login).collect()).await?;
         let private = Vec::from_iter(found.iter().filter(|image| image.needs_login).map(|image| image.name.clone()));
         self.known.found.extend(found.into_iter().map(|image| (image.name.clone(), image)));
         self.try_logins(private).await?;
-        self.check_release()
+        self.check_release()?;
+        self.prefer_copies_of_manager(stack, &pushed).await;
+        self.find_moved_tags(stack).await
+    }
+
+    fn name_to_look_up(&self, service: &StackService) -> Option<String> {
+        let (spec, image) = (&service.spec, image_of(&service.spec));
+        let kept = self.known.kept.get(&spec.name).map(image_of);
+        if service.pull_policy == PullPolicy::Never && (kept.is_some() || image.contains('@')) {
+            return None;
+        }
+        // A kept image needs no resolution, but the nodes may need a newer login for it.
+        let is_needed = self.needs_lookup(spec) && (kept.is_none() || self.options.sends_logins.is_none());
+        is_needed.then(|| familiar_name(kept.unwrap_or(image)))
     }
 
     fn needs_lookup(&self, spec: &ServiceSpec) -> bool {
@@ -106,7 +133,7 @@ impl Deployment<'_> {
             if found.is_login_accepted {
                 self.ctx
                     .warn(&format!("Sending your login for {registry} to the swarm, because image {name} needs it"));
-                self.known.logins.insert(name.clone(), auth.0);
+                self.known.logins.insert(tag_of(&name), auth.0);
                 self.known.found.insert(name, found);
             } else {
                 self.ctx.warn(&format!("Note: the swarm tried your login for {registry}, which gives no access to {name}, and did not store it"));
@@ -140,7 +167,11 @@ impl Deployment<'_> {
         let Some((image, _)) = deployed().find(|(image, _)| image.digest.is_empty() && is_fatal(image)) else {
             return Ok(());
         };
-        let remedy = if image.is_denied { "Run `docker login`" } else { "Try again later" };
+        let remedy = match (image.is_denied, image.needs_login) {
+            (true, _) => "Run `docker login`",
+            (false, true) => "Run `docker login` for a higher rate limit, try again later",
+            (false, false) => "Try again later",
+        };
         Err(CommandError::text(format!(
             "cannot tell whether image {} has a new version: {}\n{remedy}, or keep the running version of each tag with \
              `--resolve-image changed`.\nNothing was changed.",
@@ -164,8 +195,12 @@ impl Deployment<'_> {
         }
     }
 
-    /// Pins a service's image according to `--resolve-image`, and returns any warning.
+    /// Pins a service's image according to its pull policy and `--resolve-image`, and returns any warning.
     pub(super) fn pin(&self, spec: &mut ServiceSpec, image: &str, auth: &[(&'static str, String)]) -> Option<String> {
+        if let Some(kept) = self.known.kept.get(&spec.name) {
+            resolve::keep_image(spec, kept);
+            return None;
+        }
         let same = self.with_same_image(spec, image);
         if !self.should_resolve(spec, image) {
             resolve::keep_image(spec, same?);
@@ -177,7 +212,10 @@ impl Deployment<'_> {
         if !platforms.is_empty() {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
-        let (unpinned, ResolvedImage { name, error, .. }) = (pinned.err()?, found);
+        let Err(unpinned) = pinned else {
+            return self.moved_tags().iter().find(|moved| moved.service == spec.name).map(moved_tags::MovedTag::note);
+        };
+        let ResolvedImage { name, error, .. } = found;
         if self.options.policy.requires_digests {
             return Some(format!("Note: image {name} is not pinned to a digest, so each node uses its own: {error}"));
         }
@@ -247,17 +285,25 @@ impl Deployment<'_> {
         }
         let checked = match self.known.found.get(image).filter(|_| self.ctx.state().is_some()) {
             Some(found) => (!found.is_rebuild_unknown).then(|| Some(found.rebuilt_for.contains(&existing.id))),
-            None => tokio::time::timeout(REBUILD_CHECK_TIMEOUT, self.runs_earlier_build(existing, image)).await.ok(),
+            None => tokio::time::timeout(ENGINE_TIMEOUT, self.runs_earlier_build(existing, image)).await.ok(),
         };
         checked.unwrap_or_else(|| {
             self.has_engine_timed_out.set(true);
             self.ctx.warn(&format!(
                 "Note: cannot check whether images were rebuilt on the manager, because its container engine did not \
-                 respond within {REBUILD_CHECK_TIMEOUT:?}: to run a new build of the same tag, use `swarmlite service \
+                 respond within {ENGINE_TIMEOUT:?}: to run a new build of the same tag, use `swarmlite service \
                  update --force`"
             ));
             None
         })
+    }
+
+    /// Returns the description of an image on the manager's engine, if the user can get it in time.
+    async fn inspect_on_manager(&self, image: &str) -> Option<Value> {
+        if self.has_engine_timed_out.get() || grant::is_limited(self.ctx).await {
+            return None;
+        }
+        self.ctx.client().get_with_timeout(&format!("/images/{image}/json"), &[], ENGINE_TIMEOUT).await.ok()
     }
 
     /// Asks the manager's engine whether a container of the service runs an earlier build of `image`.

@@ -1,7 +1,7 @@
 //! Converts `depends_on`.
 
 use super::reader::Field;
-use super::{DependencyCondition, Dialect, StackScope, StackService};
+use super::{DependencyCondition, Dialect, PullPolicy, StackScope, StackService};
 use compact::Collect;
 use docker_api::StartRules;
 
@@ -77,6 +77,8 @@ impl StackService {
             optional: self.optional.iter().cloned().collect(),
             restarts_with: self.restarts_with.iter().cloned().collect(),
             is_implied_job: self.is_implied_job,
+            prefers_local_image: matches!(self.pull_policy, PullPolicy::Missing | PullPolicy::Never),
+            forbids_pull: self.pull_policy == PullPolicy::Never,
         };
         (rules != StartRules::default()).then_some(rules)
     }

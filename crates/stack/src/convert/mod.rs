@@ -14,6 +14,7 @@ mod one_shot;
 mod own_proxy;
 mod ports;
 mod pre_start;
+mod pull_policy;
 mod reader;
 mod secret_command;
 mod secret_env;
@@ -25,6 +26,7 @@ mod words;
 
 pub use build::{BuildMode, ImageBuild};
 pub use pre_start::pre_start_owner;
+pub use pull_policy::PullPolicy;
 pub use secret_env::SECRET_ENV_LABEL;
 
 use crate::file_source::Variables;
@@ -105,6 +107,8 @@ pub struct StackService {
     pub is_implied_job: bool,
     /// How to build its image, if the image is to be built.
     pub build: Option<ImageBuild>,
+    /// When its image is pulled.
+    pub pull_policy: PullPolicy,
 }
 
 /// The condition that a dependency must meet.

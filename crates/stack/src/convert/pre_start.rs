@@ -2,7 +2,9 @@
 //! The swarm therefore checks, plans and rolls back a step like any other service.
 
 use super::reader::Field;
-use super::{Definitions, DependencyCondition, IMAGE_LABEL, StackScope, StackService, container, secret_env};
+use super::{
+    Definitions, DependencyCondition, IMAGE_LABEL, PullPolicy, StackScope, StackService, container, secret_env,
+};
 use compact::{Collect, Sort};
 use docker_api::{
     ContainerSpec, EndpointSpec, GlobalService, HealthConfig, Privileges, ReplicatedJob, ResourceRequirements,
@@ -54,7 +56,9 @@ pub(super) fn add_jobs(
             step.defines("service", &name);
             let mut spec = ServiceSpec { name: name.clone(), ..job(scope, &service.spec, step, definitions) };
             spec.labels.extend(written_dependencies.take().map(|names| (labels::DEPENDS_ON.to_owned(), names)));
-            jobs.push(StackService { spec, depends_on, ..StackService::default() });
+            let has_same_image = spec.labels.get(IMAGE_LABEL) == service.spec.labels.get(IMAGE_LABEL);
+            let pull_policy = if has_same_image { service.pull_policy } else { PullPolicy::Unset };
+            jobs.push(StackService { spec, depends_on, pull_policy, ..StackService::default() });
             last = Some((name, DependencyCondition::Completed));
             depends_on = last.clone().into_iter().collect_map();
         }

@@ -60,6 +60,7 @@ pub(super) fn service(
         None
     });
     let mut deploy = service.section("deploy").unwrap_or_else(|| field.empty_section());
+    let pull_policy = super::pull_policy::read(scope.dialect, &mut service);
     unsupported::service_keys(&mut service);
     if let Some(others) = service.take("volumes_from").filter(|others| !others.one_or_many().is_empty()) {
         others.error("not supported; to share a volume, define it in the top-level `volumes` section and mount it in each service");
@@ -139,7 +140,7 @@ pub(super) fn service(
         field.error(error);
     }
     spec.store_host_ips();
-    StackService { spec, build, ..dependent }
+    StackService { spec, build, pull_policy, ..dependent }
 }
 
 /// Converts `privileged`, `devices` and `shm_size` to Swarmlite labels, because Docker's service spec has no fields for

@@ -20,8 +20,6 @@ const HARMLESS: &[(&str, &str)] = &[
     ("develop", "it applies only to `docker compose` on a single host"),
     ("expose", "services on the same network can reach each other on all ports"),
     ("oom_kill_disable", "use `oom_score_adj`"),
-    ("pull_policy", "a node pulls a tag when it starts tasks, and a digest only if it is missing"),
-    ("pull_refresh_after", "each deployment looks up the image's tag in the registry; see `--resolve-image`"),
 ];
 
 /// The other keys, each with the values that a default engine applies anyway, and with a remedy.

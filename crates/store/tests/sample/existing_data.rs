@@ -19,7 +19,13 @@ pub(crate) fn objects() -> Vec<Object> {
         is_exclusive: true,
     };
     let names = || ["db".parse().expect("a name")].into();
-    let rules = StartRules { started: names(), optional: names(), restarts_with: names(), is_implied_job: true };
+    let rules = StartRules {
+        started: names(),
+        optional: names(),
+        restarts_with: names(),
+        is_implied_job: true,
+        ..StartRules::default()
+    };
     service.progress.start_rules = Some(rules.into());
     service.progress.rollout = Some(ServiceRollout { was_server: true, ..ServiceRollout::default() }.into());
     task.status.cause = Some(TaskCause::Interrupted);
