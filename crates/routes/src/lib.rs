@@ -71,7 +71,7 @@ pub use rewrite::{PathChange, Rewrite};
 pub use rule::{Rule, RuleError};
 pub use settings::exposes;
 pub use step::MiddlewareStep;
-pub use table::{Override, RouteConflict, RouteTable};
+pub use table::{HeldRoute, Override, RouteConflict, RouteTable};
 pub use tcp::TcpRoute;
 pub use tls::{RouteTls, TlsDomain, TlsOptions};
 pub use users_file::check_users_file;

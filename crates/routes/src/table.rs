@@ -4,6 +4,10 @@
 //! its labels is invalid or unsupported. It is inactive if the proxy cannot reach the service's tasks. Closed routes
 //! and inactive routes are both called blocked: they still match requests, but reject them.
 
+mod held;
+
+pub use held::HeldRoute;
+
 use crate::copy_hosts::CopyHosts;
 use crate::parsed::ParsedLabels;
 use crate::{Host, MiddlewareStep, Route, RouteRequest, RouteTls, Rule, TcpRoute, TlsOptions};
