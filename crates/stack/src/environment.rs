@@ -207,6 +207,7 @@ pub(crate) fn add_defaults(
     let mut known = EnvFileScope { own: BTreeMap::new(), earlier: std::mem::take(defaults) };
     assignments(&Arc::from(path), bytes, false, &mut known, loader);
     *defaults = known.earlier;
+    loader.with_default.extend(defaults.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.clone()));
 }
 
 /// Parses an environment file, and records its errors in `loader`.

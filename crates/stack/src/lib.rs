@@ -31,6 +31,7 @@ mod secret_use;
 mod settings;
 mod syntax_error;
 mod tree;
+mod used_variables;
 mod variables;
 mod write;
 mod yaml;

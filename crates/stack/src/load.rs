@@ -19,6 +19,7 @@ use crate::merge::{apply_resets, merge, merge_cost};
 use crate::paths::directory;
 use crate::secret_use::{build_secrets, container_secrets};
 use crate::tree::{Diagnostic, Location, Node, Value};
+use crate::used_variables::UsedVariables;
 use crate::{document, environment, extends, settings};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +46,8 @@ pub struct LoadedProject {
     pub notes: Vec<Diagnostic>,
     /// The name of the first file. Relative paths start in its directory.
     pub first_file: String,
+    /// The names of the variables that the files use, and that are not empty.
+    pub set_variables: BTreeSet<String>,
     /// The variable defaults from `.env`.
     pub(crate) defaults: BTreeMap<String, String>,
 }
@@ -77,7 +80,8 @@ pub fn load_with(
     options: LoadOptions<'_>,
     file_source: &dyn FileSource,
 ) -> Result<LoadedProject, Vec<Diagnostic>> {
-    let (mut loader, sources) = open(sources, options.stack_name, file_source);
+    let used = UsedVariables::new(file_source);
+    let (mut loader, sources) = open(sources, options.stack_name, &used);
     let first_file = first_of(&sources);
     let mut tree = Node { value: Value::Null, location: Location { file: Arc::from(first_file.as_str()), line: 1 } };
     for source in &*sources {
@@ -107,7 +111,8 @@ pub fn load_with(
     if !loader.errors.is_empty() {
         return Err(loader.errors);
     }
-    Ok(LoadedProject { tree, notes: loader.notes, first_file, defaults: loader.variables.defaults })
+    let set_variables = used.with_value(&loader.with_default);
+    Ok(LoadedProject { tree, notes: loader.notes, first_file, set_variables, defaults: loader.variables.defaults })
 }
 
 fn first_of(sources: &[Source]) -> String {

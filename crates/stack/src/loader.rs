@@ -23,6 +23,8 @@ pub(crate) struct Loader<'a> {
     /// The default variable values (from `.env` files) of each included Compose file. Files with identical defaults
     /// share one entry.
     pub(crate) include_defaults: Vec<BTreeMap<String, String>>,
+    /// The variables to which any of the `.env` files gives a value that is not empty.
+    pub(crate) with_default: BTreeSet<String>,
     /// The first file's directory, to which all paths are relative.
     pub(crate) directory: String,
     /// The name under which the files are deployed, if known.
@@ -56,8 +58,18 @@ pub(crate) fn is_absent(error: &io::Error) -> bool {
 impl<'a> Loader<'a> {
     pub(crate) fn new(variables: Variables<'a>, directory: &str) -> Loader<'a> {
         let (include_defaults, budget, directory) = (Vec::new(), Budget::new(), directory.to_string());
-        let (errors, notes, noted_variables) = (Vec::new(), Vec::new(), BTreeSet::new());
-        Loader { variables, include_defaults, directory, stack_name: None, budget, errors, notes, noted_variables }
+        let (errors, notes, noted_variables, with_default) = Default::default();
+        Loader {
+            variables,
+            include_defaults,
+            with_default,
+            directory,
+            stack_name: None,
+            budget,
+            errors,
+            notes,
+            noted_variables,
+        }
     }
 
     pub(crate) fn fail(&mut self, location: &Location, key: String, text: String) {
