@@ -2,6 +2,7 @@
 //! errors, simulates the result, or commits it. [`offline`] runs the checks that need no swarm, for `stack config`.
 
 mod deployment;
+mod mode_change;
 mod start_rules;
 
 use crate::body_size::check_body_size;
@@ -215,12 +216,13 @@ impl<'a> DryRun<'a> {
         let sent = services.iter().map(|spec| spec.name.clone()).collect_set();
         let rolled_back = rolled_back_services.into_iter().collect_set();
         let restores = deployment.as_ref().is_some_and(|deployment| deployment.restores.is_some());
+        let may_recreate = deployment.as_ref().is_some_and(|deployment| deployment.policy.follows_compose);
         for spec in services {
             let (login, is_rollback) =
                 (logins.get(&spec.name).map_or("", |login| &login.0), rolled_back.contains(&spec.name));
             let name = spec.name.clone();
             self.check("service", name.clone(), |run| {
-                run.put_service(spec, login, is_rollback, skip_canaries)?;
+                run.put_service(spec, login, is_rollback, skip_canaries, may_recreate)?;
                 match lookup::service_exact(&run.store.snapshot(), &name) {
                     Some(new) if restores || is_rollback => {
                         Ok(displacement::check_rollback(run.store.base(), &new.spec)?)
@@ -443,6 +445,7 @@ impl<'a> DryRun<'a> {
         login: &str,
         rollback: bool,
         skip_canaries: bool,
+        may_recreate: bool,
     ) -> Result<(), ChangeError> {
         let auth = registry_auth::parse(login)?;
         self.resolve_references(&mut sent)?;
@@ -455,6 +458,9 @@ impl<'a> DryRun<'a> {
             let auth = auth.or(service::kept_auth(old, AuthFrom::Spec)?.filter(|_| may_keep));
             crate::reconcile_update(&mut sent, old, rollback);
             let mut spec = crate::service_spec(&state, sent, auth)?;
+            if may_recreate && spec.mode.is_job() != old.spec.mode.is_job() {
+                return self.recreate_service(old, spec);
+            }
             self.warnings.extend(crate::port_exposure_warning(old, &spec).filter(|_| !rollback));
             requested.iter().for_each(|requested| image::keep_unchanged(&mut spec.task, requested, &old.spec.task));
             let update = ServiceUpdate { version: old.meta.version, spec, rollback };
