@@ -1,9 +1,10 @@
 //! The shared context of all commands: the daemon client, the terminal and the clock.
 
 use crate::client::Client;
-use crate::error::{CliError, EXIT_PIPE};
+use crate::error::{CliError, EXIT_INTERRUPTED, EXIT_PIPE};
 use bytes::Bytes;
 use docker_api::client::Transport;
+use futures::future::LocalBoxFuture;
 use seams::{Clock, Disk};
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
@@ -75,21 +76,26 @@ impl Context {
     /// Prompts for confirmation. Anything but `y`, including end of input, means no. Ctrl-C ends the command with exit
     /// code 0, as in Docker.
     pub(crate) async fn confirm(&self, question: &str) -> Result<bool, CliError> {
+        Ok(self.prompt(&format!("{question} [y/N] "), 0).await? == "y")
+    }
+
+    /// Shows a question, and returns the answer in lowercase. Ctrl-C ends the command with `exit_code`.
+    async fn prompt(&self, question: &str, exit_code: u8) -> Result<String, CliError> {
         let failed = |e: std::io::Error| CliError::text(format!("cannot read the confirmation from stdin: {e}"));
         // Install the handler before the prompt appears.
         let mut interrupted = signal(SignalKind::interrupt()).map_err(failed)?;
-        self.out(&format!("{question} [y/N] "))?;
+        self.out(question)?;
         let mut input = BufReader::new(tokio::io::stdin().take(MAX_ANSWER_BYTES));
         let mut input_line = String::new();
         tokio::select! {
             biased;
             _ = interrupted.recv() => {
                 self.line("")?;
-                Err(CliError::Silent(0))
+                Err(CliError::Silent(exit_code))
             }
             read = input.read_line(&mut input_line) => {
                 read.map_err(failed)?;
-                Ok(input_line.trim().eq_ignore_ascii_case("y"))
+                Ok(input_line.trim().to_ascii_lowercase())
             }
         }
     }
@@ -136,6 +142,10 @@ impl deploy::Context for Context {
 
     fn warn(&self, text: &str) {
         self.note(text);
+    }
+
+    fn ask<'a>(&'a self, question: &'a str) -> LocalBoxFuture<'a, Result<String, CliError>> {
+        Box::pin(self.prompt(question, EXIT_INTERRUPTED))
     }
 }
 

@@ -8,6 +8,7 @@ mod daemon;
 mod debug;
 mod debugging;
 mod deploy;
+mod deploy_guards;
 mod dev;
 mod disaster;
 mod doctor;

@@ -2,6 +2,7 @@
 //! errors, simulates the result, or commits it. [`offline`] runs the checks that need no swarm, for `stack config`.
 
 mod deployment;
+mod hazards;
 mod mode_change;
 mod start_rules;
 
@@ -11,14 +12,17 @@ use crate::{lookup, registry_auth, secrets};
 use compact::Collect;
 use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{displacement, image, network, secret, service};
-use docker_api::{Data, Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, StackChanges, ValidationError};
+use docker_api::{
+    Data, DeploymentRequest, Failure, Hazard, NetworkCreate, SecretOrConfigSpec, ServiceSpec, StackChanges,
+    ValidationError,
+};
 use features::stack_copies::{self, CopyError};
 use ipnet::IpNet;
 use model::{DependencyKind, Digest, Image, Meta, Network, STACK_LABEL, Service, Timestamp, Vni, image_key, limits};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use store::{Draft, Kind, Object, Snapshot, Transaction};
+use store::{Check, Draft, Kind, Object, Snapshot, Transaction};
 
 /// The maximum number of errors that one validation reports.
 const ERRORS_MAX: usize = 20;
@@ -64,6 +68,10 @@ pub struct AppliedChanges {
     pub data_warnings: Vec<String>,
     /// Notes about the objects that a rollback does not restore, and about adopted data.
     pub notes: Vec<String>,
+    /// The hazards that prevent the commit, from [`AppliedChanges::find_hazards`].
+    pub hazards: Vec<Hazard>,
+    /// The checks that no other hazard has arisen by the time of the commit.
+    pub checks: Vec<Check>,
 }
 
 /// A private copy of the state, to which the changes are applied one by one.
@@ -251,6 +259,7 @@ impl<'a> DryRun<'a> {
             self.check("network", name.clone(), |run| run.remove_network(&name));
         }
         let recorded = deployment.as_ref().and_then(|deployment| Some((deployment, self.record(deployment)?)));
+        recorded.iter().for_each(|(deployment, version)| self.amend_record(deployment, *version));
         let requested_steps = self.store.steps().len();
         deployment.iter().for_each(|deployment| self.set_start_rules(deployment));
         deployment.iter().for_each(|deployment| self.follow_compose(deployment));
@@ -273,7 +282,17 @@ impl<'a> DryRun<'a> {
             warnings: self.warnings,
             data_warnings: Vec::new(),
             notes: self.notes,
+            hazards: Vec::new(),
+            checks: Vec::new(),
         })
+    }
+
+    /// Stores the new facts about a version that the deployment only repeats. They are no reason to reject it.
+    fn amend_record(&mut self, request: &DeploymentRequest, version: u64) {
+        if let Some(record) = request.amended_record.clone().filter(|_| request.repeats == Some(version)) {
+            let name = format!("{}{}", control::STACK_RECORD_PREFIX, request.stack);
+            _ = self.put_dependency(DependencyKind::Config, SecretOrConfigSpec { name, ..record });
+        }
     }
 
     /// Checks the last step of a copy's deployment, which counts its volumes and chooses the ones to read.

@@ -3,6 +3,7 @@
 use crate::error::CommandError;
 use docker_api::StackState;
 use docker_api::client::Transport;
+use futures::future::LocalBoxFuture;
 use stack::Diagnostic;
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,6 +24,11 @@ pub trait Context {
 
     /// Reports a note or a warning.
     fn warn(&self, text: &str);
+
+    /// Shows a question, and returns the user's answer in lowercase. It is empty if nobody answers.
+    fn ask<'a>(&'a self, _question: &'a str) -> LocalBoxFuture<'a, Result<String, CommandError>> {
+        Box::pin(async { Ok(String::new()) })
+    }
 
     /// Returns the stack's state, if it was read in one request. Lookups then need no requests of their own.
     fn state(&self) -> Option<Rc<StackState>> {

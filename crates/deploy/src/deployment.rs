@@ -3,6 +3,7 @@
 mod checks;
 mod commit;
 mod dry_run;
+pub(super) mod guards;
 mod image;
 pub(super) mod partial;
 mod pre_start;
@@ -21,6 +22,7 @@ use crate::lookup::{find_network, find_secret_or_config, stack_services};
 use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::resolve::RegistryTimeouts;
 use crate::session::StackSession;
+use crate::variables::ProjectVariables;
 use crate::volume_order::volumes;
 use crate::{plan, ports, references, secrets};
 use async_trait::async_trait;
@@ -32,6 +34,7 @@ use docker_api::{
     SecretOrConfigSpec, Service, ServiceSpec, TaskSpec, UpdateStatus,
 };
 use futures::future::LocalBoxFuture;
+use guards::{Consent, Guards};
 use model::{DeploymentPolicy, familiar_name};
 use stack::{STACK_LABEL, Stack, StackService};
 use std::cell::Cell;
@@ -51,7 +54,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The options of a deployment.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Options {
     /// Whether to return a plan instead of changing anything.
     pub plan: bool,
@@ -71,6 +74,10 @@ pub struct Options {
     pub waits: bool,
     /// The Git commit of the files, or empty.
     pub commit: String,
+    /// How the user agrees to the hazards of a deployment.
+    pub consent: Consent,
+    /// The variables of the files. Without them, no loss counts as an omission.
+    pub variables: Option<ProjectVariables>,
 }
 
 impl Default for Options {
@@ -86,6 +93,8 @@ impl Default for Options {
             timeout: GoDuration::from_secs(600),
             waits: false,
             commit: String::new(),
+            consent: Consent::Unattended,
+            variables: None,
         }
     }
 }
@@ -165,6 +174,7 @@ struct Deployment<'a> {
     changed: BTreeSet<String>,
     /// Whether the copy's record was prepared and the images were pushed, which happens only once.
     has_begun: bool,
+    guards: Guards,
     known: image::KnownImages,
     registry_timeouts: RegistryTimeouts,
     /// Whether the search for rebuilt images has timed out. It is then skipped for the remaining services.
@@ -342,6 +352,7 @@ impl<'a> Deployment<'a> {
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
             has_begun: false,
+            guards: Guards::default(),
             known: image::KnownImages::default(),
             registry_timeouts: RegistryTimeouts::default(),
             has_engine_timed_out: Cell::new(false),
@@ -357,7 +368,6 @@ impl<'a> Deployment<'a> {
         if self.options.plan {
             let steps = self.prepare(&stack).await?;
             let changes = self.change_set(&stack, &steps).await?.unwrap_or_else(|| self.changes(&stack, &steps));
-            self.validate(&stack, &steps, &changes).await?;
             return Ok(Outcome::Planned(Box::new(self.plan(&stack, steps, &changes).await?)));
         }
         let (mut committed, can_retire) = (None, self.leader_retires());
@@ -412,21 +422,26 @@ impl<'a> Deployment<'a> {
     /// Makes the changes, in one commit if possible. Starts over from the new state if another client commits first, or
     /// if the outcome is unknown. The changes of a commit that did succeed are then empty.
     async fn change(&mut self, stack: &Stack) -> Result<Option<Box<CommitResponse>>, CommandError> {
-        let (mut deadline, mut earlier_files) = (None, Vec::new());
+        let (mut ends_at, mut earlier_files) = (None, Vec::new());
         let committed = loop {
             let steps = self.prepare(stack).await?;
             let changes = self.change_set(stack, &steps).await?;
             if !self.has_begun {
-                // A commit validates the changes itself, but a copy's record and the images come before it.
-                match &changes {
-                    Some(changes) if changes.copy.is_none() && changes.images.is_empty() => {}
+                // A commit validates the changes itself, but a question, a copy's record and the images come before it.
+                let asks = self.options.consent == Consent::Asked;
+                let hazards = match &changes {
+                    Some(changes) if !asks && changes.copy.is_none() && changes.images.is_empty() => Vec::new(),
                     Some(changes) => self.validate(stack, &steps, changes).await?,
                     None => self.validate(stack, &steps, &self.changes(stack, &steps)).await?,
+                };
+                if self.review(stack, hazards).await? {
+                    self.read_again(stack).await?;
+                    continue;
                 }
                 self.begin().await?;
                 earlier_files = self.earlier_files(&steps).await?;
             }
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + COMMIT_TIMEOUT);
+            let deadline = *ends_at.get_or_insert_with(|| Instant::now() + COMMIT_TIMEOUT);
             let attempt = match changes {
                 Some(changes) => self.commit(stack, &steps, changes).await?,
                 None => Attempt::TooLarge,
@@ -451,6 +466,10 @@ impl<'a> Deployment<'a> {
                     )));
                 }
                 Attempt::TooLarge => break self.apply_in_sequence(stack, steps).await.map(|()| None)?,
+                Attempt::Hazardous(hazards) => {
+                    self.review(stack, hazards).await?;
+                    ends_at = None;
+                }
                 Attempt::Outdated if Instant::now() >= deadline => {
                     return Err(CommandError::text(format!(
                         "cannot deploy stack {}: other clients kept changing it for {COMMIT_TIMEOUT:?}; try again",
@@ -460,14 +479,19 @@ impl<'a> Deployment<'a> {
                 Attempt::Outdated => self.session.refresh().await?,
                 Attempt::Unknown(error) => self.reconnect(&error, deadline).await?,
             }
-            self.read_services(stack).await?;
-            self.look_up_images(stack).await?;
+            self.read_again(stack).await?;
         };
         self.session.forget_state();
         if let Err(error) = self.remove_unused_files(earlier_files).await {
             self.ctx.warn(&format!("Note: failed to remove the old files of stack {}: {error}", self.stack));
         }
         Ok(committed)
+    }
+
+    /// Takes in the new state, before the deployment starts over.
+    async fn read_again(&mut self, stack: &Stack) -> Result<(), CommandError> {
+        self.read_services(stack).await?;
+        self.look_up_images(stack).await
     }
 
     /// Prepares the copy's record, and pushes the images.

@@ -38,11 +38,13 @@ mod secrets;
 mod session;
 mod update;
 mod validate;
+mod variables;
 pub mod verdict;
 mod volume_order;
 
 pub use context::{Context, print_notes};
 pub use copy::{CopyFlags, copy_urls, find_copy, list_copies, load_project};
+pub use deployment::guards::Consent;
 pub use deployment::partial::update_data;
 pub use deployment::problems::with_problems;
 pub use deployment::rollback::rollback;
@@ -55,3 +57,4 @@ pub use record::{newly_recorded, record_name, recorded_versions};
 pub use session::StackSession;
 pub use update::ServiceUpdate;
 pub use validate::{stack_name, validate_offline};
+pub use variables::ProjectVariables;

@@ -5,9 +5,11 @@ use crate::copy::{CopyFlags, load_project};
 use crate::error::CommandError;
 use crate::session::StackSession;
 use crate::validate::validate_offline;
+use crate::variables::ProjectVariables;
 use stack::{BuildMode, Diagnostic, Dialect, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 /// The user's files, environment variables and working directory.
 pub trait Workspace: FileSource {
@@ -19,7 +21,7 @@ pub trait Workspace: FileSource {
 pub struct Project {
     sources: Vec<Source>,
     profiles: Vec<String>,
-    files: Box<dyn Workspace>,
+    files: Rc<dyn Workspace>,
 }
 
 /// The stack that a project defines, before its relative mounts and the commands of its secrets are resolved.
@@ -29,7 +31,9 @@ pub struct ConvertedProject {
     /// The directory of the first file.
     pub directory: PathBuf,
     /// The variables from `.env`.
-    pub variables: BTreeMap<String, String>,
+    pub defaults: BTreeMap<String, String>,
+    /// The variables that the files use.
+    pub variables: ProjectVariables,
 }
 
 /// Returns the name that an object has in the Compose file.
@@ -55,7 +59,7 @@ fn is_deployed(session: &StackSession<'_>) -> bool {
 impl Project {
     /// Creates a project. Without `sources`, it has the default files of the working directory.
     pub fn new(sources: Vec<Source>, profiles: Vec<String>, files: Box<dyn Workspace>) -> Project {
-        Project { sources, profiles, files }
+        Project { sources, profiles, files: files.into() }
     }
 
     /// Returns the stack that the user has named, or else the project's name. Returns `None` outside a project.
@@ -99,7 +103,16 @@ impl Project {
             return Err(stack.problems.into());
         }
         print_notes(ctx, &notes);
-        Ok(ConvertedProject { stack, directory: directory.path.into(), variables: loaded.default_variables().clone() })
+        let defaults = loaded.default_variables().clone();
+        let variables = ProjectVariables {
+            names: loaded.set_variables,
+            stack: name.to_owned(),
+            dialect,
+            sources: self.sources.clone(),
+            profiles: self.profiles.clone(),
+            files: self.files.clone(),
+        };
+        Ok(ConvertedProject { stack, directory: directory.path.into(), defaults, variables })
     }
 
     /// Merges the files without a daemon, and reports their notes.

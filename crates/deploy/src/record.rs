@@ -57,6 +57,9 @@ pub struct VersionStamp {
     /// The Git commit of the deployed files, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub commit: String,
+    /// The names of the variables that the files used, and that were not empty. Their values may be secret.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub variables: BTreeSet<String>,
 }
 
 /// A version of a stack.
@@ -299,6 +302,15 @@ impl DeploymentRecord {
     /// Returns the current version.
     pub(super) fn now(&self) -> Option<&DeployedSpecs> {
         self.effective().next().map(|version| &version.specs)
+    }
+
+    /// Returns the names of the variables of the version `number`, or else of the last deployment that still applies.
+    pub(super) fn variables(&self, number: Option<u64>) -> BTreeSet<String> {
+        let version = match number {
+            Some(number) => self.versions.iter().find(|version| version.stamp.number == number),
+            None => self.effective().find(|v| v.stamp.kind != VersionKind::Found || !v.stamp.variables.is_empty()),
+        };
+        version.map(|version| version.stamp.variables.clone()).unwrap_or_default()
     }
 
     /// Returns the services of the current version and of the one before it, which defaults to the current one.

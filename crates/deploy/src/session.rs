@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::error::CommandError;
 use docker_api::StackState;
 use docker_api::client::{ClientError, Transport, escape};
+use futures::future::LocalBoxFuture;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -64,6 +65,10 @@ impl Context for StackSession<'_> {
         if self.notes.borrow_mut().insert(text.to_owned()) {
             self.inner.warn(text);
         }
+    }
+
+    fn ask<'a>(&'a self, question: &'a str) -> LocalBoxFuture<'a, Result<String, CommandError>> {
+        self.inner.ask(question)
     }
 
     fn state(&self) -> Option<Rc<StackState>> {

@@ -5,7 +5,7 @@ use crate::error::CommandError;
 use compact::Collect;
 use convert::validate::{fits_in_request, offline};
 use docker_api::client::{ClientError, decode, without_rpc_prefix};
-use docker_api::{Data, SecretOrConfigSpec, StackChanges, ValidateResponse, ValidationError};
+use docker_api::{Data, Hazard, SecretOrConfigSpec, StackChanges, ValidateResponse, ValidationError};
 use stack::{Diagnostic, STACK_LABEL, Stack};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub fn validate_offline(stack: &Stack, unix_now: Duration) -> Vec<Diagnostic> {
 }
 
 /// Fails if the swarm would reject one of `changes`. `exists` returns whether an object of a given kind and name
-/// already exists.
+/// already exists. Returns the hazards of a deployment.
 ///
 /// If the daemon is too old to have the validation endpoint, only the offline checks run. If the stack does not fit
 /// into one request, the offline checks run first. The daemon then checks the stack without its secret and config data,
@@ -49,16 +49,19 @@ pub(super) async fn against_swarm(
     stack: &Stack,
     changes: StackChanges,
     exists: impl Fn(&str, &str) -> bool,
-) -> Result<(), CommandError> {
+) -> Result<Vec<Hazard>, CommandError> {
     // Skip validation when deploying to a Docker daemon. Docker accepts some settings that Swarmlite's checks reject,
     // such as other network drivers.
     if changes == StackChanges::default() || !crate::lookup::is_swarmlite(ctx).await? {
-        return Ok(());
+        return Ok(Vec::new());
     }
     // Prefer the daemon's validation to the offline checks: the daemon may be newer than this client and accept more.
     let fits = fits_in_request(&changes);
-    let daemon_errors = if fits { validate_on_daemon(ctx, &changes).await? } else { None };
-    let mut errors = daemon_errors.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.unix_now()));
+    let response = if fits { request_validation(ctx, &changes).await? } else { None };
+    let (mut errors, hazards) = match response {
+        Some(ValidateResponse { errors, hazards }) => (errors, hazards),
+        None => (offline(as_written(stack, &changes), ctx.unix_now()), Vec::new()),
+    };
     if !fits && errors.is_empty() {
         let changes = without_data(changes, &exists);
         if fits_in_request(&changes) {
@@ -67,7 +70,7 @@ pub(super) async fn against_swarm(
             ctx.warn("Note: the stack is too large to be checked against the swarm's state in advance, so a deployment may fail partway");
         }
     }
-    reject(stack, errors, exists)
+    reject(stack, errors, exists).map(|()| hazards)
 }
 
 /// Fails if there are errors, and says where the files define each object.
@@ -96,8 +99,15 @@ pub(super) async fn validate_on_daemon(
     ctx: &dyn Context,
     changes: &StackChanges,
 ) -> Result<Option<Vec<ValidationError>>, ClientError> {
+    Ok(request_validation(ctx, changes).await?.map(|response| response.errors))
+}
+
+async fn request_validation(
+    ctx: &dyn Context,
+    changes: &StackChanges,
+) -> Result<Option<ValidateResponse>, ClientError> {
     match ctx.client().post(PATH, &[], changes).await {
-        Ok(body) => Ok(Some(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors)),
+        Ok(body) => Ok(Some(decode(&format!("POST {PATH}"), &body)?)),
         Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
         Err(error) => Err(error),
     }

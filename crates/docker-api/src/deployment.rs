@@ -71,6 +71,22 @@ bodies! {
         "StartRules" start_rules: BTreeMap<String, StartRules>, "omit";
         /// For each volume that stands for a relative mount, the directories in which a node may have its data.
         "Directories" directories: BTreeMap<String, Vec<String>>, "omit";
+        /// The hazards that the client accepts. Any other one prevents the commit. Without this field, none does.
+        "Accepted" accepted: Option<Vec<Hazard>>, "omit";
+        /// The record to store if the version in `Repeats` stays current. It has new facts about that version.
+        "AmendedRecord" amended_record: Option<SecretOrConfigSpec>, "omit";
+    }
+
+    /// A consequence of a deployment that its user may not expect. Only `swarmlite deploy` has any.
+    pub struct Hazard {
+        /// One of the constants of this type. Later releases may add others.
+        "Kind" kind: String;
+        /// The name of the service or secret.
+        "Object" object: String;
+        /// The route, port or schedule of that service, or empty.
+        "Item" item: String, "omit";
+        /// A description that completes the sentence "This deployment will".
+        "Message" message: String, "omit";
     }
 
     /// The rules of a Compose file for starting a service that its spec cannot express.
@@ -99,10 +115,12 @@ bodies! {
         "FailureAction" failure_action: bool, "omit";
     }
 
-    /// The response to `POST /swarmlite/commit`. Nothing was changed if one of the first three fields is set.
+    /// The response to `POST /swarmlite/commit`. Nothing was changed if one of the first four fields is set.
     pub struct CommitResponse {
         /// The changes that were rejected.
         "Errors" errors: Vec<ValidationError>, "omit";
+        /// The hazards that the request does not accept.
+        "Hazards" hazards: Vec<Hazard>, "omit";
         /// Whether the stack has changed since the request's revision.
         "Outdated" is_outdated: bool, "omit";
         /// Whether the changes exceed the size of a transaction.
@@ -177,5 +195,29 @@ bodies! {
         "Reason" reason: String;
         /// Whether its earlier image was tried, and did not work.
         "NeedsNewer" needs_newer: bool, "omit";
+    }
+}
+
+impl Hazard {
+    /// A route gets no request, because a service outside the stack holds it.
+    pub const HELD_ROUTE: &str = "held-route";
+    /// A job without a schedule is stopped while it runs.
+    pub const RUNNING_JOB: &str = "running-job";
+    /// A service is removed.
+    pub const REMOVED_SERVICE: &str = "removed-service";
+    /// No service has a route any longer.
+    pub const REMOVED_ROUTE: &str = "removed-route";
+    /// The stack no longer publishes a port.
+    pub const REMOVED_PORT: &str = "removed-port";
+    /// A service loses its backup schedule.
+    pub const REMOVED_SCHEDULE: &str = "removed-backup-schedule";
+    /// A service gets another backup schedule.
+    pub const REPLACED_SCHEDULE: &str = "replaced-backup-schedule";
+    /// A secret gets another value.
+    pub const REPLACED_SECRET: &str = "replaced-secret";
+
+    /// Returns the fields that identify the hazard.
+    pub fn key(&self) -> [&str; 3] {
+        [&self.kind, &self.object, &self.item]
     }
 }

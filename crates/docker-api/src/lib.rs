@@ -77,7 +77,7 @@ pub use container::{
     SecretReference, TmpfsOptions, Ulimit, VolumeOptions,
 };
 pub use deployment::{
-    CommitResponse, DeploymentFailure, DeploymentProgress, DeploymentRequest, ExplicitOptions, KeptObject,
+    CommitResponse, DeploymentFailure, DeploymentProgress, DeploymentRequest, ExplicitOptions, Hazard, KeptObject,
     ServiceRolloutProgress, StackState, StartRules,
 };
 pub use doctor::{DoctorFinding, DoctorHost, DoctorReport, FirewallChange, FirewallRule};

@@ -2,7 +2,7 @@
 //! `POST /swarmlite/commit` applies.
 
 use crate::go::omit;
-use crate::{DeploymentRequest, NetworkCreate, Secret, SecretOrConfigSpec, ServiceSpec, StackCopyRequest};
+use crate::{DeploymentRequest, Hazard, NetworkCreate, Secret, SecretOrConfigSpec, ServiceSpec, StackCopyRequest};
 use std::collections::BTreeMap;
 
 bodies! {
@@ -46,6 +46,8 @@ bodies! {
         /// The changes that would be rejected, in the order checked. The list may be truncated, and is empty if all
         /// changes are valid.
         "Errors" errors: Vec<ValidationError>;
+        /// The hazards that a valid deployment does not accept.
+        "Hazards" hazards: Vec<Hazard>, "omit";
     }
 
     /// A change that would be rejected.

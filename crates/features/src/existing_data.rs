@@ -25,6 +25,8 @@ pub struct Deployment<'a> {
     pub stack: &'a str,
     /// The policy of the command.
     pub policy: model::DeploymentPolicy,
+    /// Whether the client learns from the route table which routes other stacks hold. The CLI of 0.5.0 does not.
+    pub checks_held_routes: bool,
     /// The directories in which a node may have the data of each volume.
     pub directories: &'a BTreeMap<String, Vec<String>>,
 }

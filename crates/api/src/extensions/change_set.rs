@@ -26,9 +26,10 @@ use store::{Change, Check, Kind, ObjectId, Snapshot, Transaction};
 pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let changes: StackChanges = request.json().await?;
     let (_, state) = api.read_for_write().await?;
-    let errors =
-        apply(api, state, changes, AccessRole::Plan, &mut LastSearch::default()).await?.err().unwrap_or_default();
-    Ok(json(&ValidateResponse { errors }))
+    Ok(json(&match apply(api, state, changes, AccessRole::Plan, &mut LastSearch::default()).await? {
+        Ok(applied) => ValidateResponse { hazards: applied.hazards, ..ValidateResponse::default() },
+        Err(errors) => ValidateResponse { errors, ..ValidateResponse::default() },
+    }))
 }
 
 /// Applies changes to a copy of `state`, for a client that needs `role`. The errors name only what the client sees.
@@ -53,6 +54,7 @@ pub(super) async fn apply(
         Some(own) => Some(api.deps().swarm.probe_routes(ProbePlan::before_deployment(&state, &own.stack, now)).await),
         None => None,
     };
+    let (request, visible) = (deployment.clone(), view.clone());
     let check = move || {
         let denials = RefCell::new(BTreeSet::new());
         let authorize = |state: &Snapshot, tx: &Transaction| {
@@ -60,12 +62,10 @@ pub(super) async fn apply(
             checked.inspect_err(|denial| _ = denials.borrow_mut().insert(denial.message.clone()))
         };
         let apply = |state, changes| {
-            convert::validate::apply(
-                state,
-                changes,
-                now,
-                Author { authorize: &authorize, is_limited, ids: &ids, answers: answers.as_ref() },
-            )
+            let author = Author { authorize: &authorize, is_limited, ids: &ids, answers: answers.as_ref() };
+            let mut applied = convert::validate::apply(state, changes, now, author)?;
+            request.iter().for_each(|request| applied.find_hazards(request, &visible));
+            Ok::<_, Vec<ValidationError>>(applied)
         };
         if !is_limited {
             return (apply(state, changes), None);
@@ -109,8 +109,12 @@ async fn adopt_data(
     let (before, after) = (applied.draft.base().clone(), applied.draft.snapshot());
     let changed =
         Vec::from_iter(after.services().filter(|service| service.meta.version > before.index()).map(AsRef::as_ref));
-    let deployment =
-        request.map(|own| Deployment { stack: &own.stack, policy: own.policy, directories: &own.directories });
+    let deployment = request.map(|own| Deployment {
+        stack: &own.stack,
+        policy: own.policy,
+        checks_held_routes: own.accepted.is_some(),
+        directories: &own.directories,
+    });
     let adoption = api.search_data(&before, changed, deployment, last_search).await;
     let mut errors: Vec<ValidationError> = Vec::new();
     for (service, refusal) in &adoption.refusals {

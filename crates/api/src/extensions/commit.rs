@@ -41,7 +41,7 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
         ..StackChanges::default()
     };
     let mut response = commit_all(api, changes, search).await?;
-    if response.errors.is_empty() && !response.is_outdated && !response.is_too_large {
+    if response.errors.is_empty() && response.hazards.is_empty() && !response.is_outdated && !response.is_too_large {
         let cleanup = commit_all(api, unused, search).await.map_err(|Failure { status, message }| {
             Failure::new(status, format_args!("changed the services, but failed to remove unused objects: {message}"))
         })?;
@@ -68,7 +68,11 @@ async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -
             Ok(applied) => applied,
             Err(errors) => return Ok(CommitResponse { errors, ..CommitResponse::default() }),
         };
+        if !applied.hazards.is_empty() {
+            return Ok(CommitResponse { hazards: applied.hazards, ..CommitResponse::default() });
+        }
         let mut tx = applied.draft.merged(api.now());
+        tx.checks.extend_from_slice(&applied.checks);
         tx.checks
             .extend(stack.into_iter().flat_map(|stack| revision_checks(&state, stack)).chain(api.grant_check(&state)));
         tx.audit = audit_entries(api, &applied);

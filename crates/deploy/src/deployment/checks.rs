@@ -8,7 +8,7 @@ use crate::grant::is_limited;
 use crate::record::DeploymentRecord;
 use crate::{plan, validate};
 use docker_api::client::ClientError;
-use docker_api::{ServiceSpec, StackChanges, ValidationError};
+use docker_api::{Hazard, ServiceSpec, StackChanges, ValidationError};
 use stack::Stack;
 
 impl Deployment<'_> {
@@ -42,15 +42,18 @@ impl Deployment<'_> {
         }
     }
 
-    /// Fails if the swarm would reject one of the changes.
+    /// Fails if the swarm would reject one of the changes. Returns the hazards that are not accepted yet.
     pub(super) async fn validate(
         &self,
         stack: &Stack,
         steps: &DeploySteps<'_>,
         changes: &StackChanges,
-    ) -> Result<(), CommandError> {
-        validate::against_swarm(self.ctx, stack, changes.clone(), self.existence(steps)).await?;
-        if changes.deployment.is_some() { Ok(()) } else { self.check_grant(steps).await }
+    ) -> Result<Vec<Hazard>, CommandError> {
+        let hazards = validate::against_swarm(self.ctx, stack, changes.clone(), self.existence(steps)).await?;
+        if changes.deployment.is_none() {
+            self.check_grant(steps).await?;
+        }
+        Ok(hazards)
     }
 
     /// Fails if a grant denies a step that the validation of the changes leaves out, because it concerns services that

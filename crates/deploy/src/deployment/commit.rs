@@ -11,7 +11,8 @@ use compact::Collect;
 use convert::validate::fits_in_request;
 use docker_api::client::{ClientError, decode};
 use docker_api::{
-    CommitResponse, DeploymentRequest, DryRunReport, ExplicitOptions, Secret, ServiceSpec, StackChanges, UpdateConfig,
+    CommitResponse, DeploymentRequest, DryRunReport, ExplicitOptions, Hazard, Secret, ServiceSpec, StackChanges,
+    UpdateConfig,
 };
 use labels::RELATIVE_MOUNT;
 use stack::Stack;
@@ -21,6 +22,8 @@ pub(super) const PATH: &str = "/swarmlite/commit";
 /// The result of an attempt to commit.
 pub(super) enum Attempt {
     Committed(Box<CommitResponse>),
+    /// The request does not accept these hazards.
+    Hazardous(Vec<Hazard>),
     /// The stack has changed since it was read.
     Outdated,
     /// The manager or the leader was lost, before or after the commit.
@@ -60,7 +63,14 @@ impl Deployment<'_> {
         }
         let mut record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
         let live = LiveStack::read(self.ctx, &self.existing).await?;
+        let variables = self.variable_names(&record);
+        let has_other_variables = self.options.policy.refuses_hazards && variables != record.variables(None);
         let repeats = self.add_version(&mut record, &live, &user_name(self.ctx).await, &steps.deployed);
+        record.versions[0].stamp.variables.clone_from(&variables);
+        let amended_record = match repeats.filter(|_| has_other_variables) {
+            Some(number) => self.amended_record(number, variables).await?,
+            None => None,
+        };
         let (config, count) = record.to_config(self.ctx, self.stack).unzip();
         // A rollback that used the old record would go back by more than one deployment.
         changes
@@ -79,6 +89,8 @@ impl Deployment<'_> {
             is_partial: false,
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
+            accepted: Some(self.guards.accepted.clone()),
+            amended_record,
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),
             start_rules: stack
                 .services
@@ -86,21 +98,27 @@ impl Deployment<'_> {
                 .filter_map(|s| Some((s.spec.name.clone(), s.start_rules()?)))
                 .collect_map(),
         });
-        Ok(Some(changes).filter(fits_in_request))
+        if fits_in_request(&changes) {
+            return Ok(Some(changes));
+        }
+        // One commit matters more than the names of the variables.
+        let was_amended = changes.deployment.as_mut().and_then(|request| request.amended_record.take()).is_some();
+        Ok((was_amended && fits_in_request(&changes)).then_some(changes))
     }
 
-    /// Returns the plan of valid changes.
+    /// Returns the plan of the changes. Fails if they would be rejected or refused.
     pub(super) async fn plan(
         &self,
         stack: &Stack,
         steps: DeploySteps<'_>,
         changes: &StackChanges,
     ) -> Result<DryRunReport, CommandError> {
+        let mut notes = self.predict(stack, self.validate(stack, &steps, changes).await?).await?;
         steps.resolved.iter().flat_map(|service| &service.warning).for_each(|warning| self.ctx.warn(warning));
         let unread = steps.files.iter().filter(|(kind, file, old)| {
             *kind == "secret" && old.is_some() && stack.secret_commands.contains_key(&file.name)
         });
-        let mut notes = Vec::from_iter(unread.map(|(_, secret, _)| {
+        notes.extend(unread.map(|(_, secret, _)| {
             format!(
                 "secret {} was not compared, because its command did not run: add --run-secret-commands if you trust \
                  the Compose file",
@@ -137,6 +155,9 @@ impl Deployment<'_> {
             Err(error) => return Err(error.into()),
         };
         validate::reject(stack, response.errors.clone(), self.existence(steps))?;
+        if !response.hazards.is_empty() {
+            return Ok(Attempt::Hazardous(response.hazards));
+        }
         if response.is_outdated || response.is_too_large {
             return Ok(if response.is_outdated { Attempt::Outdated } else { Attempt::TooLarge });
         }

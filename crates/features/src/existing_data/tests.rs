@@ -72,7 +72,12 @@ impl Case {
         self.others.iter().for_each(|other| _ = tx.create(other.clone()));
         self.records.iter().for_each(|record| _ = tx.create(record.clone()));
         store.apply(1, &tx).unwrap();
-        let deployment = Deployment { stack: "shop", policy: self.policy, directories: &self.directories };
+        let deployment = Deployment {
+            stack: "shop",
+            policy: self.policy,
+            checks_held_routes: false,
+            directories: &self.directories,
+        };
         let state = store.snapshot();
         Search::new(&state, [&self.service], Some(deployment), self.grant.as_ref())
             .unwrap()

@@ -14,13 +14,13 @@ use crate::commands::service::auth;
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::format::short_id;
-use crate::opts;
+use crate::{opts, terminal};
 use async_trait::async_trait;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use deploy::project::ConvertedProject;
 use deploy::verdict::Verdict;
-use deploy::{AppliedStack, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
+use deploy::{AppliedStack, Consent, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
 use docker_api::{CommitResponse, DeploymentProgress, DryRunReport, GoDuration};
 use model::DeploymentPolicy;
 use serde::Serialize;
@@ -76,6 +76,10 @@ pub(crate) struct DeployArgs {
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
     with_registry_auth: Option<bool>,
+    /// Let `swarmlite deploy` ask no question, and proceed even if another stack holds a route, or if an unset variable
+    /// removes a route, a published port or a backup schedule
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// The flags that control planning and waiting.
@@ -90,7 +94,7 @@ struct DeployFlags {
     /// Wait until all services converge, and report those that do not (same as --detach=false)
     #[arg(long)]
     wait: bool,
-    /// Maximum time to wait for a service that makes no progress, and for the data of a copy
+    /// Maximum time to wait for a service that makes no progress, for a running job, and for the data of a copy
     #[arg(long, default_value = "10m", value_parser = opts::duration, value_name = "duration")]
     timeout: GoDuration,
     /// Suppress progress output
@@ -219,6 +223,17 @@ impl<'a> Invocation<'a> {
         Options { plan, timeout, waits, policy: self.policy, ..Options::default() }
     }
 
+    /// A question needs a user who watches a terminal. A script may have a terminal too, and must not hang.
+    fn consent(&self, args: &DeployArgs) -> Consent {
+        let is_script = self.flags.quiet || self.flags.detach == Some(true) || std::env::var_os("CI").is_some();
+        let has_terminal = self.ctx.is_terminal() && terminal::stdin_is_terminal();
+        match args.yes {
+            true => Consent::Given,
+            false if self.policy.refuses_hazards && has_terminal && !is_script => Consent::Asked,
+            false => Consent::Unattended,
+        }
+    }
+
     /// Reads the stack, and names it and the swarm, because neither is on the command line.
     async fn open<'s>(&'s self, verb: &str, name: &'s str) -> Result<StackSession<'s>, CliError> {
         let session = StackSession::open(&self.ctx, name).await?;
@@ -242,10 +257,10 @@ impl<'a> Invocation<'a> {
         self.report.progress.stack.clone_from(&name);
         let builds = if args.build.unwrap_or(self.policy.builds) { BuildMode::Always } else { BuildMode::Never };
         let dialect = if self.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };
-        let ConvertedProject { mut stack, directory, variables } =
+        let ConvertedProject { mut stack, directory, defaults, variables } =
             project.convert(ctx, &name, &copy, builds, dialect).await?;
         if stack.problems.is_empty() && (!self.flags.plan.plan || args.run_secret_commands) {
-            secret_commands::run_all(&mut stack, &directory, &variables).await?;
+            secret_commands::run_all(&mut stack, &directory, &defaults).await?;
         }
         let (session, commit) = tokio::join!(self.open("Deploying", &name), git::commit(&directory));
         let session = session.map_err(|error| deploy::with_problems(&stack, error))?;
@@ -257,11 +272,17 @@ impl<'a> Invocation<'a> {
         let problems = problems.map_err(|error| deploy::with_problems(&stack, error))?;
         stack.problems.extend(problems);
         let sends_logins = args.with_registry_auth.or((!self.policy.sends_needed_logins).then_some(false));
-        let options =
-            Options { prune: args.prune, resolve_image: args.resolve_image, sends_logins, commit, ..self.options() };
+        let (prune, resolve_image, consent, variables) =
+            (args.prune, args.resolve_image, self.consent(args), Some(variables));
+        let options = Options { prune, resolve_image, sends_logins, commit, consent, variables, ..self.options() };
         let images = UserImages { ctx, quiet: self.flags.quiet, built: RefCell::default() };
-        let outcome = deploy::deploy(&session, stack, options, &copy, Some(&images)).await?;
-        self.finish(&name, outcome).await
+        let deployment = deploy::deploy(&session, stack, options, &copy, Some(&images));
+        // After a question, Ctrl-C no longer ends the process by itself.
+        let outcome = if consent == Consent::Asked { until_interrupted(deployment).await } else { deployment.await };
+        if matches!(outcome, Err(CliError::Silent(EXIT_INTERRUPTED))) {
+            ctx.note("");
+        }
+        self.finish(&name, outcome?).await
     }
 
     async fn rollback(&mut self, args: &RollbackArgs, named: Option<&str>) -> Result<(), CliError> {

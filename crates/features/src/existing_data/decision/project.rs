@@ -196,7 +196,8 @@ impl<'a> Decision<'a> {
             && self.starts_empty.is_some()
             && self.is_first_deployment();
         let search = self.search;
-        let Some(stack) = search.deployment.filter(|_| applies).map(|deployment| deployment.stack) else { return };
+        let unchecked = search.deployment.filter(|deployment| applies && !deployment.checks_held_routes);
+        let Some(stack) = unchecked.map(|deployment| deployment.stack) else { return };
         for service in search.changed.iter().filter(|service| !service.spec.routes.is_empty()) {
             let is_shared = |route: &&NativeRoute| {
                 service.spec.routes.iter().any(|own| own.host == route.host && own.path == route.path)
