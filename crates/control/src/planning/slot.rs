@@ -249,7 +249,8 @@ impl Slot {
             SlotId::Number(n) => (*n, None),
             SlotId::Node(id) => (0, Some(id.clone())),
         };
-        let old = self.present().find(|item| item.task.status.listeners.is_some() && item.is_dirty(context));
+        let outdated = self.present().filter(|item| item.task.status.listeners.is_some() && item.is_dirty(context));
+        let old = outdated.min_by_key(|item| !item.task.should_run());
         let mut inherited = context.inherited();
         let check = inherit::port_check(context.snapshot, service, old.map(|item| &*item.task));
         if let Some(check) = self.drained_ports(context).or(check) {
