@@ -1,9 +1,8 @@
 //! Tests of what `deploy` refuses, asks and waits for, with a real daemon and the embedded engine.
 
 use crate::stack_copies::Swarm;
-use crate::support::{RunOutput, finish, finish_with_input};
+use crate::support::{RunOutput, finish, finish_with_input, in_terminal};
 use serde_json::{Value, json};
-use tokio::process::Command;
 
 const DEPLOY: &str = "deploy --resolve-image never";
 /// Never completes.
@@ -40,12 +39,9 @@ impl Project {
         assert!(expected.iter().all(|text| run.stderr.contains(text)), "{line}: {run:?}");
     }
 
-    /// Runs a shell command in a pseudoterminal. `$CLI` is the program.
     async fn in_terminal(&self, line: &str, input: &str) -> RunOutput {
-        let (cli, mut command) = (self.swarm.command(DEPLOY), Command::new("script"));
-        command.args(["-qec", line, "/dev/null"]).current_dir(self.directory.path()).env_remove("CI");
-        command.envs(cli.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));
-        command.env("CLI", cli.as_std().get_program()).env("SHELL", "/bin/sh");
+        let mut command = in_terminal(&self.swarm.command(DEPLOY), line);
+        command.current_dir(self.directory.path());
         finish_with_input(command, input.as_bytes()).await
     }
 

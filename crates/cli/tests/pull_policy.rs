@@ -1,6 +1,6 @@
 //! Tests which image a deployment chooses after a tag has moved. A fake daemon plays the swarm and the registry.
 
-use crate::support::{FakeDaemon, Reply, RunOutput, finish_with_input};
+use crate::support::{FakeDaemon, Reply, RunOutput, finish_with_input, in_terminal};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
@@ -136,4 +136,19 @@ async fn login_in_the_environment_is_sent() {
     finish_with_input(command, file("", 1).as_bytes()).await;
     let commit = daemon.body_of(COMMIT);
     assert_eq!(logins::password_of(commit["Logins"]["shop_db"].as_str().unwrap()), Some(("u".into(), "p".into())));
+}
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods)] // The file is the user's input, not state of a node.
+async fn question_on_a_terminal_offers_to_keep_the_image() {
+    let (before, directory) = (first_commit("volumes: ['rows:/rows']").await, tempfile::tempdir().unwrap());
+    std::fs::write(directory.path().join("compose.yaml"), file("volumes: ['rows:/rows']", 2)).unwrap();
+    for (reply, expected) in [("y\n", Some(NEW)), ("k\n", None)] {
+        let daemon = daemon(&before, NEW).on("POST /swarmlite/validate", Reply::json(json!({})));
+        let mut command = in_terminal(&daemon.command(&[]), "\"$CLI\" deploy shop");
+        command.current_dir(directory.path());
+        let run = finish_with_input(command, reply.as_bytes()).await;
+        assert_eq!(run.stdout.matches("k to continue but keep").count(), 1, "{run:?}");
+        assert_eq!(database_image(&daemon.body_of(COMMIT)), expected, "{run:?}");
+    }
 }

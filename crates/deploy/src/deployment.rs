@@ -70,6 +70,8 @@ pub struct Options {
     pub policy: DeploymentPolicy,
     /// How long the services may go without progress.
     pub timeout: GoDuration,
+    /// How long to wait for a running job, if that differs from `timeout`.
+    pub job_timeout: Option<GoDuration>,
     /// Whether the caller waits for the outcome, so that it can remove [`AppliedStack::retired`].
     pub waits: bool,
     /// The Git commit of the files, or empty.
@@ -91,6 +93,7 @@ impl Default for Options {
             force: false,
             policy: DeploymentPolicy::STACK_DEPLOY,
             timeout: GoDuration::from_secs(600),
+            job_timeout: None,
             waits: false,
             commit: String::new(),
             consent: Consent::Unattended,
@@ -381,6 +384,11 @@ impl<'a> Deployment<'a> {
             self.ctx.warn(
                 "Warning: the managers cannot judge this deployment, because one runs an earlier release or the stack \
                  is too large. It follows only the file's update_config, and the stack is not rolled back if it fails.",
+            );
+        } else if self.options.policy.checks_routes && !can_retire {
+            self.ctx.warn(
+                "Warning: a manager runs an earlier release, so this deployment lacks some checks of routes, jobs and \
+                 data. Upgrade it with `swarmlite node upgrade`.",
             );
         }
         let Deployment { ids, existing, restores, copy, retired, .. } = self;

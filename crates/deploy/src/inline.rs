@@ -3,6 +3,7 @@
 
 use crate::context::{Context, print_notes};
 use crate::copy::{CopyFlags, load_project};
+use crate::deployment::guards::Consent;
 use crate::deployment::partial::update_service;
 use crate::deployment::rollback::rollback;
 use crate::deployment::{Options, Outcome, deploy};
@@ -12,7 +13,7 @@ use crate::secrets::reject_commands;
 use crate::session::StackSession;
 use crate::validate::stack_name;
 use docker_api::client::Transport;
-use docker_api::{DryRunReport, StackDeployRequest, StackDeployResponse, StackRollbackRequest};
+use docker_api::{DryRunReport, GoDuration, StackDeployRequest, StackDeployResponse, StackRollbackRequest};
 use seams::Clock;
 use stack::{Dialect, FileSource, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
@@ -23,6 +24,8 @@ use std::time::Duration;
 const FILE_NAME: &str = "compose.yaml";
 /// The timeout for a whole deployment.
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a deployment waits for a running job. Other users' deployments wait for this one meanwhile.
+const JOB_TIMEOUT_SECONDS: i64 = 10;
 
 /// A `FileSource` that takes environment variables from the request and rejects every file read.
 struct RequestVariables<'a>(&'a StackDeployRequest);
@@ -104,7 +107,15 @@ async fn run(
         return update_service(&StackSession::open(ctx, name).await?, spec, request.service_version, request.plan)
             .await;
     }
-    let options = Options { plan: request.plan, prune: request.prune, policy: request.policy, ..Options::default() };
+    let options = Options {
+        plan: request.plan,
+        prune: request.prune,
+        policy: request.policy,
+        job_timeout: Some(GoDuration::from_secs(JOB_TIMEOUT_SECONDS)),
+        // The dashboard shows the plan, and the user confirms it.
+        consent: Consent::Given,
+        ..Options::default()
+    };
     let stack = convert(ctx, name, request).await?;
     deploy(&StackSession::open(ctx, name).await?, stack, options, &CopyFlags::default(), None).await.map(plan_of)
 }

@@ -157,6 +157,15 @@ impl Drop for FakeDaemon {
     }
 }
 
+/// Returns a command that runs a shell's `line` in a pseudoterminal, with the environment of `cli`. `$CLI` is its program.
+pub(crate) fn in_terminal(cli: &Command, line: &str) -> Command {
+    let mut command = Command::new("script");
+    command.args(["-qec", line, "/dev/null"]).env_remove("CI");
+    command.envs(cli.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.env("CLI", cli.as_std().get_program()).env("SHELL", "/bin/sh");
+    command
+}
+
 /// Returns the binary that runs these arguments. If `SWARMLITE_TEST_CLIENT` names a client build, that build runs every
 /// command that it has.
 pub(crate) fn binary(args: &[&str]) -> PathBuf {

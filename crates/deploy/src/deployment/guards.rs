@@ -2,6 +2,7 @@
 //!
 //! The manager commits a deployment only if the request accepts all its hazards. A running job is never accepted.
 
+use super::image::moved_tags::MovedTag;
 use super::{Deployment, DeploymentRecord};
 use crate::error::CommandError;
 use crate::project::short_name;
@@ -37,7 +38,16 @@ pub enum Consent {
 #[derive(Default)]
 pub(super) struct Guards {
     pub(super) accepted: Vec<Hazard>,
+    /// Whether the user has decided about the moved tags.
+    has_decided_tags: bool,
     waiting_since: Option<Instant>,
+}
+
+/// A reply that lets the deployment continue.
+#[derive(PartialEq, Eq)]
+enum Reply {
+    Continue,
+    KeepImages,
 }
 
 fn indented(lines: &[String]) -> String {
@@ -53,11 +63,12 @@ fn split_jobs(hazards: Vec<Hazard>) -> (Vec<String>, Vec<Hazard>) {
 impl Deployment<'_> {
     /// Deals with the hazards of the changes. Returns true if the deployment must start over from the new state.
     pub(super) async fn review(&mut self, stack: &Stack, hazards: Vec<Hazard>) -> Result<bool, CommandError> {
-        let starts_over = !hazards.is_empty();
+        let mut starts_over = !hazards.is_empty();
         let (jobs, others) = split_jobs(hazards);
         self.refuse_mistakes(stack, &others).await?;
-        if self.options.consent == Consent::Asked {
-            self.ask(&others).await?;
+        if self.options.consent == Consent::Asked && self.ask(&others).await? == Reply::KeepImages {
+            self.keep_running_images(stack);
+            starts_over = true;
         }
         self.guards.accepted.extend(others);
         if !jobs.is_empty() {
@@ -118,14 +129,20 @@ impl Deployment<'_> {
     }
 
     /// Asks one question about all that the deployment removes or replaces. Fails unless the user agrees.
-    async fn ask(&self, hazards: &[Hazard]) -> Result<(), CommandError> {
+    async fn ask(&mut self, hazards: &[Hazard]) -> Result<Reply, CommandError> {
+        let was_asked = std::mem::replace(&mut self.guards.has_decided_tags, true);
+        let tags = if was_asked { &[] } else { self.moved_tags() };
         let listed = hazards.iter().filter(|hazard| hazard.kind != Hazard::REPLACED_SCHEDULE);
-        let lines = Vec::from_iter(listed.map(|hazard| hazard.message.clone()));
+        let lines =
+            Vec::from_iter(tags.iter().map(MovedTag::effect).chain(listed.map(|hazard| hazard.message.clone())));
         if lines.is_empty() {
-            return Ok(());
+            return Ok(Reply::Continue);
         }
-        match self.ctx.ask(&format!("This deployment will:{}\nContinue? [y/N] ", indented(&lines))).await?.as_str() {
-            "y" | "yes" => Ok(()),
+        let choices = if tags.is_empty() { "[y/N]" } else { "[y/N, or k to continue but keep the images that run]" };
+        match self.ctx.ask(&format!("This deployment will:{}\nContinue? {choices} ", indented(&lines))).await?.as_str()
+        {
+            "y" | "yes" => Ok(Reply::Continue),
+            "k" | "keep" if !tags.is_empty() => Ok(Reply::KeepImages),
             _ => Err(CommandError::text(format!(
                 "the deployment of stack {} was not confirmed\nNothing was changed.",
                 self.stack
@@ -135,7 +152,10 @@ impl Deployment<'_> {
 
     /// Pauses before the next attempt, and reads the state for it. Fails once the jobs have had the whole timeout.
     async fn wait_for_jobs(&mut self, jobs: &[String]) -> Result<(), CommandError> {
-        let (since, timeout) = (*self.guards.waiting_since.get_or_insert_with(Instant::now), self.options.timeout);
+        let (since, timeout) = (
+            *self.guards.waiting_since.get_or_insert_with(Instant::now),
+            self.options.job_timeout.unwrap_or(self.options.timeout),
+        );
         while let Some(left) = timeout.to_std().and_then(|timeout| timeout.checked_sub(since.elapsed())) {
             for job in jobs {
                 self.ctx.warn(&format!(

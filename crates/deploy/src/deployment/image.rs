@@ -1,6 +1,6 @@
 //! Images in a deployment: resolves each tag once, chooses the logins to send, and detects local rebuilds.
 
-mod moved_tags;
+pub(super) mod moved_tags;
 mod pull_policy;
 
 use super::{Deployment, ResolveImage};

@@ -12,7 +12,7 @@ use crate::session::StackSession;
 use compact::Collect;
 use docker_api::client::{ClientError, decode};
 use docker_api::{
-    CommitResponse, DeploymentRequest, DryRunReport, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec,
+    CommitResponse, DeploymentRequest, DryRunReport, Hazard, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec,
     StackChanges,
 };
 use model::DependencyKind;
@@ -76,13 +76,25 @@ pub(crate) async fn update_service(
 
 /// Commits a change with a new version. Returns `None`, and changes nothing, if the leader would not judge it.
 async fn commit(session: &StackSession<'_>, mut changes: StackChanges) -> Result<Option<CommitResponse>, CommandError> {
+    // The user has seen the plan of a service's change, which does not show that its job is running.
+    let mut accepted = changes.services.first().map(|_| Vec::new());
     for _ in 0..MAX_CONFLICT_RETRIES {
         let Some(request) = new_version(session, changes.services.first()).await? else { return Ok(None) };
-        changes.deployment = Some(request);
+        changes.deployment = Some(DeploymentRequest { accepted: accepted.clone(), ..request });
         let response: CommitResponse =
             decode(&format!("POST {PATH}"), &session.client().post(PATH, &[], &changes).await?)?;
-        if !response.is_outdated {
+        if let Some(job) = response.hazards.iter().find(|hazard| hazard.kind == Hazard::RUNNING_JOB) {
+            return Err(CommandError::text(format!(
+                "cannot change job {0}, because that would stop its run: try again when it has ended, or stop it with \
+                 `swarmlite service rm {0}`",
+                job.object
+            )));
+        }
+        if !response.is_outdated && response.hazards.is_empty() {
             return Ok(Some(response).filter(|response| !response.is_too_large));
+        }
+        if let Some(accepted) = &mut accepted {
+            accepted.extend(response.hazards);
         }
         session.refresh().await?;
     }
@@ -132,7 +144,9 @@ async fn new_version(
     let options = Options { policy: state.policy, commit: running.stamp.commit.clone(), ..Options::default() };
     let (policy, timeout) = (options.policy, options.timeout);
     let deployment = Deployment { existing, ..Deployment::new(session, options) };
+    let variables = record.variables(None);
     let repeats = deployment.add_version(&mut record, &live, &user_name(session).await, &now);
+    record.versions[0].stamp.variables = variables;
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
     let as_in_file = running.specs.services.iter().filter(|spec| deployment.existing.contains_key(&spec.name));
     Ok(Some(DeploymentRequest {

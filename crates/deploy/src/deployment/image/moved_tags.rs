@@ -15,15 +15,20 @@ use std::collections::BTreeSet;
 /// A service with data whose tag names another image in its registry than the one that it runs.
 pub(in crate::deployment) struct MovedTag {
     /// The service's full name.
-    pub(in crate::deployment) service: String,
+    pub(super) service: String,
     /// The familiar name of the image, without a digest.
-    pub(in crate::deployment) image: String,
+    image: String,
 }
 
 /// Secrets and configs, by kind and name.
 type Files<'s> = BTreeSet<(&'static str, &'s str)>;
 
 impl MovedTag {
+    /// Returns the line for the question on a terminal.
+    pub(in crate::deployment) fn effect(&self) -> String {
+        format!("give service {}, which has data, the new image of the tag {}", self.service, self.image)
+    }
+
     pub(super) fn note(&self) -> String {
         let MovedTag { service, image } = self;
         format!(
@@ -65,7 +70,6 @@ impl Deployment<'_> {
 
     /// Keeps the running images of the [`Self::moved_tags`]. Other services without a policy keep these tags too, so
     /// that those which share an image do not run different releases.
-    #[expect(dead_code)]
     pub(in crate::deployment) fn keep_running_images(&mut self, stack: &Stack) {
         self.known.held.extend(self.known.moved.drain(..).map(|moved| moved.image));
         self.keep_held_tags(stack);
@@ -142,7 +146,7 @@ impl Deployment<'_> {
         };
         let specs = steps.resolved.iter().map(|service| &service.spec);
         let changed = specs.filter(is_changed).map(|spec| &spec.name).collect_set();
-        !changed.contains(&moved.service)
-            && !(changed.is_empty() && self.to_remove.is_empty() && self.retired.is_empty())
+        let changes_nothing = changed.is_empty() && self.to_remove.is_empty() && self.retired.is_empty();
+        !(changes_nothing || changed.contains(&moved.service))
     }
 }

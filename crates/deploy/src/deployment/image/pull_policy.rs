@@ -5,7 +5,7 @@
 use super::{image_of, tag_of};
 use crate::deployment::Deployment;
 use crate::error::CommandError;
-use crate::record::DeploymentRecord;
+use crate::record::{DeploymentRecord, VersionKind};
 use crate::resolve;
 use docker_api::{ResolvedImage, ServiceSpec};
 use stack::{PullPolicy, Stack, StackService};
@@ -65,10 +65,14 @@ impl Deployment<'_> {
         own.or_else(|| Some(self.pinned(tag)?.0))
     }
 
-    /// Returns whether the stack has a version from the current period.
+    /// Returns whether the stack has a deployment from the current period.
     async fn was_deployed_in(&self, period: Duration) -> Result<bool, CommandError> {
         let record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
-        let at = record.versions.first().and_then(|version| u64::try_from(version.stamp.at?.unix_ns()).ok());
+        let at = record
+            .versions
+            .iter()
+            .find(|version| version.stamp.kind == VersionKind::Deploy)
+            .and_then(|version| u64::try_from(version.stamp.at?.unix_ns()).ok());
         Ok(at.is_some_and(|at| is_same_period(period, [Duration::from_nanos(at), self.ctx.unix_now()])))
     }
 
