@@ -45,20 +45,6 @@ struct StoredLogin {
     identitytoken: String,
 }
 
-/// The value of `DOCKER_AUTH_CONFIG`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct VariableConfig {
-    auths: Option<BTreeMap<String, VariableLogin>>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct VariableLogin {
-    /// Base64 of `user:password`.
-    auth: String,
-}
-
 /// A login returned by a credential helper.
 #[derive(Deserialize)]
 struct HelperLogin {
@@ -105,34 +91,31 @@ pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String,
 }
 
 /// Returns the value of `X-Registry-Auth` for an image, if this value of `DOCKER_AUTH_CONFIG` has a login for its
-/// registry. As in the `docker` CLI, the key must be exactly that of [`registry_of`].
+/// registry. The value has the form of `config.json`, as in GitLab CI, but its credential helpers are ignored.
 ///
 /// # Errors
-/// Fails if any part of the value is invalid, even one for another registry.
+/// Fails if the value or that login is invalid.
 pub fn header_from_variable(value: &str, image: &str) -> Result<Option<String>, LoginError> {
     if value.trim().is_empty() {
         return Ok(None);
     }
-    let config: VariableConfig = serde_json::from_str(value).map_err(|e| {
+    let config: DockerConfig = serde_json::from_str(value).map_err(|e| {
         // Report only the position, because the parser's message could quote a password.
         let (line, column) = (e.line(), e.column());
         let form = r#"{"auths": {"REGISTRY": {"auth": "BASE64"}}}"#;
         LoginError(format!("it is invalid at line {line} column {column}; use the form {form}"))
     })?;
-    let (registry, mut header) = (registry_of(image), None);
-    for (address, VariableLogin { auth }) in config.auths.unwrap_or_default() {
-        let text = decode_base64(&auth.replace(['\r', '\n'], "")).and_then(|bytes| String::from_utf8(bytes).ok());
-        let login = text.as_deref().and_then(|text| text.split_once(':')).filter(|(user, _)| !user.is_empty());
-        let (username, password) = login.ok_or_else(|| {
-            LoginError(format!("the `auth` of {address} is invalid; set it to the base64 encoding of USER:PASSWORD"))
-        })?;
-        if address == registry {
-            let login =
-                json!({"username": username, "password": password.trim_matches('\0'), "serveraddress": address});
-            header = Some(encode_base64(login.to_string().as_bytes()));
-        }
+    let (registry, mut logins) = (registry_of(image), BTreeMap::new());
+    for (address, mut login) in config.auths.unwrap_or_default() {
+        // `base64` breaks long lines.
+        login.auth.retain(|character| !character.is_ascii_whitespace());
+        let is_hub = matches!(host_of(&address), "docker.io" | "index.docker.io");
+        logins.insert(if is_hub { DOCKER_HUB.to_owned() } else { address }, login);
     }
-    Ok(header)
+    let login = login_from_config(&registry, &logins).map_err(|_| {
+        LoginError(format!("the `auth` of {registry} is invalid; set it to the base64 encoding of USER:PASSWORD"))
+    })?;
+    Ok(Some(encode_base64(login.to_string().as_bytes())).filter(|header| is_login(header)))
 }
 
 /// Returns the user name and the password in an `X-Registry-Auth` value, if it has both.
@@ -286,22 +269,21 @@ mod tests {
     }
 
     #[test]
-    fn variable_is_read_as_by_the_docker_cli() {
+    fn variable_is_read_as_by_the_docker_cli_and_gitlab() {
         let read = |value: &str, image| header_from_variable(value, image).map(|found| password_of(&found?));
         let value =
             json!({"auths": {"r:5000": {"auth": "dXNlcjpwYTpzcw=="}, DOCKER_HUB: {"auth": "dTpw"}}}).to_string();
         assert_eq!(read(&value, "r:5000/web"), Ok(Some(("user".into(), "pa:ss".into()))));
         assert_eq!(read(&value, "postgres"), Ok(Some(("u".into(), "p".into()))));
-        for none in [value.as_str(), "", " ", "{}", r#"{"auths": {"https://r.test": {"auth": "dTpw"}}}"#] {
+        let of_gitlab = json!({"credHelpers": {"other": "ecr"}, "auths": {
+            "https://r.test": {"auth": "dT\npw"}, "docker.io": {"username": "u", "password": "p"}}});
+        for image in ["r.test/web", "postgres"] {
+            assert_eq!(read(&of_gitlab.to_string(), image), Ok(Some(("u".into(), "p".into()))), "{image}");
+        }
+        for none in [value.as_str(), "", " ", "{}", r#"{"credsStore": "pass"}"#] {
             assert_eq!(read(none, "r.test/web"), Ok(None), "{none}");
         }
-        for invalid in [
-            r#"{"auths": "hunter2"}"#,
-            r#"{"credsStore": "pass"}"#,
-            r#"{"auths": {"r.test": {"auth": "dTpw", "password": "hunter2"}}}"#,
-            r#"{"auths": {"r.test": {"auth": "dTpw"}, "other": {"auth": "hunter2"}}}"#,
-            "{} {}",
-        ] {
+        for invalid in [r#"{"auths": "hunter2"}"#, r#"{"auths": {"r.test": {"auth": "hunter2"}}}"#, "{} {}"] {
             assert!(!read(invalid, "r.test/web").unwrap_err().to_string().contains("hunter2"), "{invalid}");
         }
     }
