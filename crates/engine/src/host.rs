@@ -74,8 +74,8 @@ pub trait Host {
     /// Describes the paths that exist or may exist, without their writers. A hung file system does not block the call.
     async fn examine_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, FoundData>;
 
-    /// Returns true if no file in or below these paths was modified, created, renamed or deleted since that time. A new
-    /// owner or mode is no change. Returns false if that is not known within [`model::DataChangeQuery::TIMEOUT`].
+    /// Returns true if no regular file in or below these paths, except a lock file, was written or renamed since that
+    /// time. Returns false if that is not known within [`model::DataChangeQuery::TIMEOUT`].
     async fn are_unchanged_since(&self, _paths: &BTreeSet<String>, _since: model::Timestamp) -> bool {
         false
     }

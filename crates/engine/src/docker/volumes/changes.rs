@@ -1,13 +1,14 @@
 //! Tells from modification times whether the files of a directory have changed.
 //!
-//! A write updates the time of its file, and a creation, rename or deletion that of its directory. The time of the last
-//! status change is ignored, because the entrypoints of databases run `chown` and `chmod` at each start.
+//! Only regular files count, if they were written or renamed. A database that fails to start still runs `chown`, creates
+//! directories and sockets, and creates and deletes its lock file, none of which affects an earlier version.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the host's paths
 
 use model::{DataChangeQuery, Timestamp};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -30,47 +31,56 @@ pub(super) async fn are_unchanged(paths: &BTreeSet<String>, since: Timestamp) ->
     tokio::time::timeout(DataChangeQuery::TIMEOUT, search).await == Ok(Some(true))
 }
 
-/// Returns true if everything in and below the roots is older than `since`. Follows no symbolic link below a root.
+/// Returns true if the files in and below the roots are older than `since`. Follows no symbolic link below a root.
 fn is_older(roots: Vec<PathBuf>, since: SystemTime, deadline: Instant) -> io::Result<bool> {
     let mut directories = Vec::new();
     for root in roots {
         let found = fs::metadata(&root)?;
-        if found.modified()? >= since {
+        if is_changed(&root, &found, since, false)? {
             return Ok(false);
         }
         directories.extend(found.is_dir().then_some(root));
     }
     while let Some(directory) = directories.pop() {
+        let has_other_names = fs::metadata(&directory)?.modified()? >= since;
         for entry in fs::read_dir(directory)? {
             if Instant::now() >= deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let entry = entry?;
-            let found = entry.metadata()?;
-            if found.modified()? >= since {
+            let (path, found) = (entry.path(), entry.metadata()?);
+            if is_changed(&path, &found, since, has_other_names)? {
                 return Ok(false);
             }
-            directories.extend(found.is_dir().then(|| entry.path()));
+            directories.extend(found.is_dir().then_some(path));
         }
     }
     Ok(true)
+}
+
+/// A rename updates the time of the file's status, and the modification time of its directory (`has_other_names`).
+fn is_changed(path: &Path, found: &fs::Metadata, since: SystemTime, has_other_names: bool) -> io::Result<bool> {
+    if !found.is_file() || path.extension().is_some_and(|ending| ending == "pid" || ending == "lock") {
+        return Ok(false);
+    }
+    let status_time = Duration::new(found.ctime().try_into().unwrap_or(0), found.ctime_nsec().try_into().unwrap_or(0));
+    Ok(found.modified()? >= since || has_other_names && UNIX_EPOCH + status_time >= since)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
-    use std::path::Path;
-    use std::time::Duration;
 
     #[tokio::test]
-    async fn content_and_names_count_but_permissions_do_not() {
+    async fn content_and_names_count_but_permissions_and_locks_do_not() {
         type Change = fn(&Path) -> io::Result<()>;
-        let cases: [(Change, bool); 6] = [
+        let cases: [(Change, bool); 7] = [
             (|file| fs::read(file).map(drop), true),
             (|file| fs::set_permissions(file, fs::Permissions::from_mode(0o600)), true),
             (|file| fs::write(file, "18"), false),
-            (|file| fs::remove_file(file), false),
+            (|file| fs::create_dir(file.parent().unwrap().with_file_name("18")), true),
+            (|file| fs::write(file.parent().unwrap().with_file_name("postmaster.pid"), "1"), true),
             (|file| fs::rename(file, file.with_extension("old")), false),
             (|file| fs::remove_dir_all(file.ancestors().nth(2).unwrap()), false),
         ];
