@@ -32,6 +32,21 @@ async fn send_one(
     // The engine also connects to a port that is bound to localhost, unlike the proxy.
     let port = probe.port.or(listeners.default_route_port()).filter(|port| !listeners.lacks(*port));
     let Some(port) = port else { return Some(RouteAnswer::Closed) };
+    match send_to(context, container, port, probe).await? {
+        // The proxy passes gRPC on as HTTP/2 on any route, and such a server may know no other protocol.
+        RouteAnswer::Closed if !probe.is_http2 && !probe.has_tls => {
+            send_to(context, container, port, &RouteProbe { is_http2: true, ..probe.clone() }).await
+        }
+        answer => Some(answer),
+    }
+}
+
+async fn send_to(
+    context: &AgentContext,
+    container: &ContainerState,
+    port: u16,
+    probe: &RouteProbe,
+) -> Option<RouteAnswer> {
     match context.engine.connect_to_port(&container.id, port).await {
         Ok(stream) => Some(proxy::probe_route(stream, probe, &context.env.clock).await),
         Err(EngineError::Rejected(_)) => Some(RouteAnswer::Closed),

@@ -88,7 +88,7 @@ impl RouteAnswer {
         match self {
             RouteAnswer::Status(..500 | 503 | 504) | RouteAnswer::Silent => None,
             // Many images start a web server before the application behind it.
-            RouteAnswer::Status(502) | RouteAnswer::Closed => Some(Duration::from_secs(45)),
+            RouteAnswer::Status(502) | RouteAnswer::Closed => Some(Duration::from_secs(90)),
             RouteAnswer::Status(_) => Some(Duration::from_secs(10)),
         }
     }

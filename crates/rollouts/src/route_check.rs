@@ -6,12 +6,13 @@
 //! | Rule | Observation | Result |
 //! |---|---|---|
 //! | `port_has_moved` | It gets errors, and a changed service listens elsewhere than before | Fails after [`MOVED_PORT_TIME`] |
+//! | `server_is_gone` | It gets errors, and the deployment has only removed services | The same |
 //! | `error_persists` | It gets an error that is unusual during a start | Fails after [`RouteAnswer::patience`] |
 //! | `never_answers` | It has got no answer for the deployment's timeout | Fails |
 //! | | It gets no answer | Waits |
 
 use crate::assess::Assessor;
-use crate::judged::{Judged, loading_until, running_since};
+use crate::judged::{Judged, PATIENCE, loading_until, running_since};
 use crate::probes::{ProbeRound, probed_task, routes_of};
 use compact::Collect;
 use control::change::stop::services_of;
@@ -31,7 +32,8 @@ const MOVED_PORT_TIME: Duration = Duration::from_secs(5);
 /// How long to wait for a node to respond, and for an old task to end that may answer over an open connection.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
-const RULES: [fn(&RouteFault<'_, '_>) -> Option<String>; 3] = [port_has_moved, error_persists, never_answers];
+const RULES: [fn(&RouteFault<'_, '_>) -> Option<String>; 4] =
+    [port_has_moved, server_is_gone, error_persists, never_answers];
 
 /// The result for all routes.
 pub(crate) enum RouteVerdict {
@@ -52,6 +54,7 @@ pub(crate) struct RouteCheck<'a, 's> {
 /// A route that answered before the deployment, and does not now.
 struct RouteFault<'a, 's> {
     check: &'a RouteCheck<'a, 's>,
+    service: &'a ServiceName,
     answer: RouteAnswer,
     /// How long it has had this result while no changed service was starting or loading.
     lasted: Duration,
@@ -112,18 +115,16 @@ impl<'a, 's> RouteCheck<'a, 's> {
         latest.is_none_or(|round| !self.is_current(round, PROBE_INTERVAL))
     }
 
-    /// Returns true if the route's answer may come from the stopping task of another service, which the deployment has
-    /// replaced or removed. A client such as nginx keeps its connections to that task.
-    fn old_task_may_answer(&self, route: &RouteId) -> bool {
+    /// Returns the services that the deployment has replaced or removed, and whose old servers are still stopping. A
+    /// client such as nginx keeps its connections to them, so its answers say nothing about the new tasks.
+    fn stopping_servers(&self) -> BTreeSet<&ServiceName> {
         let (snapshot, restore) = (self.assessor.snapshot, self.assessor.rollout.restore.as_ref());
         let listens = |task: &Task| task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
-        let is_replaced = |task: &Task| {
-            task.service_name != route.service
-                && restore.is_some_and(|own| own.services.contains_key(&task.service_name))
-        };
+        let is_replaced = |task: &Task| restore.is_some_and(|own| own.services.contains_key(&task.service_name));
         let is_stopping = |task: &Task| !task.should_run() || snapshot.service(&task.service_id).is_none();
-        let mut running = snapshot.tasks().filter(|task| task.status.state == TaskState::Running);
-        running.any(|task| listens(task) && is_stopping(task) && is_replaced(task))
+        let running = snapshot.tasks().filter(|task| task.status.state == TaskState::Running);
+        let servers = running.filter(|task| listens(task) && is_stopping(task) && is_replaced(task));
+        servers.map(|task| &task.service_name).collect_set()
     }
 
     /// Judges the routes by the latest round, whose results are in `records`.
@@ -133,7 +134,9 @@ impl<'a, 's> RouteCheck<'a, 's> {
         };
         let (snapshot, answered) = (self.assessor.snapshot, &self.assessor.rollout.answered);
         let may_wait = !self.assessor.has_elapsed(self.started_at(), EVIDENCE_TIMEOUT);
-        let is_doubtful = |id: &RouteId| round.unreached.contains(id) || self.old_task_may_answer(id);
+        let stopping = if may_wait { self.stopping_servers() } else { BTreeSet::new() };
+        let is_doubtful =
+            |id: &RouteId| round.unreached.contains(id) || stopping.iter().any(|name| **name != id.service);
         let mut is_pending = may_wait && round.answers.keys().any(|id| answered.contains(id) && is_doubtful(id));
         let mut failures: Vec<RolloutFailure> = Vec::new();
         for record in records.iter().filter(|own| answered.contains(&own.id) && !round.unreached.contains(&own.id)) {
@@ -147,7 +150,8 @@ impl<'a, 's> RouteCheck<'a, 's> {
             let changes = self.new_tasks().map(|task| task.meta.updated_at);
             let since =
                 changes.fold(record.since.max(loading_until(self.assessor, service, self.changed)), Timestamp::max);
-            let fault = RouteFault { check: self, answer, lasted: round.began_at.since(since) };
+            let fault =
+                RouteFault { check: self, service: &record.id.service, answer, lasted: round.began_at.since(since) };
             let Some(details) = RULES.iter().find_map(|rule| rule(&fault)) else { continue };
             let RouteId { service: name, url, .. } = &record.id;
             failures.extend(failures.iter().all(|known| known.service != *name).then(|| RolloutFailure {
@@ -174,8 +178,18 @@ fn port_has_moved(fault: &RouteFault<'_, '_>) -> Option<String> {
     })
 }
 
+fn server_is_gone(fault: &RouteFault<'_, '_>) -> Option<String> {
+    fault.answer.patience().filter(|_| fault.lasted >= MOVED_PORT_TIME)?;
+    let RouteCheck { assessor, changed } = fault.check;
+    let point = assessor.rollout.restore.as_ref().filter(|_| changed.is_empty())?;
+    Some(format!("; it may need service {}, which was removed", point.pruned.keys().next()?))
+}
+
 fn error_persists(fault: &RouteFault<'_, '_>) -> Option<String> {
-    (fault.lasted >= fault.answer.patience()?).then(String::new)
+    // A database listens while it still loads its data, and its clients must then connect again.
+    let may_load = |own: &&Judged<'_>| own.service.spec.name != *fault.service && own.service.spec.task.writes_data();
+    let least = if fault.check.changed.iter().any(may_load) { PATIENCE } else { Duration::ZERO };
+    (fault.lasted >= fault.answer.patience()?.max(least)).then(String::new)
 }
 
 fn never_answers(fault: &RouteFault<'_, '_>) -> Option<String> {
