@@ -128,7 +128,9 @@ async fn automatic_rollback_keeps_a_started_database_and_runs_no_old_migration()
     assert_eq!(project.images().await, "exit:0 db:2 worker:1");
     let runs = project.words("service ps -q myshop_migrate").await;
     assert!(runs.split(' ').count() <= 2 && run.stdout.contains("restored without a run"), "{runs}: {run:?}");
-    project.run("rollback --to 1 myshop", 0).await;
+    let warning = "the rollback includes service myshop_web, although";
+    assert!(project.run("rollback --plan --to 1 myshop", 2).await.stdout.contains(warning));
+    assert!(project.run("rollback --to 1 myshop", 0).await.stderr.contains(warning));
     assert_eq!(project.images().await, "exit:0 db:1 worker:1");
     assert_eq!(project.words("service ps -q myshop_migrate").await, runs);
 }
@@ -283,6 +285,41 @@ async fn renamed_service_keeps_serving_if_its_successor_fails() {
     let tasks = project.words("service ps -q myshop_web").await;
     project.write(&file("app", CRASHING)).run(&format!("{DEPLOY} --prune"), 1).await;
     assert_eq!([project.images().await, project.words("service ps -q myshop_web").await], ["web:1", tasks.as_str()]);
+}
+
+#[tokio::test]
+async fn leader_removes_a_renamed_service_after_the_command_has_ended() {
+    let project = Project::start("127.67.86.13").await;
+    let file = |name: &str| {
+        let mut file = json!({"services": {name: service(name)}, "configs": {"site": {"content": "one"}}});
+        file["services"][name]["deploy"]["labels"] = json!({"swarmlite.route": "shop.test=80"});
+        file
+    };
+    project.swarm.ok("swarm update --route-nodes managers", "").await;
+    project.deploy(&file("web"), 0).await;
+    let run = project.write(&file("app")).run(&format!("{DEPLOY} --prune --detach"), 0).await;
+    assert!(!run.stdout.contains("myshop_web: removed"), "{run:?}");
+    project.wait_for("stack services --format {{.Name}} myshop", |names| names == "myshop_app").await;
+}
+
+#[tokio::test]
+async fn update_of_data_is_a_judged_version_and_a_rollback_restores_no_secret() {
+    let project = Project::start("127.67.86.14").await;
+    let mut file = release("web:1", "worker:1", "one");
+    file["secrets"] = json!({"key": {"content": "first"}});
+    file["services"]["web"]["secrets"] = json!(["key"]);
+    project.deploy(&file, 0).await;
+    let history = "stack history --format {{.Version}}:{{.Outcome}} myshop";
+
+    project.swarm.ok("config update myshop_site -", "two").await;
+    project.wait_for(history, |all| all == "2:succeeded 1:succeeded").await;
+    project.swarm.ok("secret update myshop_key -", "second").await;
+    project.wait_for(history, |all| all.starts_with("3:succeeded")).await;
+
+    let refused = project.run("rollback", 1).await;
+    assert!(refused.stderr.contains("myshop_key") && refused.stderr.contains("may have leaked"), "{refused:?}");
+    assert!(project.run("rollback --to 1", 0).await.stderr.contains("secret myshop_key has changed since version 1"));
+    assert_eq!(project.config().await, "one");
 }
 
 #[tokio::test]

@@ -64,7 +64,7 @@ pub struct AppliedChanges {
     pub version: Option<u64>,
     /// The warnings that the resulting state does not show.
     pub warnings: Vec<String>,
-    /// The warnings from the search for existing data, which the API adds. Plans show them too.
+    /// The warnings about a rollback, and those that the API adds about existing data. Plans show them too.
     pub data_warnings: Vec<String>,
     /// Notes about the objects that a rollback does not restore, and about adopted data.
     pub notes: Vec<String>,
@@ -80,6 +80,7 @@ struct DryRun<'a> {
     author: Author<'a>,
     notes: Vec<String>,
     warnings: Vec<String>,
+    data_warnings: Vec<String>,
     /// Whether the state was copied from a real swarm. If not, validation skips the checks that need the swarm's policy
     /// or its existing objects.
     has_swarm: bool,
@@ -177,9 +178,21 @@ pub fn summarize_service(service: &ServiceSpec) -> Option<String> {
 
 impl<'a> DryRun<'a> {
     fn new(state: Snapshot, has_swarm: bool, now: Timestamp, authorize: Authorize<'a>) -> DryRun<'a> {
-        let (networks, subnets, errors, warnings, notes) = Default::default();
+        let (networks, subnets, errors, warnings, data_warnings, notes) = Default::default();
         let author = Author { authorize, is_limited: false, ids: &[], answers: None };
-        DryRun { store: Draft::new(state), author, warnings, notes, has_swarm, now, ids: 0, networks, subnets, errors }
+        DryRun {
+            store: Draft::new(state),
+            author,
+            warnings,
+            data_warnings,
+            notes,
+            has_swarm,
+            now,
+            ids: 0,
+            networks,
+            subnets,
+            errors,
+        }
     }
 
     fn run(mut self, changes: StackChanges) -> Result<AppliedChanges, Vec<ValidationError>> {
@@ -280,7 +293,7 @@ impl<'a> DryRun<'a> {
             requested_steps,
             version,
             warnings: self.warnings,
-            data_warnings: Vec::new(),
+            data_warnings: self.data_warnings,
             notes: self.notes,
             hazards: Vec::new(),
             checks: Vec::new(),

@@ -15,8 +15,8 @@ use control::change::stop::services_of;
 use control::stack_record;
 use control::traffic_ports::{entrances, is_exposed};
 use model::{
-    Config, Dependency, DependencyKind, Feature, RestorePoint, Rollout, RolloutState, Service, ServiceChange,
-    ServiceName, ServiceSpec, StackRollouts, Timestamp, VersionOutcome,
+    Config, Dependency, DependencyKind, Feature, RestorePoint, Rollout, RolloutState, RouteAnswer, Service,
+    ServiceChange, ServiceName, ServiceSpec, StackRollouts, Timestamp, VersionOutcome,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,6 +86,10 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
         retired: request.retired.clone(),
         ..Rollout::default()
     };
+    // A node that has missed one call must not switch the check off.
+    let unreached = all.routes.iter().filter(|route| request.answers.unreached.contains(&route.id));
+    let known = unreached.filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
+    rollout.answered.extend(known.map(|route| route.id.clone()));
     let assessor = Assessor::new(before, &rollout, now);
     let failing = services_of(before, stack).filter(|old| assessor.is_failing(old)).map(|old| old.spec.name.clone());
     let failing = failing.collect_set();
@@ -211,10 +215,12 @@ fn take_over(
     rollout.is_unproven = true;
     rollout.services =
         changed().filter(|(name, _)| is_untouched(name)).map(|(name, change)| (name.clone(), *change)).collect_map();
-    rollout.restore.clone_from(&previous.restore);
+    let own = std::mem::replace(&mut rollout.restore, previous.restore.clone());
     rollout.answered.extend(previous.answered.iter().filter(|_| active.is_some()).cloned());
     if let Some(restore) = &mut rollout.restore {
         restore.services.retain(|name, _| is_untouched(name));
+        // What an ended deployment has left broken was already failing. An active one would still have returned.
+        restore.failing.extend(own.filter(|_| active.is_none()).into_iter().flat_map(|own| own.failing));
         // A secret that has stayed may have replaced a leaked value.
         restore.data.retain(|(good, _)| active.is_some() || good.of.kind() == DependencyKind::Config);
         restore.data.retain(|(good, written)| before.dependency(&good.of).is_some_and(|d| d.data_version == *written));
@@ -249,7 +255,8 @@ fn add_changes(before: &Snapshot, after: &Snapshot, stack: &str, rollout: &mut R
             is_changed = true;
             let running = old.map(|old| old.active_canary().map_or(old.effective_spec(), |canary| &canary.stable));
             restore.services.entry(name.clone()).or_insert_with(|| running.cloned());
-            restore.pruned.extend(old.filter(|_| new.is_none()).map(|old| (name.clone(), old.progress.data.clone())));
+            let removed = old.filter(|old| after.service(&old.id).is_none());
+            restore.pruned.extend(removed.map(|old| (name.clone(), old.progress.data.clone())));
             rollout.services.entry(name.clone()).or_insert(if old.is_some() {
                 ServiceChange::Updated
             } else {

@@ -7,7 +7,7 @@ use crate::data_change::{has_data, is_other_image};
 use crate::kept::Return;
 use compact::Collect;
 use control::change::stop::services_of;
-use model::{KeptReason, RolloutFailure, ServiceName, ServiceSpec};
+use model::{Feature, KeptReason, RolloutFailure, ServiceName, ServiceSpec};
 use std::collections::BTreeMap;
 use store::Snapshot;
 
@@ -39,7 +39,11 @@ pub(crate) fn returning<'a>(
             Some(phase) => is_among(failures, spec) && !(phase.works() && is_among(earlier, spec)),
         }
     };
-    assessor.rollout.newer.values().filter(|_| !failures.is_empty()).filter(returns).collect()
+    let all = assessor.rollout.newer.values().filter(|_| !failures.is_empty()).filter(returns);
+    let (failed, proven): (Vec<_>, Vec<_>) = all.partition(|spec| is_among(earlier, spec));
+    // An image that has failed is the last resort, because its service may only lack another one's data.
+    let lacks_database = || assessor.broken_services().any(|other| other.spec.task.writes_data());
+    if !proven.is_empty() || lacks_database() { proven } else { failed }
 }
 
 /// Returns the warnings about a manual rollback from `before` to `after`: the reasons for which an automatic one would
@@ -52,12 +56,14 @@ pub fn rollback_warnings(before: &Snapshot, after: &Snapshot, stack: &str) -> Ve
         }
         let reason = Return { state: before, service, good, since: 0, is_data_safe: false }.hazard()?;
         let remedy = match reason {
-            KeptReason::ConvertedData => "; if the earlier image does not start, the newer one returns",
+            KeptReason::ConvertedData if before.supports(Feature::ReleaseChecks) => {
+                "; if the earlier image does not start, the newer one returns"
+            }
             // Every deployment that removes them says so.
             KeptReason::AnonymousVolumes => return None,
             _ => "",
         };
-        Some(format!("Warning: the rollback includes service {name}, although {}{remedy}", reason.message()))
+        Some(format!("the rollback includes service {name}, although {}{remedy}", reason.message()))
     });
     warnings.collect()
 }

@@ -58,7 +58,8 @@ impl<'a> Restoration<'a> {
             }
             None => Some((name, KeptReason::Unavailable)),
         });
-        let staying: BTreeMap<&ServiceName, KeptReason> = staying.chain(renamed_writers(state, point)).collect_map();
+        let renamed = renamed_writers(state, point).into_iter().filter(|_| !rollout.is_manual_rollback);
+        let staying: BTreeMap<&ServiceName, KeptReason> = staying.chain(renamed).collect_map();
         own.kept.extend(staying.iter().map(|(name, reason)| (name.to_string(), *reason)));
         for (good, written) in &point.data {
             let id = (&good.of).into();
@@ -74,6 +75,9 @@ impl<'a> Restoration<'a> {
                 (None, None) => continue,
                 (Some(service), _) if service.progress.rollout.is_none() => None,
                 (Some(service), None) => Some(service::remove(&service.id, now)),
+                (Some(service), Some(good)) if !good.mode.is_same_kind(&service.spec.mode) => {
+                    own.replace_service(service, good, point, addresses, new_id())
+                }
                 (Some(service), Some(good)) => {
                     // The route of an unchanged service may be all that shows the failure of the changed ones.
                     let is_located = failures.iter().any(|failure| point.services.contains_key(&failure.service));
@@ -81,7 +85,7 @@ impl<'a> Restoration<'a> {
                     let alert = failure.map(|failure| format!("its stack was rolled back: {}", failure.cause));
                     own.restore_service(service, good, alert, dependencies.contains(name))
                 }
-                (None, Some(good)) => own.recreate_service(good, point, addresses, new_id()),
+                (None, Some(good)) => recreation(&own.draft.snapshot(), good, point, addresses, new_id(), now),
             };
             if own.apply(name.as_str(), step.map(|step| own.with_task_checks(name, step))) && good.is_some() {
                 own.restored.insert(name.clone(), ServiceChange::Updated);
@@ -191,23 +195,38 @@ impl<'a> Restoration<'a> {
         Some(step)
     }
 
-    /// Creates a pruned service again. No check has protected its secrets and configs from other users in the meantime.
-    fn recreate_service(
+    /// Turns a job back into a service, or the reverse. No update can do that.
+    fn replace_service(
         &self,
+        service: &Service,
         good: &ServiceSpec,
         point: &RestorePoint,
         removed: &Removed,
         id: ServiceId,
     ) -> Option<Transaction> {
-        let state = self.draft.snapshot();
-        let has_its_data = good.task.payloads().all(|id| is_current_data(&state, &id));
-        let (mut step, mut new) = service::build(&state, id, good.clone(), self.now).ok().filter(|_| has_its_data)?;
-        service::skip_run(&mut new);
-        new.progress.data = point.pruned.get(&good.name).cloned().unwrap_or_default();
-        addresses::reuse(removed, &state, &mut new, &mut step);
-        step.create(new);
-        Some(step)
+        let mut steps = Draft::new(self.draft.snapshot());
+        steps.apply(service::remove(&service.id, self.now)).ok()?;
+        steps.apply(recreation(&steps.snapshot(), good, point, removed, id, self.now)?).ok()?;
+        Some(steps.merged(self.now))
     }
+}
+
+/// Creates a removed service again. No check has protected its secrets and configs from other users in the meantime.
+fn recreation(
+    state: &Snapshot,
+    good: &ServiceSpec,
+    point: &RestorePoint,
+    removed: &Removed,
+    id: ServiceId,
+    now: Timestamp,
+) -> Option<Transaction> {
+    let has_its_data = good.task.payloads().all(|id| is_current_data(state, &id));
+    let (mut step, mut new) = service::build(state, id, good.clone(), now).ok().filter(|_| has_its_data)?;
+    service::skip_run(&mut new);
+    new.progress.data = point.pruned.get(&good.name).cloned().unwrap_or_default();
+    addresses::reuse(removed, state, &mut new, &mut step);
+    step.create(new);
+    Some(step)
 }
 
 /// Returns true if the secret or config has the same data as in this version.

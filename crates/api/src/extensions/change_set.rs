@@ -135,7 +135,7 @@ async fn adopt_data(
         applied.draft.apply(step).map_err(|conflict| convert::rejection::propose_failure(conflict.into()))?;
     }
     applied.notes.extend(adoption.notes);
-    applied.data_warnings = adoption.warnings;
+    applied.data_warnings.extend(adoption.warnings);
     Ok(Ok(applied))
 }
 

@@ -189,7 +189,9 @@ impl Script {
         let (before, now) = (self.world.snapshot(), self.world.now);
         let mut draft = Draft::new(before.clone());
         file.secrets.iter().for_each(|(name, data)| put(&mut draft, Kind::Secret, name, data, now));
-        for old in services_of(&before, STACK).filter(|old| !file.services.contains_key(&old.spec.name)) {
+        let stays =
+            |old: &ServiceSpec| file.services.get(&old.name).is_some_and(|new| new.0.mode.is_same_kind(&old.mode));
+        for old in services_of(&before, STACK).filter(|old| !stays(&old.spec)) {
             draft.apply(service::remove(&old.id, now)).unwrap();
         }
         for (name, (spec, _)) in &file.services {

@@ -4,6 +4,7 @@ use super::DryRun;
 use crate::rejection::propose_failure;
 use compact::Collect;
 use control::change::stop::services_of;
+use control::traffic_ports::serving_tasks;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use docker_api::{Data, DeploymentRequest, Failure, SecretOrConfigSpec};
 use model::{DependencyKind, Feature, Service, ServiceId, ServiceName};
@@ -171,7 +172,13 @@ impl DryRun<'_> {
             return None;
         };
         if request.restores.is_some() && request.policy.rolls_back_stack {
-            self.warnings.extend(rollouts::rollback_warnings(before, &after, &request.stack));
+            self.data_warnings.extend(rollouts::rollback_warnings(before, &after, &request.stack));
+        }
+        if request.policy.checks_routes && after.supports(Feature::ReleaseChecks) {
+            let routed = services_of(before, &request.stack).filter(|service| service.spec.has_routes());
+            let nodes = routed.flat_map(|service| serving_tasks(before, service)).filter_map(|t| t.node_id.as_ref());
+            let outdated = before.require_on(Feature::ReleaseChecks, nodes).err();
+            self.warnings.extend(outdated.map(|error| format!("Warning: some routes are not checked: {error}")));
         }
         self.store.apply(step).ok().map(|()| version)
     }
