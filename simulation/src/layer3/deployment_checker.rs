@@ -1,6 +1,8 @@
 //! Checks in every committed state that the deployed stack is on one release, and that its outcomes are true.
 
-use super::deployment_user::{CRASHING_IMAGE, OBJECTS, RELEASE_PREFIX, STACK, UNHEALTHY_IMAGE};
+use super::deployment_user::{
+    CRASHING_IMAGE, FAILING_SITE_IMAGE, OBJECTS, RELEASE_PREFIX, STACK, UNHEALTHY_IMAGE, WEB,
+};
 use super::workload_coverage::WorkloadEvent;
 use crate::event;
 use control::change::stop::services_of;
@@ -24,6 +26,10 @@ pub(super) struct DeploymentChecker {
     /// The objects that outcomes have named as kept since the last success, each with its release at that time. A later
     /// rollback returns to a state that includes them.
     kept: BTreeSet<(&'static str, u64)>,
+    /// The same since the start. A user's rollback can return to such a state at any time.
+    ever_kept: BTreeSet<(&'static str, u64)>,
+    /// The versions that are a user's rollbacks.
+    manual_rollbacks: BTreeSet<u64>,
 }
 
 // === impl DeploymentChecker ===
@@ -44,8 +50,30 @@ impl DeploymentChecker {
             return services_of(state, STACK).next().map(|_| Violation::new(INVARIANT, "the stack has no outcomes"));
         };
         let result = self.check_release(state, &all).and(self.check_outcomes(&all, events));
+        let route_fault = self.check_route(state, &all, events).err();
         self.previous = all;
-        result.err().map(|message| Violation::new(INVARIANT, message))
+        let violation = result.err().map(|message| Violation::new(INVARIANT, message));
+        violation.or(route_fault.map(|message| Violation::new("route-answers", message)))
+    }
+
+    /// Checks that a site that gets errors never succeeds one that has answered.
+    // Promise: route-answers
+    fn check_route(
+        &self,
+        state: &Snapshot,
+        all: &StackRollouts,
+        events: &mut Vec<WorkloadEvent>,
+    ) -> Result<(), String> {
+        let (version, web) = (all.latest.version, services_of(state, STACK).find(|own| own.spec.name.as_str() == WEB));
+        let is_failing = web.is_some_and(|web| web.spec.task.image_reference() == FAILING_SITE_IMAGE);
+        if !is_failing || all.latest.answered.is_empty() {
+            return Ok(());
+        }
+        events.extend((self.previous.latest.version != version).then_some(WorkloadEvent::FailingSiteDeployed));
+        match all.versions.get(&version).and_then(|outcome| outcome.state) {
+            Some(RolloutState::Succeeded) => Err(format!("version {version} has succeeded, but its route gets errors")),
+            _ => Ok(()),
+        }
     }
 
     fn check_release(&mut self, state: &Snapshot, all: &StackRollouts) -> Result<(), String> {
@@ -60,13 +88,17 @@ impl DeploymentChecker {
         if outcome.state == Some(RolloutState::Succeeded) {
             self.kept.clear();
         }
+        self.manual_rollbacks.extend(all.latest.is_manual_rollback.then_some(version));
         let current = outcome.restored.unwrap_or(version);
         for name in OBJECTS {
             let release = release_of_object(state, name).ok_or_else(|| format!("{name} is missing"))?;
             if outcome.kept.iter().any(|(kept, _)| kept == name) {
                 self.kept.insert((name, release));
+                self.ever_kept.insert((name, release));
             }
-            if outcome.restored.is_some() && self.kept.contains(&(name, release)) {
+            if outcome.restored.is_some() && self.kept.contains(&(name, release))
+                || self.manual_rollbacks.contains(&current) && self.ever_kept.contains(&(name, release))
+            {
                 continue;
             }
             let expected = *self.releases.entry(current).or_insert(release);

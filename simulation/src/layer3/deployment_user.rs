@@ -25,7 +25,8 @@ use tokio::time::{sleep, timeout};
 
 pub(super) const STACK: &str = "store";
 /// The services and the config of every release.
-pub(super) const OBJECTS: [&str; 6] = ["store_web", "store_worker", DATABASE, FILES, "store_migrate", "store_settings"];
+pub(super) const OBJECTS: [&str; 6] = [WEB, "store_worker", DATABASE, FILES, "store_migrate", "store_settings"];
+pub(super) const WEB: &str = "store_web";
 /// The service that mounts [`VOLUME`].
 pub(super) const DATABASE: &str = "store_db";
 pub(super) const VOLUME: &str = "store_data";
@@ -36,6 +37,8 @@ pub(super) const ANONYMOUS_PATH: &str = "/index";
 pub(super) const RELEASE_PREFIX: &str = "RELEASE=";
 pub(super) const CRASHING_IMAGE: &str = "exit:1";
 pub(super) const UNHEALTHY_IMAGE: &str = "fail:health";
+/// It starts and is healthy, but its route gets errors.
+pub(super) const FAILING_SITE_IMAGE: &str = "http:500";
 /// Each user runs at most one command in a round. A round is long enough for some deployments to end.
 const ROUND_MS: u64 = 25_000;
 
@@ -120,13 +123,14 @@ impl DeploymentUser {
         let mut shared = self.shared.lock();
         shared.last_release += 1;
         let db_tag = self.rand.between(1, 2);
-        Release { number: shared.last_release, web_image: "web:1", worker_image: "worker:1", db_tag }
+        Release { number: shared.last_release, web_image: "http:200", worker_image: "worker:1", db_tag }
     }
 
     fn random_release(&self) -> Release {
-        match self.rand.between(0, 3) {
+        match self.rand.between(0, 4) {
             0 => Release { web_image: UNHEALTHY_IMAGE, ..self.good_release() },
             1 => Release { worker_image: CRASHING_IMAGE, ..self.good_release() },
+            2 => Release { web_image: FAILING_SITE_IMAGE, ..self.good_release() },
             _ => self.good_release(),
         }
     }
@@ -220,7 +224,7 @@ services:
     ports: ['8080:80']
     healthcheck: {{test: [CMD, check]}}
     depends_on: {{migrate: {{condition: service_completed_successfully}}}}
-    deploy: {{replicas: 2}}
+    deploy: {{replicas: 2, labels: {{swarmlite.route: store.test=80}}}}
   worker:
     image: {worker_image}
     environment: [{RELEASE_PREFIX}{number}]

@@ -8,7 +8,7 @@ use super::faults::{FaultInjector, FaultKind};
 use super::host::SimHost;
 use super::run::{Failure, Summary, begin_simulation};
 use super::stack_data::StackDataChecker;
-use super::user::{Phase, bootstrap};
+use super::user::{Phase, bootstrap_with_spec};
 use super::workload_coverage::WorkloadEvent;
 use crate::rng::SeededRand;
 use crate::trace;
@@ -85,7 +85,8 @@ impl DeploymentRun {
         };
         let first = user("setup");
         sim.client("setup", async move {
-            bootstrap(first.managers[0], &first.managers[1..], &[]).await?;
+            let spec = serde_json::json!({ "Labels": { "swarmlite.route.nodes": "managers" } });
+            bootstrap_with_spec(Some(spec), first.managers[0], &first.managers[1..], &[]).await?;
             Ok(first.set_up().await?)
         });
         for name in (1..=USERS).map(|n| format!("u{n}")) {

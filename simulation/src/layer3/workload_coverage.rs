@@ -80,6 +80,8 @@ pub enum WorkloadEvent {
     DeploymentRolledBack,
     /// A deployment began before the previous one was judged.
     DeploymentSuperseded,
+    /// A release whose route gets errors replaced one that answered.
+    FailingSiteDeployed,
     /// The rollback of a stack left an object as it was.
     KeptByRollback,
     /// A user rolled a stack back.
@@ -145,6 +147,7 @@ const REQUIRED_OF_DEPLOYMENTS: &[(WorkloadEvent, u64)] = &[
     (WorkloadEvent::DeploymentRolledBack, 4),
     (WorkloadEvent::DeploymentSuperseded, 4),
     (WorkloadEvent::AnonymousVolumeKept, 4),
+    (WorkloadEvent::FailingSiteDeployed, 12),
     (WorkloadEvent::KeptByRollback, 12),
     (WorkloadEvent::RequestedStackRollback, 12),
     (WorkloadEvent::OutdatedCommit, 4),

@@ -7,6 +7,7 @@
 //! | `fail:start` | Starting fails |
 //! | `fail:health` | Becomes unhealthy instead of healthy |
 //! | `exit:CODE` or `exit:CODE:MS` | Exits with that code after 1 s, or after `MS` milliseconds |
+//! | `http:STATUS` | Listens on port 80, and responds with that status |
 //! | `slow:MS` | The pull takes `MS` milliseconds |
 //! | `stubborn` or `stubborn:…` | Ignores the stop signal and is killed, with code 137 |
 //! | `lines:N` | Prints N lines at startup (at most [`MAX_LINES`]) |
@@ -38,6 +39,8 @@ pub struct Behavior {
     pub unhealthy: bool,
     /// The delay and exit code, if the container exits on its own.
     pub exits: Option<(Duration, i64)>,
+    /// The status with which it responds to HTTP requests, if it is a web server.
+    pub http_status: Option<u16>,
     /// Ignores the stop signal.
     pub ignores_stop: bool,
     /// Time to pull its image.
@@ -66,6 +69,7 @@ impl Behavior {
             unhealthy: fails("health"),
             exits: (name == "exit")
                 .then(|| (second.and_then(ms).unwrap_or(Duration::from_secs(1)), first.parse().unwrap_or(1))),
+            http_status: first.parse().ok().filter(|_| name == "http"),
             ignores_stop: name == "stubborn",
             volume: (name == "volume").then_some("/data"),
             pull_duration: (name == "slow").then(|| ms(first)).flatten().unwrap_or(Duration::from_millis(20)),

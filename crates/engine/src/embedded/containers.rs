@@ -164,6 +164,10 @@ impl Containers {
         self.find(id).and_then(|id| self.by_id.get(&id)).map(|r| &r.new)
     }
 
+    pub(crate) fn http_status(&self, id: &str) -> Option<u16> {
+        self.by_id.get(&self.find(id)?)?.behavior.http_status
+    }
+
     /// Returns the file mounts that the container was created with.
     pub(crate) fn files(&self, id: &str) -> &[FileMount] {
         self.find(id).and_then(|id| self.by_id.get(&id)).map_or(&[], |r| &r.new.files)

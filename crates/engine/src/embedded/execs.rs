@@ -16,6 +16,7 @@
 
 use super::archives::{self, FileTree};
 use super::containers::no_such_container;
+use super::web_server::{self, WebConnection};
 use super::{EmbeddedEngine, Inner, State};
 use crate::embedded::faults::EngineCall;
 use crate::exec::EXEC_CHUNK_BYTES;
@@ -273,15 +274,16 @@ impl Execs for EmbeddedEngine {
         let found = self.call(EngineCall::Exec, LATENCY, |s, now| Ok(s.containers.get(container, now))).await?;
         let found = found.ok_or_else(|| no_such_container(container))?;
         let context = format!("cannot connect to port {port} of container {}", found.name);
-        match port {
+        match (port, self.inner.with(|s, _| s.containers.http_status(container))) {
             _ if found.phase != ContainerPhase::Running => {
                 Err(EngineError::Conflict(format!("{context}: it is not running")))
             }
-            7 => {
+            (web_server::PORT, Some(status)) => Ok(Box::new(WebConnection::new(status))),
+            (7, _) => {
                 let (reader, writer) = tokio::io::duplex(4 * EXEC_CHUNK_BYTES);
                 Ok(Box::new(tokio::io::join(reader, writer)))
             }
-            13 => Ok(Box::new(tokio::io::join(Cursor::new(found.name.into_bytes()), tokio::io::sink()))),
+            (13, _) => Ok(Box::new(tokio::io::join(Cursor::new(found.name.into_bytes()), tokio::io::sink()))),
             _ => Err(EngineError::Rejected(format!(
                 "{context}: connection refused; --engine embedded simulates only ports 7 and 13"
             ))),

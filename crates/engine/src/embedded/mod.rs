@@ -21,6 +21,7 @@ mod networks;
 mod plugins;
 mod usage;
 mod volumes;
+mod web_server;
 
 pub use backups::{BackupStorage, RepositoryFault, StoredBackup};
 pub use containers::ContainerStart;

@@ -66,7 +66,7 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.sockets = Some(sockets));
     }
 
-    /// Sets the listening ports reported for every container. Until this is called, `listeners` returns `None`.
+    /// Sets the listening ports reported for every container. Until this is called, only web servers have any.
     pub fn set_listeners(&self, listeners: model::Listeners) {
         self.inner.with(|s, _| s.listeners = Some(listeners));
     }
@@ -214,7 +214,8 @@ impl Networks for EmbeddedEngine {
         self.inner.with(|s, _| s.sockets.clone())
     }
 
-    async fn listeners(&self, _: &ContainerState) -> Option<model::Listeners> {
-        self.inner.with(|s, _| s.listeners.clone())
+    async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners> {
+        let of_server = |_| model::Listeners { ports: [super::web_server::PORT].into(), ..Default::default() };
+        self.inner.with(|s, _| s.listeners.clone().or_else(|| s.containers.http_status(&container.id).map(of_server)))
     }
 }
