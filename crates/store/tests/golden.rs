@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 10] {
+fn samples() -> [Sample; 11] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -59,6 +59,11 @@ fn samples() -> [Sample; 10] {
             number: "6-maintenance",
             transaction: sample::maintenance::transaction(),
             objects: sample::maintenance::objects(),
+        },
+        Sample {
+            number: "7",
+            transaction: sample::rollouts::transaction(sample::release_checks::objects()),
+            objects: sample::release_checks::objects(),
         },
     ]
 }

@@ -6,6 +6,7 @@ pub(crate) mod existing_data;
 pub(crate) mod faults;
 pub(crate) mod local_data;
 pub(crate) mod maintenance;
+pub(crate) mod release_checks;
 pub(crate) mod rollouts;
 pub(crate) mod stated;
 pub(crate) mod volumes;

@@ -13,7 +13,7 @@ pub(crate) fn watched_objects() -> Vec<Object> {
     vec![record([("cache".parse().expect("a name"), 7)].into()).into()]
 }
 
-fn record(watched: BTreeMap<ServiceName, u64>) -> Config {
+pub(super) fn record(watched: BTreeMap<ServiceName, u64>) -> Config {
     let (service, mut record) = (super::service(), super::config());
     let (name, data) = (service.spec.name.clone(), record.payload_id());
     let failure = RolloutFailure {
