@@ -198,6 +198,18 @@ async fn terminal_gets_one_question_about_removals_and_secrets() {
 }
 
 #[tokio::test]
+async fn deployment_waits_for_a_setup_service_that_has_finished_before() {
+    let project = Project::start("127.67.121.8").await;
+    let file = |image: &str| json!({"services": {"migrate": {"image": image, "restart": "no"}}});
+    project.write(&file("exit:0"));
+    project.run(&format!("{DEPLOY} shop"), 0).await;
+    project.write(&file(SLOW_JOB));
+    project.fails(&format!("{DEPLOY} --timeout 3s shop"), &["did not converge"]).await;
+    project.write(&file("exit:00"));
+    project.fails(&format!("{DEPLOY} --timeout 1s shop"), &["job shop_migrate is still running"]).await;
+}
+
+#[tokio::test]
 async fn service_becomes_a_job_and_a_service_again() {
     let project = Project::start("127.67.121.6").await;
     project.write(&json!({"services": {"web": service("web:1"), "migrate": service("app:1")}}));

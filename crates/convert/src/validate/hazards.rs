@@ -31,10 +31,14 @@ impl AppliedChanges {
             found.extend(replaced_secrets(before, after));
         }
         if request.policy.waits_for_jobs {
+            let running = |job: &Service| {
+                hazard(Hazard::RUNNING_JOB, job, "", format!("stop job {}, which is running", job.spec.name))
+            };
+            found.extend(
+                services_of(before, stack).filter(|own| jobs::interrupts_setup(before, own, after)).map(running),
+            );
             for job in services_of(before, stack).filter(|job| jobs::ends_run(job, after)) {
-                found.extend(jobs::is_running(before, job).then(|| {
-                    hazard(Hazard::RUNNING_JOB, job, "", format!("stop job {}, which is running", job.spec.name))
-                }));
+                found.extend(jobs::is_running(before, job).then(|| running(job)));
                 self.checks.extend(
                     jobs::waiting_tasks(before, job)
                         .map(|task| Check::Unchanged { id: (&task.id).into(), version: task.meta.version }),

@@ -7,7 +7,8 @@
 use control::eligibility::{Eligibility, eligibility, is_down};
 use control::orchestrator::job::{SlotState, slot_state};
 use control::planning::slot;
-use model::{Mode, Service, Task};
+use control::setup_service::has_finished;
+use model::{Mode, RestartCondition, Service, Task, TaskState};
 use store::Snapshot;
 
 /// Returns true if `job` has no schedule, and its run does not continue in `after`.
@@ -19,6 +20,19 @@ pub(super) fn ends_run(job: &Service, after: &Snapshot) -> bool {
 /// Returns true if a process of the job runs, or may start at any moment.
 pub(super) fn is_running(state: &Snapshot, job: &Service) -> bool {
     state.tasks_of_service(&job.id).any(|task| may_have_process(state, task)) || awaits_task(state, job)
+}
+
+/// Returns true if `after` stops a setup service in the middle of its work. Only its previous run shows that it is one.
+/// It may have become a worker since, unless it has `restart: "no"` or a deployment still awaits its exit.
+pub(super) fn interrupts_setup(before: &Snapshot, service: &Service, after: &Snapshot) -> bool {
+    let tasks = || before.tasks_of_service(&service.id);
+    let ended = tasks().filter(|task| task.status.state.is_terminal() && task.status.state != TaskState::Failed);
+    let has_run = ended.max_by_key(|task| task.meta.created_at).is_some_and(|task| has_finished(service, task));
+    let is_awaited =
+        service.spec.task.restart_policy().condition() == RestartCondition::None || service.progress.rollout.is_some();
+    let listens = |task: &Task| task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
+    let is_replaced = after.service(&service.id).is_none_or(|new| new.spec.task != service.spec.task);
+    has_run && is_awaited && is_replaced && tasks().any(|task| may_have_process(before, task) && !listens(task))
 }
 
 /// Returns the tasks that start only after another write.
@@ -50,7 +64,7 @@ fn awaits_task(state: &Snapshot, job: &Service) -> bool {
 mod tests {
     use super::*;
     use model::TaskState::{Assigned, Complete, Pending, Ready, Running, Shutdown};
-    use model::{JobRun, TaskState, Timestamp, testing};
+    use model::{JobRun, Timestamp, testing};
     use store::{Store, Transaction};
 
     /// Returns whether a job with this task is running, and how many tasks the commit must check.
