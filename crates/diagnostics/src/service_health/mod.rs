@@ -212,7 +212,11 @@ impl Case<'_> {
         if service.spec.cron.is_some() {
             return self.job_failure().unwrap_or((Health::Healthy, None));
         }
-        let Some(run) = job::active_runs(snapshot, service, slots).pop_last() else { return (Health::Completed, None) };
+        let Some(run) = job::active_runs(snapshot, service, slots).pop_last() else {
+            // A rollback restores a job without a run, and lets the newer one continue.
+            let is_running = self.tasks().any(|task| task.status.state == TaskState::Running);
+            return (if is_running { Health::Healthy } else { Health::Completed }, None);
+        };
         if let Some(verdict) = self.job_failure().or_else(|| self.recent_failure()) {
             return verdict;
         }

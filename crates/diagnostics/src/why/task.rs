@@ -240,9 +240,12 @@ fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     format!("is running on node {node} with the previous spec; {waits}")
 }
 
-/// Returns the error of the slot's most recent failed replacement task.
+/// Returns the error of the slot's most recent replacement task that has failed, or cannot finish its start.
 fn replacement_error(explainer: &Explainer<'_>, slot: &Slot) -> String {
-    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == explainer.service.spec_version;
+    let has_fault = |i: &SlotTask| {
+        i.ended_on_its_own() || i.task.status.state == TaskState::Starting && !i.task.status.err.is_empty()
+    };
+    let of_update = |i: &&SlotTask| has_fault(i) && i.task.spec_version == explainer.service.spec_version;
     let error = slot.present().rfind(of_update).map(|i| &i.task.status.err).filter(|error| !error.is_empty());
     error.map_or_else(String::new, |error| format!(" (last error: {error})"))
 }
