@@ -1,6 +1,7 @@
 //! Tells how far one service is from running its spec.
 
-use crate::slot_phase;
+use crate::phase::{Assessment, Phase, SERVER_PATIENCE, SHORT_WAIT, has_elapsed, monitor_period};
+use crate::slot_phase::{self, SlotContext};
 use control::data_versions::awaits_new_data;
 use control::eligibility::{Eligibility, eligibility};
 use control::inactivity::Inactivity;
@@ -11,52 +12,11 @@ use control::traffic_ports::{entrances, serving_tasks};
 use control::volume_location::hold_on;
 use diagnostics::why::{RouteFault, RouteHealth};
 use model::{
-    CanaryPhase, NodeId, NodeState, PortCheck, Rollout, Service, ServiceChange, Task, TaskCause, TaskState, Timestamp,
-    UpdateState,
+    CanaryPhase, Listeners, NodeId, NodeState, PortCheck, Rollout, Service, ServiceChange, Task, TaskCause, TaskState,
+    Timestamp, UpdateState,
 };
-use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
-
-/// How long `swarmlite deploy` waits for a node that fits a task, and for the first listener of a new service with
-/// published ports.
-pub(crate) const SHORT_WAIT: Duration = Duration::from_secs(30);
-
-/// The progress of a service or of one of its replicas, from best to worst.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
-    /// It works, or is not meant to run.
-    Ready,
-    /// It works, but the proxies do not serve its routes, for this reason.
-    Unrouted(String),
-    /// Its canaries work, and wait for a user.
-    AwaitingPromotion,
-    /// Something with its own time limit comes first: the analysis of canaries, or the data of a copy.
-    Held,
-    /// It waits for its dependencies.
-    Waiting,
-    /// Its new tasks run, but not for long enough.
-    Verifying,
-    /// Its new tasks do not all run yet.
-    Starting,
-    /// A task has failed, and the next one has started.
-    Retrying,
-    /// A task has failed, and the next one has not started.
-    Crashed,
-    /// It cannot succeed. The text completes a sentence that starts with the service's name.
-    Failed(String),
-}
-
-/// The progress of a service.
-#[derive(Debug, Clone)]
-pub struct Assessment {
-    /// The worst phase of its replicas.
-    pub phase: Phase,
-    /// The task whose failure explains the phase.
-    pub failed: Option<Arc<Task>>,
-    /// A problem that does not fail the deployment.
-    pub warning: Option<String>,
-}
 
 /// Assesses the services of one deployment.
 pub struct Assessor<'a> {
@@ -64,23 +24,6 @@ pub struct Assessor<'a> {
     pub(crate) rollout: &'a Rollout,
     pub(crate) now: Timestamp,
     routes: RouteHealth<'a>,
-}
-
-impl From<Phase> for Assessment {
-    fn from(phase: Phase) -> Assessment {
-        Assessment { phase, failed: None, warning: None }
-    }
-}
-
-impl Phase {
-    /// Returns true if the service itself works.
-    pub fn works(&self) -> bool {
-        matches!(self, Phase::Ready | Phase::Unrouted(_))
-    }
-}
-
-pub(crate) fn monitor_period(service: &Service) -> Duration {
-    effective_config(service).monitor_period()
 }
 
 fn join(faults: &[RouteFault]) -> String {
@@ -94,9 +37,8 @@ impl<'a> Assessor<'a> {
         Assessor { snapshot, rollout, now, routes: RouteHealth::new(snapshot, now) }
     }
 
-    /// Returns true if `span` has passed since `start`, or if the clock has gone back by more than a minute and `span`.
     pub(crate) fn has_elapsed(&self, start: Timestamp, span: Duration) -> bool {
-        self.now.since(start) >= span || start.since(self.now) > span.max(Duration::from_secs(60))
+        has_elapsed(self.now, start, span)
     }
 
     /// Assesses a service.
@@ -228,7 +170,8 @@ impl<'a> Assessor<'a> {
         let slots = slot::load(snapshot, &service.id);
         let slots =
             slots.values().filter(|s| s.key.run == run && s.is_occupied() && s.key.node().is_none_or(is_eligible));
-        let mut all: Vec<Assessment> = slots.map(|slot| slot_phase::assess(self, service, slot, &specs)).collect();
+        let context = SlotContext { snapshot, rollout: self.rollout, now: self.now };
+        let mut all: Vec<Assessment> = slots.map(|slot| slot_phase::assess(context, service, slot, &specs)).collect();
         all.extend((all.len() as u64 != expected).then(|| Phase::Starting.into()));
         let failing = all.iter().filter(|slot| slot.failed.is_some()).count() as u64;
         let tolerated = expected * u64::from(effective_config(service).max_failure_ratio_ppm) / 1_000_000;
@@ -253,6 +196,15 @@ impl<'a> Assessor<'a> {
             let is_old = task.meta.version <= self.rollout.index;
             let is_certain = is_old || fault.patience().is_some_and(|patience| !is_young(task, patience));
             return if is_certain { Phase::Failed(format!("failed: {fault}")) } else { Phase::Starting }.into();
+        }
+        // A database can fail on its files long after its process has started, but before it listens.
+        let had_listener = service.progress.rollout.as_ref().is_some_and(|rollout| rollout.had_listener);
+        let opens_data = |(task, listeners): (&Task, &Listeners)| {
+            let patience = SERVER_PATIENCE.min(self.rollout.timeout / 2);
+            task.writes_data() && listeners.ports.is_empty() && is_young(task, patience)
+        };
+        if self.rollout.policy.checks_routes && had_listener && tasks().any(opens_data) {
+            return Phase::Starting.into();
         }
         let own = self.routes.task_faults(service);
         if !own.is_empty() {

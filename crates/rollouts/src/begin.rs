@@ -1,9 +1,10 @@
 //! The part of a deployment's transaction that hands it over to the leader.
 
 use crate::addresses::{self, Removed};
-use crate::assess::{Assessor, Phase};
+use crate::assess::Assessor;
 use crate::defaults::{UnsetOptions, mark, require_answers};
 use crate::newer::replaced_specs;
+use crate::phase::Phase;
 use crate::probes::{ProbeRound, routes_of};
 use crate::reruns::{Reruns, with_new_run};
 use crate::route_check::answered_before;
@@ -249,7 +250,8 @@ fn add_changes(before: &Snapshot, after: &Snapshot, stack: &str, rollout: &mut R
     {
         let (old, new) = (before.service_named(name), after.service_named(name));
         let is_same = old.zip(new).is_some_and(|(old, new)| {
-            old.spec_version == new.spec_version && !new.spec.task.dependencies().any(|id| new_data.contains(&id))
+            (&old.id, old.spec_version) == (&new.id, new.spec_version)
+                && !new.spec.task.dependencies().any(|id| new_data.contains(&id))
         });
         if !is_same {
             is_changed = true;

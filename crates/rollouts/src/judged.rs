@@ -1,14 +1,13 @@
 //! The services of a deployment with their progress, and the time for which one of them may lack another.
 
-use crate::assess::{Assessment, Assessor, Phase};
+use crate::assess::Assessor;
+use crate::phase::{Assessment, Phase, SERVER_PATIENCE};
 use control::traffic_ports::serving_tasks;
 use model::{FailureAction, PortCheck, PortFault, Service, ServiceChange, Task, Timestamp};
 use std::time::Duration;
 
 /// How long a task may keep failing if it could be waiting for something that gives no sign of its progress.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(45);
-/// Replaces [`PATIENCE`] while a server has not opened its ports.
-const SERVER_PATIENCE: Duration = Duration::from_secs(300);
 
 /// A service of the deployment.
 pub(crate) struct Judged<'a> {

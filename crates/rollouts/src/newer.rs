@@ -2,13 +2,15 @@
 //!
 //! Nothing tells beforehand whether an image can read the files of its successor, so a rollback tries it.
 
-use crate::assess::{Assessor, Phase};
+use crate::assess::Assessor;
 use crate::data_change::{has_data, is_other_image};
 use crate::kept::Return;
+use crate::phase::Phase;
 use compact::Collect;
 use control::change::stop::services_of;
-use model::{Feature, KeptReason, RolloutFailure, ServiceName, ServiceSpec};
+use model::{Feature, KeptReason, RolloutFailure, ServiceName, ServiceSpec, Task, TaskState};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use store::Snapshot;
 
 /// Returns the specs in `before` of the services with data to which the rollback to `after` gives another image.
@@ -47,7 +49,7 @@ pub(crate) fn returning<'a>(
 }
 
 /// Returns the warnings about a manual rollback from `before` to `after`: the reasons for which an automatic one would
-/// keep a service.
+/// keep a service, and the jobs for which it does not wait.
 pub fn rollback_warnings(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<String> {
     let warnings = services_of(before, stack).filter_map(|service| {
         let (name, good) = (&service.spec.name, after.service_named(&service.spec.name).map(|good| &good.spec));
@@ -65,5 +67,17 @@ pub fn rollback_warnings(before: &Snapshot, after: &Snapshot, stack: &str) -> Ve
         };
         Some(format!("the rollback includes service {name}, although {}{remedy}", reason.message()))
     });
-    warnings.collect()
+    let running = services_of(before, stack).filter(|job| {
+        let is_running = |task: &Arc<Task>| task.status.state == TaskState::Running;
+        let stays = after.service(&job.id).is_some();
+        job.spec.mode.is_job() && stays && before.tasks_of_service(&job.id).any(is_running)
+    });
+    let of_jobs = running.map(|job| {
+        let name = &job.spec.name;
+        format!(
+            "job {name} is running, and fails if the rollback restarts a service that it uses: check its result with \
+             `swarmlite service ps {name}`"
+        )
+    });
+    warnings.chain(of_jobs).collect()
 }

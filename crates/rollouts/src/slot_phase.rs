@@ -13,7 +13,7 @@
 //! | `no_node_fits` | The task has had no suitable node for [`SHORT_WAIT`] | `Failed` |
 //! | | Anything else | `Starting` |
 
-use crate::assess::{Assessment, Assessor, Phase, SHORT_WAIT, monitor_period};
+use crate::phase::{Assessment, Phase, SHORT_WAIT, has_elapsed, monitor_period};
 use control::eligibility::is_down;
 use control::orchestrator::job::{self, SlotState};
 use control::orchestrator::restart::{may_restart, restart_delay};
@@ -21,15 +21,16 @@ use control::planning::dirty::SpecMatchCache;
 use control::planning::slot::{Slot, SlotTask};
 use control::setup_service::{has_finished, may_finish};
 use control::traffic_ports::entrances;
-use model::{RestartCondition, Service, ServiceChange, Task, TaskCause, TaskState, limits};
+use model::{RestartCondition, Rollout, Service, ServiceChange, Task, TaskCause, TaskState, Timestamp, limits};
 use std::time::Duration;
+use store::Snapshot;
 
 /// How much longer than its failed predecessors a task must run.
 const PROBATION_MARGIN: Duration = Duration::from_secs(2);
 /// A service that exits with 0 and restarts after a longer delay than this does periodic work.
 const PERIODIC_DELAY: Duration = Duration::from_secs(10);
 
-const RULES: [fn(&SlotFacts<'_, '_>) -> Option<Phase>; 9] = [
+const RULES: [fn(&SlotFacts<'_>) -> Option<Phase>; 9] = [
     work_is_done,
     task_has_lasted,
     failure_is_final,
@@ -41,9 +42,17 @@ const RULES: [fn(&SlotFacts<'_, '_>) -> Option<Phase>; 9] = [
     no_node_fits,
 ];
 
+/// The deployment and the moment for which a slot is assessed.
+#[derive(Clone, Copy)]
+pub(crate) struct SlotContext<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) rollout: &'a Rollout,
+    pub(crate) now: Timestamp,
+}
+
 /// The tasks of a slot that have the service's spec.
-struct SlotFacts<'a, 's> {
-    assessor: &'a Assessor<'s>,
+struct SlotFacts<'a> {
+    context: SlotContext<'a>,
     service: &'a Service,
     slot: &'a Slot,
     /// The state of the slot, if the service is a job.
@@ -59,8 +68,8 @@ struct SlotFacts<'a, 's> {
 }
 
 /// Assesses one slot.
-pub(crate) fn assess(assessor: &Assessor<'_>, service: &Service, slot: &Slot, specs: &SpecMatchCache) -> Assessment {
-    let facts = SlotFacts::new(assessor, service, slot, specs);
+pub(crate) fn assess(context: SlotContext<'_>, service: &Service, slot: &Slot, specs: &SpecMatchCache) -> Assessment {
+    let facts = SlotFacts::new(context, service, slot, specs);
     let phase = RULES.iter().find_map(|rule| rule(&facts)).unwrap_or(Phase::Starting);
     let failed = facts.failed.filter(|_| phase != Phase::Ready).map(|item| item.task.clone());
     Assessment { phase, failed, warning: None }
@@ -70,9 +79,9 @@ fn is_hopeless(task: &Task) -> bool {
     matches!(task.status.cause, Some(TaskCause::NotListening | TaskCause::BrokenHealthCheck))
 }
 
-impl<'a, 's> SlotFacts<'a, 's> {
-    fn new(assessor: &'a Assessor<'s>, service: &'a Service, slot: &'a Slot, specs: &SpecMatchCache) -> Self {
-        let snapshot = assessor.snapshot;
+impl<'a> SlotFacts<'a> {
+    fn new(context: SlotContext<'a>, service: &'a Service, slot: &'a Slot, specs: &SpecMatchCache) -> Self {
+        let snapshot = context.snapshot;
         let job = service.spec.mode.is_job().then(|| job::slot_state(snapshot, service, slot));
         let own = slot.present().filter(|item| job.is_some() || specs.is_up_to_date(snapshot, service, &item.task));
         let own: Vec<&SlotTask> = own.collect();
@@ -88,9 +97,9 @@ impl<'a, 's> SlotFacts<'a, 's> {
         let is_final = ended.is_some_and(stays_ended);
         // An earlier failure counts only if it is still the last word on the slot.
         let is_last = |task: &Task| is_final && slot.newest().is_some_and(|newest| newest.task.id == task.id);
-        let is_current = |item: &&SlotTask| item.task.meta.version > assessor.rollout.index || is_last(&item.task);
+        let is_current = |item: &&SlotTask| item.task.meta.version > context.rollout.index || is_last(&item.task);
         let failed = active.filter(|item| is_hopeless(&item.task)).or(ended.filter(is_current));
-        SlotFacts { assessor, service, slot, job, active, ended, is_final, failed }
+        SlotFacts { context, service, slot, job, active, ended, is_final, failed }
     }
 
     fn is_periodic(&self) -> bool {
@@ -111,7 +120,7 @@ impl<'a, 's> SlotFacts<'a, 's> {
     /// Returns true while a running task is expected to exit, because an earlier one finished its work. The service may
     /// have become a server, so only `restart: "no"` extends the wait far beyond the duration of that run.
     fn awaits_exit(&self, item: &SlotTask) -> bool {
-        let (service, rollout) = (self.service, self.assessor.rollout);
+        let (service, rollout) = (self.service, self.context.rollout);
         let earlier = self.slot.present().map(|item| &item.task).filter(|task| task.status.state != TaskState::Failed);
         let earlier = earlier.filter(|task| !task.is_active()).max_by_key(|task| task.meta.created_at);
         let Some(run) = earlier.filter(|task| has_finished(service, task)).map(|task| &task.status) else {
@@ -124,7 +133,7 @@ impl<'a, 's> SlotFacts<'a, 's> {
             && item.task.meta.created_at >= rollout.started_at
             && !service.progress.rollout.as_ref().is_some_and(|rollout| rollout.was_server)
             && (service.spec.task.restart_policy().condition() == RestartCondition::None
-                || !listens && !self.assessor.has_elapsed(item.since(), patience))
+                || !listens && !has_elapsed(self.context.now, item.since(), patience))
     }
 
     fn running(&self) -> Option<&'a SlotTask> {
@@ -132,7 +141,7 @@ impl<'a, 's> SlotFacts<'a, 's> {
     }
 }
 
-fn work_is_done(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn work_is_done(facts: &SlotFacts<'_>) -> Option<Phase> {
     let has_succeeded = |item: &SlotTask| {
         has_finished(facts.service, &item.task) || item.task.status.state == TaskState::Complete && facts.is_periodic()
     };
@@ -143,50 +152,50 @@ fn work_is_done(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
     is_done.then_some(Phase::Ready)
 }
 
-fn task_has_lasted(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn task_has_lasted(facts: &SlotFacts<'_>) -> Option<Phase> {
     let item = facts.running()?;
-    let node = item.task.node_id.as_ref().and_then(|id| facts.assessor.snapshot.node(id));
-    let has_lasted = facts.assessor.has_elapsed(item.since(), facts.probation(&item.task));
+    let node = item.task.node_id.as_ref().and_then(|id| facts.context.snapshot.node(id));
+    let has_lasted = has_elapsed(facts.context.now, item.since(), facts.probation(&item.task));
     (has_lasted && !is_down(node) && !facts.awaits_exit(item)).then_some(Phase::Ready)
 }
 
-fn failure_is_final(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn failure_is_final(facts: &SlotFacts<'_>) -> Option<Phase> {
     facts.failed.filter(|_| facts.is_final)?;
     Some(Phase::Failed("cannot converge, because the restart policy does not allow a replacement".to_owned()))
 }
 
-fn failure_would_repeat(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn failure_would_repeat(facts: &SlotFacts<'_>) -> Option<Phase> {
     is_hopeless(&facts.failed?.task).then(|| Phase::Failed("failed".to_owned()))
 }
 
-fn job_has_attempts_left(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn job_has_attempts_left(facts: &SlotFacts<'_>) -> Option<Phase> {
     facts.failed.filter(|_| facts.job.is_some())?;
     (facts.service.spec.task.restart_policy().max_attempts > Some(0)).then_some(Phase::Starting)
 }
 
-fn task_has_crashed(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn task_has_crashed(facts: &SlotFacts<'_>) -> Option<Phase> {
     facts.failed?;
     let has_successor = facts.active.is_some_and(|item| item.task.status.state >= TaskState::Starting);
     Some(if has_successor { Phase::Retrying } else { Phase::Crashed })
 }
 
-fn job_was_stopped(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn job_was_stopped(facts: &SlotFacts<'_>) -> Option<Phase> {
     (facts.job == Some(SlotState::Failed)).then(|| Phase::Failed("was stopped before it completed".to_owned()))
 }
 
-fn task_runs(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
+fn task_runs(facts: &SlotFacts<'_>) -> Option<Phase> {
     facts.running().map(|_| Phase::Verifying)
 }
 
-fn no_node_fits(facts: &SlotFacts<'_, '_>) -> Option<Phase> {
-    let (task, rollout) = (&facts.active?.task, facts.assessor.rollout);
+fn no_node_fits(facts: &SlotFacts<'_>) -> Option<Phase> {
+    let (task, rollout) = (&facts.active?.task, facts.context.rollout);
     let has_no_node = match task.status.cause? {
         TaskCause::NoSuitableNode => true,
         // In an update, a lack of capacity can end when an old task has stopped, so it is left to the timeout.
         TaskCause::NoCapacity => rollout.services.values().all(|change| *change == ServiceChange::Created),
         _ => false,
     };
-    let has_waited = facts.assessor.has_elapsed(task.meta.updated_at.max(rollout.started_at), SHORT_WAIT);
+    let has_waited = has_elapsed(facts.context.now, task.meta.updated_at.max(rollout.started_at), SHORT_WAIT);
     (has_no_node && has_waited && rollout.policy.fails_early)
         .then(|| Phase::Failed(format!("cannot be scheduled: {}", task.status.err)))
 }

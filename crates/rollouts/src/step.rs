@@ -121,8 +121,11 @@ pub fn next_step(
     let Some(verdict) = verdict else { return conclude(state, stack, &record, None, now).map(commit) };
     let earlier = stored.versions.get(&rollout.version).map_or(&[][..], |outcome| &outcome.failures);
     let needs_newer = returning(&Assessor::new(state, rollout, now), &verdict.failures, earlier);
-    // The failure of a manual rollback undoes all of it, whatever the failure actions say.
-    let may_roll_back = verdict.may_roll_back && rollout.policy.rolls_back_stack || !needs_newer.is_empty();
+    // The other services may only have lacked these, so they are judged again before anything else is undone.
+    if let Some(step) = return_to_newer(state, &record, &needs_newer, &verdict.failures, now) {
+        return Some(commit(step));
+    }
+    let may_roll_back = verdict.may_roll_back && rollout.policy.rolls_back_stack;
     if let Some(point) = rollout.restore.as_ref().filter(|_| may_roll_back && !verdict.changes_work) {
         let plan = || DataPlan::new(state, point, now).filter(|_| !rollout.is_manual_rollback);
         let unchanged = match observed.data.as_ref().filter(|round| round.is_current(rollout.index, now)) {
@@ -136,8 +139,7 @@ pub fn next_step(
             return Some(commit(step));
         }
     }
-    let step = return_to_newer(state, &record, &needs_newer, &verdict.failures, now);
-    step.or_else(|| conclude(state, stack, &record, Some(verdict), now)).map(commit)
+    conclude(state, stack, &record, Some(verdict), now).map(commit)
 }
 
 /// Gives services the `specs` that they had before the rollback that has ended with `failures`, and judges it again.
@@ -288,7 +290,8 @@ fn roll_back(
     *latest = Rollout {
         started_at: now,
         index: state.index(),
-        services: restored,
+        // A service that was failing before cannot fail the rollback.
+        services: restored.into_iter().filter(|(name, _)| !point.failing.contains(name)).collect_map(),
         is_unproven: false,
         restore: None,
         retired: Default::default(),

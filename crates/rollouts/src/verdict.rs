@@ -1,8 +1,9 @@
 //! Decides the outcome of a deployment from the assessments of its services.
 
-use crate::assess::{Assessor, Phase};
+use crate::assess::Assessor;
 use crate::cause::failure;
 use crate::judged::{Judged, PATIENCE, loading_until};
+use crate::phase::Phase;
 use crate::probes::ProbeRound;
 use crate::route_check::{RouteCheck, RouteVerdict};
 use control::planning::effective_config;

@@ -79,6 +79,6 @@ pub(super) fn removed(name: &str) -> CliError {
 pub(super) async fn print_logs(ctx: &Context, name: &str, source: &str) {
     ctx.note(format_args!("Last log lines of {name}, if any:"));
     if let Err(error) = logs::run(ctx, logs::LogsArgs::last(source, LOG_TAIL_LINES)).await {
-        ctx.note(error);
+        ctx.note(format_args!("  They cannot be read: {error}"));
     }
 }

@@ -107,6 +107,9 @@ pub(super) async fn check(
         }
         Verdict::RolledBack(to) => format!("failed, and the stack was rolled back to {}", good(to)),
         Verdict::RollbackFailed(to) => format!("failed, and so did the rollback to {}", good(to)),
+        Verdict::Failed if progress.kept.iter().any(|kept| kept.needs_newer) => {
+            "is a rollback, but could not restore every service".to_owned()
+        }
         Verdict::Failed => format!("failed, and the stack was not rolled back: see `swarmlite logs --stack {stack}`"),
     };
     for failure in &progress.failures {
