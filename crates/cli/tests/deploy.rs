@@ -323,6 +323,18 @@ async fn update_of_data_is_a_judged_version_and_a_rollback_restores_no_secret() 
 }
 
 #[tokio::test]
+async fn rollback_also_undoes_the_version_that_the_failed_one_superseded() {
+    let project = Project::start("127.67.86.15").await;
+    for config in ["one", "two"] {
+        project.deploy(&release("web:1", "worker:1", config), 0).await;
+    }
+    project.write(&release("slow:600000", "worker:1", "three")).run(&format!("{DEPLOY} --detach"), 0).await;
+    assert_eq!(project.deploy(&release(CRASHING, "worker:1", "four"), 1).await["Restored"], 2);
+    project.run("rollback", 0).await;
+    assert_eq!(project.config().await, "one");
+}
+
+#[tokio::test]
 async fn removed_route_is_shown() {
     let project = Project::start("127.67.86.7").await;
     let mut file = release("web:1", "worker:1", "one");

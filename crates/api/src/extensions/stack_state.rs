@@ -5,14 +5,14 @@ use crate::extensions::{access, stack_history};
 use crate::handlers::secrets::record_response;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use compact::Collect;
 use control::change::stop::services_of;
 use control::stack_record;
 use convert::secrets::certificate_scope;
 use diagnostics::alerts::AlertInputs;
 use docker_api::{Failure, StackReport, StackState};
 use features::access::Purpose;
-use model::RolloutState;
+use model::{RolloutState, StackRollouts};
+use std::collections::BTreeMap;
 use store::{Kind, Snapshot};
 
 /// `GET /swarmlite/stacks/{name}/state`
@@ -46,11 +46,22 @@ pub(crate) async fn state(api: &Api, request: &Request, stack: &str) -> Result<R
             .filter(|(_, v)| v.state.is_some() && !v.has_worked)
             .map(|(number, _)| number)
             .collect(),
-        rolled_back_versions: versions()
-            .filter(|(_, v)| v.restored.is_some())
-            .map(|(n, v)| (n, v.kept.is_empty()))
-            .collect_map(),
+        rolled_back_versions: rolled_back(&rollouts),
     }))
+}
+
+/// Returns the versions that automatic rollbacks have undone, each with whether nothing of it was kept. A rollback also
+/// undoes the unproven versions whose restore point it has inherited.
+fn rolled_back(all: &StackRollouts) -> BTreeMap<u64, bool> {
+    let mut undone = BTreeMap::new();
+    for (number, outcome) in &all.versions {
+        let Some(restored) = outcome.restored else { continue };
+        let passed = all.versions.range(..*number).filter(|(other, own)| **other > restored && !own.has_worked);
+        for other in passed.map(|(other, _)| other).chain([number]) {
+            undone.entry(*other).or_insert(outcome.kept.is_empty());
+        }
+    }
+    undone
 }
 
 /// `GET /swarmlite/stacks/{name}/deployment`
