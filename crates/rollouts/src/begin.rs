@@ -159,7 +159,7 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     let deployed = services_of(after, stack).filter(|service| request.services.contains_key(&service.spec.name));
     let others = deployed.filter(|service| !judged.contains_key(&service.spec.name));
     let watched = others.map(|service| (service.spec.name.clone(), service.spec_version)).collect_map();
-    all.routes = request.answers.update(&[], &rollout.answered);
+    all.routes = request.answers.update(&all.routes, &rollout.answered);
     all.latest = Rollout { services: judged, watched, ..rollout };
     tx.update(Config { rollouts: Some(Arc::new(all)), ..Config::clone(&record) });
     Some(tx)

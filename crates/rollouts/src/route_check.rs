@@ -31,6 +31,8 @@ const ROUND_VALIDITY: Duration = Duration::from_secs(2);
 const MOVED_PORT_TIME: Duration = Duration::from_secs(5);
 /// How long to wait for a node to respond, and for an old task to end that may answer over an open connection.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The maximum number of services that a cause names.
+const SUSPECTS_MAX: usize = 5;
 
 const RULES: [fn(&RouteFault<'_, '_>) -> Option<String>; 4] =
     [port_has_moved, server_is_gone, error_persists, never_answers];
@@ -127,6 +129,15 @@ impl<'a, 's> RouteCheck<'a, 's> {
         servers.map(|task| &task.service_name).collect_set()
     }
 
+    /// Names the changed services, unless the route's own service is one of them.
+    fn suspects(&self, service: &ServiceName) -> String {
+        let names = Vec::from_iter(self.changed.iter().map(|own| own.service.spec.name.as_str()));
+        if names.is_empty() || names.contains(&service.as_str()) {
+            return String::new();
+        }
+        format!("; the cause may be in {}", names[..names.len().min(SUSPECTS_MAX)].join(", "))
+    }
+
     /// Judges the routes by the latest round, whose results are in `records`.
     pub(crate) fn verdict(&self, latest: Option<&ProbeRound>, records: &[RouteRecord]) -> RouteVerdict {
         let Some(round) = latest.filter(|round| self.is_current(round, ROUND_VALIDITY)) else {
@@ -189,11 +200,12 @@ fn error_persists(fault: &RouteFault<'_, '_>) -> Option<String> {
     // A database listens while it still loads its data, and its clients must then connect again.
     let may_load = |own: &&Judged<'_>| own.service.spec.name != *fault.service && own.service.spec.task.writes_data();
     let least = if fault.check.changed.iter().any(may_load) { PATIENCE } else { Duration::ZERO };
-    (fault.lasted >= fault.answer.patience()?.max(least)).then(String::new)
+    (fault.lasted >= fault.answer.patience()?.max(least)).then(|| fault.check.suspects(fault.service))
 }
 
 fn never_answers(fault: &RouteFault<'_, '_>) -> Option<String> {
     let timeout = fault.check.assessor.rollout.timeout;
     let has_waited = fault.check.assessor.has_elapsed(fault.check.started_at(), timeout);
-    has_waited.then(|| format!("; it did not recover within {}", diagnostics::why::format_duration(timeout)))
+    let (timeout, suspects) = (diagnostics::why::format_duration(timeout), fault.check.suspects(fault.service));
+    has_waited.then(|| format!("; it did not recover within {timeout}{suspects}"))
 }

@@ -57,8 +57,8 @@ impl DryRun<'_> {
                 "it was not a deployment that changed it"
             };
             let message = format!(
-                "cannot roll back to version {number}: only its data has changed since, and a rollback does not restore \
-                 that, because {why}. Deploy the old value again, run `swarmlite {kind} update {name} FILE`, or choose \
+                "cannot roll back to version {number}: only this {kind} was updated since, and a rollback does not restore \
+                 it, because {why}. Deploy the old value again, run `swarmlite {kind} update {name} FILE`, or choose \
                  an earlier version with --to"
             );
             self.check(kind, name, |_| Err(Failure::bad_request(message).into()));

@@ -120,6 +120,10 @@ pub(super) async fn check(
         }
     }
     let mut message = format!("\nVersion {version} of stack {stack} {summary}.");
+    if matches!(Verdict::of(progress), Verdict::RollbackFailed(_)) {
+        message +=
+            "\nA rollback does not undo a migration. If one has run, deploy a release that works with its result.";
+    }
     for kept in &progress.kept {
         message += &format!("\n{} was not rolled back: {}.", kept.name, kept.reason);
     }
