@@ -108,8 +108,6 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
         rollout.newer.retain(|_, spec| (request.may_run)(spec));
     }
     if let Some(restore) = &mut rollout.restore {
-        // An inherited restore point may have the very image that the rollback tries.
-        restore.services.extend(rollout.newer.iter().map(|(name, spec)| (name.clone(), Some(spec.clone()))));
         restore.services.retain(|_, spec| spec.as_ref().is_none_or(request.may_run));
     }
     // The jobs of a version that has never worked may never have completed.

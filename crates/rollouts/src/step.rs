@@ -155,6 +155,8 @@ fn return_to_newer(
     let outcome = all.versions.entry(all.latest.version).or_default();
     for name in restored.keys() {
         all.latest.newer.remove(name);
+        // An inherited restore point may have the very image that has failed.
+        all.latest.restore.iter_mut().for_each(|point| _ = point.services.remove(name));
         outcome.kept.push((name.to_string(), KeptReason::ConvertedData));
         outcome.needs_newer.insert(name.clone());
     }
@@ -286,7 +288,9 @@ fn roll_back(
     }
     let outcome = versions.entry(latest.version).or_default();
     (outcome.state, outcome.restored) = (Some(RolloutState::RollingBack), Some(point.version));
-    (outcome.failures, outcome.kept) = (verdict.failures.clone(), kept);
+    outcome.failures.retain(|earlier| outcome.needs_newer.contains(&earlier.service));
+    outcome.failures.extend(verdict.failures.iter().cloned());
+    outcome.kept = kept;
     *latest = Rollout {
         started_at: now,
         index: state.index(),
@@ -295,8 +299,7 @@ fn roll_back(
         is_unproven: false,
         restore: None,
         retired: Default::default(),
-        // The undoing of a manual rollback has the newer images already.
-        newer: if latest.is_manual_rollback { Default::default() } else { replaced_specs(state, &after, stack) },
+        newer: replaced_specs(state, &after, stack),
         ..latest.clone()
     };
     let mut tx = draft.merged(now);
