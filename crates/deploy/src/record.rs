@@ -304,6 +304,16 @@ impl DeploymentRecord {
         self.effective().next().map(|version| &version.specs)
     }
 
+    /// Returns the numbers of the newest `count` versions.
+    pub(super) fn numbers(&self, count: usize) -> Vec<u64> {
+        self.versions.iter().take(count).map(|version| version.stamp.number).collect()
+    }
+
+    /// Returns the number of the version that the current one replaces, or 0.
+    pub(super) fn replaced_number(&self) -> u64 {
+        self.effective().nth(1).map_or(0, |version| version.stamp.number)
+    }
+
     /// Returns the names of the variables of the version `number`, or else of the last deployment that still applies.
     pub(super) fn variables(&self, number: Option<u64>) -> BTreeSet<String> {
         let version = match number {

@@ -144,7 +144,7 @@ async fn new_version(
     let options = Options { policy: state.policy, commit: running.stamp.commit.clone(), ..Options::default() };
     let (policy, timeout) = (options.policy, options.timeout);
     let deployment = Deployment { existing, ..Deployment::new(session, options) };
-    let variables = record.variables(None);
+    let variables = deployment.variable_names(&record);
     let repeats = deployment.add_version(&mut record, &live, &user_name(session).await, &now);
     record.versions[0].stamp.variables = variables;
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
@@ -153,8 +153,8 @@ async fn new_version(
         stack: stack.to_owned(),
         revision: state.revision.clone(),
         record: Some(config),
-        versions: record.versions.iter().take(count).map(|version| version.stamp.number).collect(),
-        replaces: record.effective().nth(1).map_or(0, |version| version.stamp.number),
+        versions: record.numbers(count),
+        replaces: record.replaced_number(),
         repeats,
         policy,
         is_partial: true,
