@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Asks a node whether any file of some volumes and host paths was modified, created, renamed or deleted. The response
-/// is a boolean, which is also true if the node cannot tell. It is never stored.
+/// Asks a node whether a regular file in some volumes and host paths was written or renamed. The response is a
+/// boolean, which is also true if the node cannot tell. It is never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DataChangeQuery {
     /// The volumes.

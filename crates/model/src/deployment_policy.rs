@@ -1,6 +1,6 @@
 //! The decisions in which `swarmlite deploy` differs from `stack deploy`, whichever client starts the deployment.
 //!
-//! The fields match the table of defaults in `docs/reference/deployments.md`.
+//! The table of defaults in `docs/reference/deployments.md` describes them for users.
 
 use serde::{Deserialize, Serialize};
 

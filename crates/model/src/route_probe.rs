@@ -63,9 +63,9 @@ pub struct RouteRecord {
     pub id: RouteId,
     /// The result of the latest probe, or `None` if the route has no task that can be probed.
     pub answer: Option<RouteAnswer>,
-    /// Since when it has had that result. A deployment's start and its success begin a new period.
+    /// Since when it has had that result. For a route that answers, a deployment's outcome begins a new period.
     pub since: Timestamp,
-    /// Whether it has answered since the moment before the latest deployment.
+    /// Whether it has ever answered a probe, here or in the service from which it has moved.
     pub has_answered: bool,
 }
 

@@ -218,7 +218,8 @@ fn take_over(
     rollout.answered.extend(previous.answered.iter().filter(|_| active.is_some()).cloned());
     if let Some(restore) = &mut rollout.restore {
         restore.services.retain(|name, _| is_untouched(name));
-        // What an ended deployment has left broken was already failing. An active one would still have returned.
+        // Services that an ended deployment left broken count as already failing. Those of an active one do not,
+        // because the leader could still have rolled it back.
         restore.failing.extend(own.filter(|_| active.is_none()).into_iter().flat_map(|own| own.failing));
         // A secret that has stayed may have replaced a leaked value.
         restore.data.retain(|(good, _)| active.is_some() || good.of.kind() == DependencyKind::Config);

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Change, Object, Snapshot, Transaction};
 
-/// What the leader has observed of a stack, apart from the store. A new leader starts without it, and observes again.
+/// The leader's observations of a stack that are not stored. A new leader asks the nodes again.
 #[derive(Default)]
 pub struct Observations {
     /// The latest round of probes.

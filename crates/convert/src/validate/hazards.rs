@@ -97,7 +97,7 @@ fn holder_advice(holder: Option<&Service>) -> String {
     }
 }
 
-/// Returns the services that are pruned or created anew. A `pre_start` step is only a part of its service.
+/// Returns the services that are pruned or re-created. A `pre_start` step counts as part of its service.
 fn removed_services(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<Hazard> {
     let describe = |old: &Service| {
         let successor = match after.service_named(&old.spec.name) {
