@@ -39,6 +39,7 @@ fn compose_up(fixture: &Fixture, project: &str, service: &str, source: &str) -> 
         is_running: true,
         compose: Some(ComposeMember { project: project.into(), service: service.into(), directory: String::new() }),
         mounts: vec![ForeignMount { kind: kind(source), source: source.into(), target: "/d".into(), read_only: false }],
+        ..ForeignContainer::default()
     };
     fixture.engine.put_foreign(&container, ForeignSettings { restarts_always: true, host_ports: Vec::new() }).unwrap()
 }

@@ -66,7 +66,8 @@ pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings
     let unanswered = paths.clone().filter(|(_, found)| found.is_unanswered).map(|(path, _)| path.clone()).collect_set();
     let paths = paths.filter(|(_, found)| !found.is_unanswered);
     let paths = paths.map(|(path, found)| (path.clone(), FoundData { writers: writers(path), ..found.clone() }));
-    Ok(DataFindings { volumes: volumes.collect_map(), paths: paths.collect_map(), unanswered, containers })
+    let (volumes, paths) = (volumes.collect_map(), paths.collect_map());
+    Ok(DataFindings { volumes, paths, unanswered, containers, neighbors: Vec::new() })
 }
 
 /// Returns whether the engine would accept the path as the source of a bind mount.

@@ -117,7 +117,8 @@ impl ForeignSummary {
             directory: text(DIRECTORY_LABEL).unwrap_or_default(),
         });
         let is_one_off = text(ONE_OFF_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        let container = ForeignContainer { name, is_running: phase == ContainerPhase::Running, compose, mounts };
+        let is_running = phase == ContainerPhase::Running;
+        let container = ForeignContainer { name, is_running, compose, mounts, ..ForeignContainer::default() };
         Some(ForeignSummary { id, is_one_off, container })
     }
 

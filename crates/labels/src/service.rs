@@ -194,6 +194,13 @@ declare! {
             description: "The time that a drill's container has to pass its test, from `1s` to `1h`",
             default: "`5m`",
         }
+        TAKEOVER_IMAGE = "swarmlite.takeover-image" {
+            objects: &[Service], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Hidden,
+            description: "The image that the service [keeps since its \
+                takeover](volumes.md#takeover-of-a-compose-project), because the tag had moved (set by `deploy`)",
+            default: "None",
+        }
     }
 
     "Scheduled jobs" {

@@ -22,14 +22,16 @@ pub struct DataQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DataFindings {
-    /// The requested volumes that exist, and the anonymous volumes of `containers`.
+    /// The volumes that exist, among those that were requested or that `containers` mount.
     pub volumes: BTreeMap<VolumeName, FoundData>,
-    /// The requested paths that exist.
+    /// The paths that exist, among those that were requested or that `containers` mount.
     pub paths: BTreeMap<String, FoundData>,
     /// The requested paths about which the host did not answer in time.
     pub unanswered: BTreeSet<String>,
     /// The project's containers, running or not, except those of `docker compose run`.
     pub containers: Vec<ForeignContainer>,
+    /// The running containers of others that share a network with `containers`.
+    pub neighbors: Vec<NetworkNeighbor>,
 }
 
 /// A volume or path that exists on a node.
@@ -46,6 +48,8 @@ pub struct FoundData {
     pub is_shared: bool,
     /// Identifies the kernel and the inode. Nodes on one machine that report the same value see the same files.
     pub identity: Option<String>,
+    /// The directories below it at which another file system with files is mounted, relative to it.
+    pub mount_points: Vec<String>,
     /// The labels of a volume.
     pub labels: BTreeMap<String, String>,
     /// The running foreign containers that mount exactly this data for writing.
@@ -64,6 +68,38 @@ pub struct ForeignContainer {
     pub compose: Option<ComposeMember>,
     /// Its volumes and bind mounts.
     pub mounts: Vec<ForeignMount>,
+    /// The names of its networks.
+    pub networks: BTreeSet<String>,
+    /// Its host name. Like `image`, it is empty unless a node of release 0.6.0 or later has inspected the container.
+    pub hostname: String,
+    /// The image that it was created from.
+    pub image: ForeignImage,
+    /// Whether the node only remembers the container, because `docker compose down` has removed it.
+    pub is_removed: bool,
+}
+
+/// The image of a foreign container.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ForeignImage {
+    /// The name with which the container was created, such as `postgres:17`.
+    pub name: String,
+    /// The engine's ID of the image.
+    pub id: String,
+    /// The digests under which the repository of `name` has served it. Empty if it was built, loaded or deleted.
+    pub digests: Vec<String>,
+    /// Whether `name` now stands for another image on the node.
+    pub is_replaced: bool,
+}
+
+/// A running container that shares a network with a Compose project to which it does not belong.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkNeighbor {
+    /// The engine's name of the network.
+    pub network: String,
+    /// The container's name.
+    pub container: String,
 }
 
 /// The place of a container in a Compose project, according to its labels.

@@ -113,6 +113,7 @@ features! {
     // Release 0.6.0.
     ReleaseChecks: 7, ManagersAndTaskNode, "observing the routes and the data of a deployment";
     PullPolicies: 7, Managers, "pull policies";
+    SecondWriters: 7, Managers, "alerts about a second writer";
 }
 
 /// The error for a request that needs a feature that a node lacks.

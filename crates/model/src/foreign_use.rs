@@ -1,6 +1,6 @@
 //! The Compose projects on a node, and the ports of foreign containers and of its SSH server.
 
-use crate::{ComposeMember, ForeignContainer, NodeDescription, PortConfig, Protocol};
+use crate::{ComposeMember, ForeignContainer, NodeDescription, PortConfig, Protocol, ServiceId};
 use compact::Sort;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -10,6 +10,8 @@ use std::net::IpAddr;
 const PROJECTS_MAX: usize = 100;
 /// The most foreign ports that a node's description lists.
 const PORTS_MAX: usize = 64;
+/// The most second writers that a node's description lists.
+const WRITERS_MAX: usize = 64;
 /// The longest name of a project or container in a node's description.
 const NAME_BYTES_MAX: usize = 128;
 
@@ -24,6 +26,19 @@ pub struct ForeignUse {
     pub claimed_ports: BTreeSet<u16>,
     /// The addresses and TCP ports on which the host's SSH server listens.
     pub ssh_listeners: BTreeSet<(IpAddr, u16)>,
+    /// The containers that write to the data of running tasks.
+    pub second_writers: BTreeSet<SecondWriter>,
+}
+
+/// A running container of Docker Compose that writes to the data of a running task.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SecondWriter {
+    /// The task's service.
+    pub service: ServiceId,
+    /// The container's name.
+    pub container: String,
+    /// The container's Compose project, unless it is a one-off container, which does not stop with its project.
+    pub project: Option<String>,
 }
 
 /// A host port that a foreign container publishes.
@@ -60,8 +75,21 @@ impl ForeignPort {
 
     /// Returns the command that frees the port on its node.
     pub fn stop_command(&self) -> String {
-        let compose = self.project.clone().map(|project| ComposeMember { project, ..ComposeMember::default() });
-        ForeignContainer { name: self.container.clone(), compose, ..ForeignContainer::default() }.stop_command()
+        stop_command(&self.container, self.project.as_deref())
+    }
+}
+
+fn stop_command(container: &str, project: Option<&str>) -> String {
+    let compose = project.map(|project| ComposeMember { project: project.to_owned(), ..ComposeMember::default() });
+    ForeignContainer { name: container.to_owned(), compose, ..ForeignContainer::default() }.stop_command()
+}
+
+// === impl SecondWriter ===
+
+impl SecondWriter {
+    /// Returns the command that stops the container on its node.
+    pub fn stop_command(&self) -> String {
+        stop_command(&self.container, self.project.as_deref())
     }
 }
 
@@ -79,10 +107,11 @@ impl NodeDescription {
         self.compose_projects = found.projects.iter().cloned().collect();
         self.foreign_ports = found.ports.iter().map(marked).collect();
         self.foreign_ports.sort_compact_by_key(|own| (!own.is_proxy_port, own.port));
+        self.second_writers = found.second_writers.iter().cloned().collect();
         self.limit_foreign_use();
     }
 
-    /// Drops the projects and ports that exceed the limits, or whose names neither Compose nor Docker would accept.
+    /// Drops the projects, ports and writers that exceed the limits, or whose names neither Compose nor Docker would accept.
     pub fn limit_foreign_use(&mut self) {
         let is_name = |name: &String| {
             (1..=NAME_BYTES_MAX).contains(&name.len())
@@ -93,6 +122,8 @@ impl NodeDescription {
         self.foreign_ports.retain(|port| is_name(&port.container) && port.project.iter().all(is_name));
         self.foreign_ports.truncate(PORTS_MAX);
         self.ssh_listeners.truncate(PORTS_MAX);
+        self.second_writers.retain(|writer| is_name(&writer.container) && writer.project.iter().all(is_name));
+        self.second_writers.truncate(WRITERS_MAX);
     }
 }
 

@@ -116,7 +116,9 @@ pub use container::{
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
 pub use data_change::DataChangeQuery;
-pub use data_search::{ComposeMember, DataFindings, DataQuery, ForeignContainer, ForeignMount, FoundData};
+pub use data_search::{
+    ComposeMember, DataFindings, DataQuery, ForeignContainer, ForeignImage, ForeignMount, FoundData, NetworkNeighbor,
+};
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision, StartRules};
 pub use deployment_policy::DeploymentPolicy;
 pub use disk::{DiskPolicy, ImageCleanup};
@@ -127,7 +129,7 @@ pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDril
 pub use encryption::{EncryptionStage, is_internet_address, is_private_address};
 pub use expand::ExpandError;
 pub use feature::{Feature, FeatureScope, UpgradeRequired};
-pub use foreign_use::{ForeignPort, ForeignUse};
+pub use foreign_use::{ForeignPort, ForeignUse, SecondWriter};
 pub use generic::InvalidGenericResource;
 pub use host::{Host, HostError};
 pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};

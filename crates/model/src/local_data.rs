@@ -45,6 +45,9 @@ pub struct ServiceData {
     pub project_node: Option<NodeId>,
     /// Whether no foreign container wrote to the data when the service first used it.
     pub is_exclusive: bool,
+    /// The host name of the only replica of a Compose service, unless its spec sets one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
 }
 
 /// The nodes that had the source of a bind mount when they were searched.
@@ -76,6 +79,9 @@ pub struct TaskData {
     pub directories: BTreeMap<VolumeName, String>,
     /// The slot's data on other nodes, without which the task starts.
     pub left_behind: Vec<LeftData>,
+    /// [`ServiceData::hostname`] at the time of the assignment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
 }
 
 /// A place in which a task keeps data.

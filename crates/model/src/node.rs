@@ -116,6 +116,9 @@ pub struct NodeDescription {
     /// The HTTP port and the HTTPS port of the node's proxy. `None` if not reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_ports: Option<[u16; 2]>,
+    /// The containers of Docker Compose that write to the data of the node's running tasks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub second_writers: Vec<crate::SecondWriter>,
 }
 
 /// The information that a node reports about its certificate.

@@ -53,6 +53,10 @@ pub struct Volume {
     /// The node whose foreign copy the services used until an operation took them elsewhere. A user may move them back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted_on: Option<NodeId>,
+    /// When the services left their adopted copy, or a user last chose the current copy over it. Docker Compose can
+    /// still run on the adopted one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parted_at: Option<Timestamp>,
 }
 
 /// The data that a volume held on a node before a move or a restore replaced it. The node keeps this data under another
@@ -155,6 +159,7 @@ impl Volume {
             drill: DrillStatus::default(),
             anonymous: None,
             adopted_on: None,
+            parted_at: None,
         }
     }
 

@@ -35,6 +35,7 @@ pub(crate) fn describe_data(context: &ServiceContext<'_>, task: &mut Task, node:
         } else {
             ties.left_behind(snapshot, node)
         },
+        hostname: None,
     });
     task.required_volumes = required_volumes(context, task, node);
 }

@@ -17,6 +17,7 @@ pub(crate) fn objects() -> Vec<Object> {
         paths: [("/srv/media".to_owned(), location)].into(),
         project_node: Some(id('n')),
         is_exclusive: true,
+        ..ServiceData::default()
     };
     let names = || ["db".parse().expect("a name")].into();
     let rules = StartRules {
@@ -38,6 +39,7 @@ pub(crate) fn objects() -> Vec<Object> {
         kept_volumes,
         directories: [(adopted.id.clone(), directory.clone())].into(),
         left_behind: sources.map(|source| LeftData { node: id('m'), hostname: "host-m".into(), source }).into(),
+        ..TaskData::default()
     });
 
     let mount = AnonymousMount { service: service.spec.name.clone(), stack: "shop".into(), path: "/kept".into() };

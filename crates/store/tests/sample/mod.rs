@@ -148,6 +148,7 @@ pub(crate) fn node() -> Node {
             compose_projects: Vec::new(),
             foreign_ports: Vec::new(),
             ssh_listeners: Vec::new(),
+            second_writers: Vec::new(),
             proxy_ports: None,
             routes: Vec::new(),
         }),
