@@ -274,7 +274,7 @@ impl Agent {
             group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
             group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
             group.spawn("agent disk space", disk::watch(Arc::clone(&context)));
-            group.spawn("agent foreign use", foreign_use::watch(Arc::clone(&context)));
+            group.spawn("agent foreign use", foreign_use::watch(Arc::clone(&context), handle.clone()));
             group.spawn("agent saved logs", logs::saved::expire(Arc::clone(&context)));
             group.spawn("agent start faults", start_faults::maintain(Arc::clone(&context)));
             group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));

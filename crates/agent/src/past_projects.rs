@@ -1,10 +1,15 @@
-//! Remembers where the node's Compose projects have their directories.
+//! Remembers the containers of the node's Compose projects.
 //!
-//! Only the containers tell, and `docker compose down` removes them. A deployment from another machine would then start
-//! with an empty `./data`.
+//! Only the containers tell where a project has its directory and which images it ran, and `docker compose down`
+//! removes them. A deployment from another machine would then start with an empty `./data`.
+//!
+//! The containers that do stay become outdated once tasks run in their place. A stack that is removed and deployed again
+//! a year later must not return to their images or mounts.
 
 use crate::AgentContext;
-use model::{DataFindings, DataQuery, ForeignContainer, MountKind, VolumeFailure};
+use engine::compose_project::inherit_takeover;
+use engine::{Engine, ForeignSummary};
+use model::{DataFindings, DataQuery, ForeignContainer, ForeignImage, MountKind, Task, VolumeFailure};
 use std::path::PathBuf;
 
 /// The number of containers that are remembered. The oldest are forgotten first.
@@ -20,34 +25,52 @@ async fn read(context: &AgentContext) -> Vec<ForeignContainer> {
     bytes.and_then(|bytes| model::persisted::decode(&bytes).ok()).unwrap_or_default()
 }
 
-/// Records the bind mounts of the containers that exist now. Compose does not return to an anonymous volume after
-/// `down`, and a named one has its own labels.
-pub(crate) async fn remember(context: &AgentContext, listed: Vec<engine::ForeignSummary>) {
+/// Records the containers that exist now, and which of them the `running` tasks have taken over. Of the mounts, it
+/// records only the bind mounts: Compose does not return to an anonymous volume after `down`, and a named one has its own
+/// labels. Returns false if the node has never had a project.
+pub(crate) async fn remember(context: &AgentContext, listed: &[ForeignSummary], running: &[Task]) -> bool {
     let known = read(context).await;
-    let members = listed.into_iter().filter(|found| !found.is_one_off && found.project().is_some());
-    let mut all = Vec::from_iter(members.map(|found| ForeignContainer { is_running: false, ..found.container }));
+    let members = listed.iter().filter(|found| !found.is_one_off && found.project().is_some());
+    let mut all = Vec::from_iter(members.map(|found| found.container.clone()));
     for container in &mut all {
         container.mounts.retain(|mount| mount.kind == MountKind::Bind);
-        container.mounts.sort_by(|a, b| a.target.cmp(&b.target));
+        inherit_takeover(container, &known);
     }
     let names: std::collections::BTreeSet<String> = all.iter().map(|container| container.name.clone()).collect();
     all.extend(known.iter().filter(|old| !names.contains(&old.name)).cloned());
     all.truncate(CONTAINERS_MAX);
+    for container in &mut all {
+        if !std::mem::take(&mut container.is_running) {
+            note_successor(&*context.engine, container, running).await;
+        }
+    }
     // Encoding plain data cannot fail.
     let (path, bytes) = (file_path(context), model::persisted::encode(&all).unwrap_or_default());
     if all != known
         && let Err(error) = context.env.disk.write_atomic(&path, bytes.into(), 0o600).await
     {
-        tracing::warn!("failed to record the directories of the Compose projects in {}: {error}", path.display());
+        tracing::warn!("failed to record the containers of the Compose projects in {}: {error}", path.display());
+    }
+    !all.is_empty()
+}
+
+/// Marks a stopped container as taken over if a task runs in its place. Its image counts until a task runs another one.
+async fn note_successor(engine: &dyn Engine, container: &mut ForeignContainer, running: &[Task]) {
+    let Some(member) = &container.compose else { return };
+    let name = format!("{}_{}", member.project, member.service);
+    let successor = running.iter().find(|task| task.data().is_compose && task.service_name.as_str() == name);
+    let Some(spec) = successor.and_then(|task| task.spec.container()) else { return };
+    container.is_taken_over = true;
+    if !container.image.id.is_empty()
+        && let Ok(image) = engine.image(&spec.image).await
+        && image.is_none_or(|image| image.id != container.image.id)
+    {
+        container.image = ForeignImage::default();
     }
 }
 
-/// Answers a query. A project without containers has those that it had last.
+/// Answers a query.
 pub(crate) async fn find_data(context: &AgentContext, query: &DataQuery) -> Result<DataFindings, VolumeFailure> {
-    let mut found = engine::data_search::find(&*context.engine, query).await?;
-    if let Some(project) = query.project.as_ref().filter(|_| found.containers.is_empty()) {
-        found.containers = read(context).await;
-        found.containers.retain(|old| old.compose.as_ref().is_some_and(|member| member.project == *project));
-    }
-    Ok(found)
+    let remembered = if query.project.is_some() { read(context).await } else { Vec::new() };
+    engine::data_search::find(&*context.engine, query, &remembered).await
 }

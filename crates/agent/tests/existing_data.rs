@@ -41,7 +41,10 @@ fn compose_up(fixture: &Fixture, project: &str, service: &str, source: &str) -> 
         mounts: vec![ForeignMount { kind: kind(source), source: source.into(), target: "/d".into(), read_only: false }],
         ..ForeignContainer::default()
     };
-    fixture.engine.put_foreign(&container, ForeignSettings { restarts_always: true, host_ports: Vec::new() }).unwrap()
+    fixture
+        .engine
+        .put_foreign(&container, ForeignSettings { restarts_always: true, ..ForeignSettings::default() })
+        .unwrap()
 }
 
 async fn until_reports(fixture: &Fixture, text: &str) {
@@ -68,7 +71,7 @@ async fn search_reports_data_and_foreign_writers() {
         paths: [DIRECTORY.into(), "/gone".into()].into(),
         project: Some("shop".into()),
     };
-    let found = data_search::find(&fixture.engine, &query).await.unwrap();
+    let found = data_search::find(&fixture.engine, &query, &[]).await.unwrap();
     assert_eq!((found.containers.len(), found.volumes.len(), found.paths.len()), (1, 2, 1));
     assert!(found.paths[DIRECTORY].has_data && !found.volumes[&rows()].has_data);
     let writers: Vec<&str> = found.volumes[&rows()].writers.iter().map(|c| c.name.as_str()).collect();

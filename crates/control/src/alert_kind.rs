@@ -38,6 +38,8 @@ pub enum AlertKind {
     VolumeStuck,
     /// A task runs without the data that its slot has in a bind mount or an anonymous volume on another node.
     DataLeftBehind,
+    /// A container of Docker Compose writes to the data of a running task.
+    SecondWriter,
     /// Tasks fit on no node.
     CapacityMissing,
     /// An update paused, was rolled back automatically, or has a canary that does not start.
@@ -78,7 +80,7 @@ pub fn one_line(text: &str) -> String {
 
 impl AlertKind {
     /// All kinds, in order.
-    pub const ALL: [AlertKind; 28] = [
+    pub const ALL: [AlertKind; 29] = [
         AlertKind::WebhookFailing,
         AlertKind::StateMismatch,
         AlertKind::QuorumLost,
@@ -93,6 +95,7 @@ impl AlertKind {
         AlertKind::RotationStuck,
         AlertKind::VolumeStuck,
         AlertKind::DataLeftBehind,
+        AlertKind::SecondWriter,
         AlertKind::CapacityMissing,
         AlertKind::UpdateFailed,
         AlertKind::UpdateStuck,
@@ -126,6 +129,7 @@ impl AlertKind {
             AlertKind::RotationStuck => "rotation-stuck",
             AlertKind::VolumeStuck => "volume-stuck",
             AlertKind::DataLeftBehind => "data-left-behind",
+            AlertKind::SecondWriter => "second-writer",
             AlertKind::CapacityMissing => "capacity-missing",
             AlertKind::UpdateFailed => "update-failed",
             AlertKind::UpdateStuck => "update-stuck",

@@ -14,7 +14,7 @@ import { formatShortTime, plural } from "./words.js";
 const INTERVAL_MS = 5000;
 /** The kinds of alerts that are investigated on the page of a node, and on that of a service. */
 const NODE_KINDS = ["node-down", "quorum-at-risk", "manager-unreachable", "disk-full", "node-failing", "network-unavailable", "node-certificate-expiring", "rotation-stuck", "capacity-missing"];
-const SERVICE_KINDS = ["service-degraded", "update-failed", "update-stuck", "canary-waiting", "job-failed", "job-stuck", "autoscale-at-max", "route-failing", "data-left-behind"];
+const SERVICE_KINDS = ["service-degraded", "update-failed", "update-stuck", "canary-waiting", "job-failed", "job-stuck", "autoscale-at-max", "route-failing", "data-left-behind", "second-writer"];
 
 /** @type {AlertList | undefined} */
 let latest;

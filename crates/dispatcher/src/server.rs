@@ -628,6 +628,7 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
     description.foreign_ports.retain(|_| can_store(Feature::ForeignUse));
     description.ssh_listeners.retain(|_| can_store(Feature::ForeignUse));
     description.proxy_ports.take_if(|_| !can_store(Feature::ForeignUse));
+    description.second_writers.retain(|_| can_store(Feature::SecondWriters));
     Ok(description)
 }
 

@@ -1,6 +1,6 @@
 //! Finds the data that a host has, and the foreign containers that write to it.
 
-use crate::{Engine, EngineError, ForeignSummary, NewContainer, VolumePlace, check_volume_name};
+use crate::{Engine, EngineError, ForeignSummary, NewContainer, VolumePlace, check_volume_name, compose_project};
 use compact::Collect;
 use futures::future::join;
 use futures::{StreamExt as _, stream};
@@ -24,20 +24,27 @@ pub struct Locations {
     resolved: BTreeMap<String, PathBuf>,
 }
 
-/// Answers a query without changing anything.
+/// Answers a query without changing anything. `remembered` are the containers that the node has seen earlier.
 ///
 /// # Errors
-/// Fails if the engine cannot list its containers or inspect one of the requested volumes.
-pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings, VolumeFailure> {
-    let mut foreign = engine.foreign_containers().await?;
-    let is_member =
-        |c: &&ForeignSummary| !c.is_one_off && c.project().is_some() && c.project() == query.project.as_deref();
-    let containers: Vec<ForeignContainer> = foreign.iter().filter(is_member).map(|c| c.container.clone()).collect();
+/// Fails if the engine cannot describe its containers or inspect one of the requested volumes.
+pub async fn find(
+    engine: &dyn Engine,
+    query: &DataQuery,
+    remembered: &[ForeignContainer],
+) -> Result<DataFindings, VolumeFailure> {
+    let (mut foreign, mut containers, mut neighbors) = (engine.foreign_containers().await?, Vec::new(), Vec::new());
+    if let Some(project) = &query.project {
+        containers = compose_project::containers(engine, project, &foreign, remembered).await?;
+    }
     foreign.retain(|c| c.container.is_running);
+    if let Some(project) = &query.project {
+        neighbors = compose_project::neighbors(engine, project, &containers, &foreign).await?;
+    }
 
+    let mounted = || containers.iter().flat_map(|c| &c.mounts).map(|mount| &mount.source);
     let mut names = query.volumes.clone();
-    let mounts = containers.iter().flat_map(|c| &c.mounts).filter(|mount| mount.kind == MountKind::Volume);
-    names.extend(mounts.filter_map(|mount| mount.source.parse::<VolumeName>().ok()).filter(VolumeName::is_anonymous));
+    names.extend(mounted().filter(|source| !is_path(source)).filter_map(|source| source.parse::<VolumeName>().ok()));
     let mut places = Vec::new();
     for name in names {
         // No engine has a local volume with an invalid name.
@@ -46,7 +53,8 @@ pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings
         }
     }
     let requested: BTreeSet<String> = query.paths.iter().filter(|path| is_path(path)).cloned().collect_set();
-    let (mut paths, mut sources) = (requested.clone(), requested.clone());
+    let listed = &requested | &mounted().filter(|source| is_path(source)).cloned().collect_set();
+    let (mut paths, mut sources) = (listed.clone(), listed.clone());
     paths.extend(places.iter().filter_map(|(_, place)| place.directory.clone()));
     sources.extend(places.iter().map(|(name, _)| name.to_string()));
     let (examined, locations) = join(engine.examine_paths(&paths), Locations::of(engine, &sources, &foreign)).await;
@@ -62,12 +70,14 @@ pub async fn find(engine: &dyn Engine, query: &DataQuery) -> Result<DataFindings
         let writers = writers(name.as_str());
         (name, FoundData { labels, writers, ..found })
     });
-    let paths = examined.iter().filter(|(path, _)| requested.contains(*path));
-    let unanswered = paths.clone().filter(|(_, found)| found.is_unanswered).map(|(path, _)| path.clone()).collect_set();
-    let paths = paths.filter(|(_, found)| !found.is_unanswered);
+    let is_unanswered =
+        |path: &String| requested.contains(path) && examined.get(path).is_some_and(|at| at.is_unanswered);
+    let unanswered = requested.iter().filter(|path| is_unanswered(path)).cloned().collect_set();
+    // A container's path that does not answer counts as data.
+    let paths = examined.iter().filter(|(path, _)| listed.contains(*path) && !is_unanswered(path));
     let paths = paths.map(|(path, found)| (path.clone(), FoundData { writers: writers(path), ..found.clone() }));
     let (volumes, paths) = (volumes.collect_map(), paths.collect_map());
-    Ok(DataFindings { volumes, paths, unanswered, containers, neighbors: Vec::new() })
+    Ok(DataFindings { volumes, paths, unanswered, containers, neighbors })
 }
 
 /// Returns whether the engine would accept the path as the source of a bind mount.

@@ -3,7 +3,9 @@
 
 use crate::{ContainerPhase, ContainerSummary, EngineError};
 use async_trait::async_trait;
-use model::{ComposeMember, ForeignContainer, ForeignMount, FoundData, PortConfig, VolumeFailure, VolumeName};
+use model::{
+    ComposeMember, ForeignContainer, ForeignImage, ForeignMount, FoundData, PortConfig, VolumeFailure, VolumeName,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -35,6 +37,12 @@ pub struct ForeignSettings {
     pub host_ports: Vec<PortConfig>,
     /// Whether its restart policy is `always`, so that it starts with the engine even if a user has stopped it.
     pub restarts_always: bool,
+    /// See [`ForeignContainer::run`].
+    pub run: String,
+    /// Its host name.
+    pub hostname: String,
+    /// The name and the ID of its image.
+    pub image: ForeignImage,
 }
 
 /// The place of a volume's data.
@@ -120,6 +128,12 @@ impl ForeignSummary {
         let is_running = phase == ContainerPhase::Running;
         let container = ForeignContainer { name, is_running, compose, mounts, ..ForeignContainer::default() };
         Some(ForeignSummary { id, is_one_off, container })
+    }
+
+    /// Adds what only an inspection of the container tells.
+    pub(crate) fn add_settings(&mut self, settings: &ForeignSettings) {
+        let ForeignSettings { run, hostname, image, .. } = settings.clone();
+        (self.container.run, self.container.hostname, self.container.image) = (run, hostname, image);
     }
 
     /// Returns the name of the container's Compose project.

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod blame;
+pub mod compose_project;
 pub mod data_search;
 mod docker;
 pub mod embedded;

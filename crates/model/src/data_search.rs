@@ -1,4 +1,4 @@
-//! The search for the data that a node has before a service first uses it. These types are never stored.
+//! The search for the data that a node has before a service first uses it. The swarm's state has none of these types.
 //!
 //! A container or data is *foreign* if the swarm did not create it.
 
@@ -48,7 +48,7 @@ pub struct FoundData {
     pub is_shared: bool,
     /// Identifies the kernel and the inode. Nodes on one machine that report the same value see the same files.
     pub identity: Option<String>,
-    /// The directories below it at which another file system with files is mounted, relative to it.
+    /// The directories below it at which another file system is mounted, relative to it.
     pub mount_points: Vec<String>,
     /// The labels of a volume.
     pub labels: BTreeMap<String, String>,
@@ -70,12 +70,17 @@ pub struct ForeignContainer {
     pub mounts: Vec<ForeignMount>,
     /// The names of its networks.
     pub networks: BTreeSet<String>,
-    /// Its host name. Like `image`, it is empty unless a node of release 0.6.0 or later has inspected the container.
+    /// Identifies the container and its latest start. Like `hostname` and `image`, it is empty unless a node of release
+    /// 0.6.0 or later has inspected the container.
+    pub run: String,
+    /// Its host name.
     pub hostname: String,
-    /// The image that it was created from.
+    /// The image that it was created from. Empty once a task has continued with another one.
     pub image: ForeignImage,
     /// Whether the node only remembers the container, because `docker compose down` has removed it.
     pub is_removed: bool,
+    /// Whether a task has run in its place since it last ran. It then no longer tells where the service has its data.
+    pub is_taken_over: bool,
 }
 
 /// The image of a foreign container.

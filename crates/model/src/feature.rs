@@ -114,6 +114,7 @@ features! {
     ReleaseChecks: 7, ManagersAndTaskNode, "observing the routes and the data of a deployment";
     PullPolicies: 7, Managers, "pull policies";
     SecondWriters: 7, Managers, "alerts about a second writer";
+    Takeovers: 7, Managers, "comparing a takeover with the containers of Compose";
 }
 
 /// The error for a request that needs a feature that a node lacks.

@@ -87,6 +87,9 @@ fn stop_command(container: &str, project: Option<&str>) -> String {
 // === impl SecondWriter ===
 
 impl SecondWriter {
+    /// The label with which a service allows such containers.
+    pub const CONSENT_LABEL: &str = labels::VOLUME_SHARED;
+
     /// Returns the command that stops the container on its node.
     pub fn stop_command(&self) -> String {
         stop_command(&self.container, self.project.as_deref())

@@ -53,8 +53,7 @@ pub struct Volume {
     /// The node whose foreign copy the services used until an operation took them elsewhere. A user may move them back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted_on: Option<NodeId>,
-    /// When the services left their adopted copy, or a user last chose the current copy over it. Docker Compose can
-    /// still run on the adopted one.
+    /// When an operation took the services off their adopted copy, on which Docker Compose can still run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parted_at: Option<Timestamp>,
 }

@@ -25,7 +25,11 @@ pub fn newer_alert_setting(spec: &ClusterSpec) -> Option<(String, Feature)> {
     let value = |label: &str| spec.labels.get(label).map(|value| value.trim()).filter(|value| !value.is_empty());
     let entries = value(labels::ALERT_MUTE).into_iter().flat_map(|list| list.split(','));
     let mut kinds = entries.filter_map(|entry| entry.trim().split(':').next());
-    for (kind, feature) in [("state-mismatch", Feature::StateChecks), ("data-left-behind", Feature::DataAlerts)] {
+    for (kind, feature) in [
+        ("second-writer", Feature::SecondWriters),
+        ("state-mismatch", Feature::StateChecks),
+        ("data-left-behind", Feature::DataAlerts),
+    ] {
         if kinds.clone().any(|muted| muted == kind) {
             return Some((format!("mute {kind}"), feature));
         }

@@ -2,7 +2,7 @@
 
 use super::capacity::missing_capacity;
 use super::condition::{AlertKind, Condition};
-use super::{cluster, dns, jobs, left_data, services, updates, volumes};
+use super::{cluster, dns, jobs, left_data, second_writer, services, updates, volumes};
 use crate::certificate_health;
 use control::RaftGroup;
 use control::backup_settings::SwarmBackup;
@@ -43,6 +43,7 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
         all.extend(updates::conditions(snapshot, service, delay, now));
         all.extend(jobs::conditions(snapshot, service, delay));
         all.extend(left_data::condition(snapshot, service));
+        all.extend(second_writer::condition(snapshot, service));
         for since in all[first..].iter_mut().filter_map(|condition| condition.since.as_mut()) {
             *since = service.progress.resumed_at.unwrap_or_default().max(*since);
         }

@@ -175,6 +175,11 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
              update --label-add {}=start-empty {subject}`, which also applies to its named volumes.",
             model::OnNodeLoss::LABEL
         ),
+        Some(Kind::SecondWriter) => format!(
+            "Stop the container. If both are meant to share the data, run `swarmlite service update --label-add {}=true \
+             {subject}`.",
+            model::SecondWriter::CONSENT_LABEL
+        ),
         Some(Kind::BackupFailing) if subject.is_empty() => {
             "Fix the cause, and run `swarmlite backup upload`.".to_owned()
         }

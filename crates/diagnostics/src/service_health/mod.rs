@@ -5,7 +5,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::alerts::{AlertKind, Condition, jobs, services};
+use crate::alerts::{AlertKind, Condition, jobs, second_writer, services};
 use crate::route_state::{ProbeRecords, RouteEvidence, RouteState};
 use crate::why::format::join_list;
 use crate::why::{RouteHealth, route_outage};
@@ -119,6 +119,10 @@ impl ServiceHealth {
             None if service.spec.mode.is_job() => case.of_job(),
             None if case.serving.is_empty() => case.without_serving_task(desired),
             None => case.with_serving_task(desired, routes, load),
+        };
+        let (health, problem) = match second_writer::condition(snapshot, service) {
+            Some(writer) => case.verdict(if health == Health::Healthy { Health::Degraded } else { health }, &writer),
+            None => (health, problem),
         };
         let problem = match (problem, routes.foreign_ports().published_by(service).first()) {
             (Some(problem), Some(conflict)) => Some(format!("{conflict}; {problem}")),

@@ -4,7 +4,7 @@ mod ssh;
 
 use super::{DockerEngine, READ_TIMEOUT, label_filters, observe};
 use crate::host::SWARM_LABELS;
-use crate::{EngineError, ForeignSummary, ForeignUseReport, Host as _};
+use crate::{EngineError, ForeignSettings, ForeignSummary, ForeignUseReport, Host as _};
 use bollard::Docker;
 use bollard::models::{EventMessage, EventMessageTypeEnum};
 use bollard::query_parameters as query;
@@ -29,8 +29,8 @@ const ACTIONS: [&str; 7] = ["create", "start", "die", "stop", "rename", "destroy
 /// The state that one scan passes on to the next.
 #[derive(Default)]
 struct Scanner {
-    /// The configured ports by container ID, which never change. A list has only the ports of running containers.
-    ports: BTreeMap<String, Vec<PortConfig>>,
+    /// The settings of each container, by its ID and whether it runs. A list has only the ports of running containers.
+    settings: BTreeMap<(String, bool), ForeignSettings>,
     volume_projects: Vec<String>,
 }
 
@@ -106,19 +106,21 @@ impl Scanner {
         engine: &DockerEngine,
         client: &Docker,
     ) -> Result<(ForeignUse, Vec<ForeignSummary>), EngineError> {
-        let (mut found, mut known) = (ForeignUse::default(), std::mem::take(&mut self.ports));
-        let containers = engine.foreign_containers().await?;
-        for listed in &containers {
-            let ports = match known.remove(&listed.id) {
-                Some(ports) => ports,
+        let (mut found, mut known) = (ForeignUse::default(), std::mem::take(&mut self.settings));
+        let mut containers = engine.foreign_containers().await?;
+        for listed in &mut containers {
+            let key = (listed.id.clone(), listed.container.is_running);
+            let settings = match known.remove(&key) {
+                Some(settings) => settings,
                 None => match engine.foreign_settings(&listed.id).await {
                     Err(error @ EngineError::Unreachable { .. }) => return Err(error),
                     // A container that hangs or is gone must not hide the others.
-                    settings => settings.ok().flatten().unwrap_or_default().host_ports,
+                    settings => settings.ok().flatten().unwrap_or_default(),
                 },
             };
-            add(&mut found, listed, &ports);
-            self.ports.insert(listed.id.clone(), ports);
+            listed.add_settings(&settings);
+            add(&mut found, listed, &settings.host_ports);
+            self.settings.insert(key, settings);
         }
         let filters = label_filters(ComposeMember::PROJECT_LABEL).into_iter().collect();
         let call = client.list_volumes(Some(query::ListVolumesOptionsBuilder::new().filters(&filters).build()));

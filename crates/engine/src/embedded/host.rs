@@ -9,7 +9,9 @@ use crate::host::DIRECTORY_LABEL;
 use crate::{EngineError, ForeignSettings, ForeignSummary, Host, NewContainer, VolumePlace};
 use async_trait::async_trait;
 use compact::Collect;
-use model::{ComposeMember, ForeignContainer, ForeignMount, FoundData, Mount, MountKind, VolumeFailure, VolumeName};
+use model::{
+    ComposeMember, ForeignContainer, ForeignImage, ForeignMount, FoundData, Mount, MountKind, VolumeFailure, VolumeName,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -79,6 +81,7 @@ impl EmbeddedEngine {
     pub fn put_foreign(&self, container: &ForeignContainer, settings: ForeignSettings) -> Result<String, EngineError> {
         let mut new =
             NewContainer { name: container.name.clone(), ports: settings.host_ports, ..NewContainer::default() };
+        (new.spec.hostname, new.spec.image) = (container.hostname.clone(), container.image.name.clone());
         let mut volume_labels = BTreeMap::new();
         if let Some(ComposeMember { project, service, directory }) = container.compose.clone() {
             volume_labels.insert(ComposeMember::PROJECT_LABEL.to_owned(), project);
@@ -128,6 +131,9 @@ impl Host for EmbeddedEngine {
             Ok(s.containers.created(id).map(|created| ForeignSettings {
                 host_ports: created.ports.iter().filter(|port| port.published_port != 0).cloned().collect(),
                 restarts_always: s.host.restarting_always.contains(id),
+                run: id.to_owned(),
+                hostname: created.spec.hostname.clone(),
+                image: ForeignImage { name: created.spec.image.clone(), ..ForeignImage::default() },
             }))
         })
         .await

@@ -11,7 +11,10 @@ use bollard::models::{
 use bollard::query_parameters as query;
 use compact::{Collect, Sort};
 use futures::{StreamExt as _, stream};
-use model::{ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, VolumeFailure, VolumeName};
+use model::{
+    ForeignImage, ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, VolumeFailure,
+    VolumeName,
+};
 use probes::{MountTable, Probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -63,7 +66,8 @@ impl DockerEngine {
         match (probe, exists) {
             // The engine may have other reasons to reject the check, so data that this process sees always counts.
             (Probe::Found(resolved, found), exists) if found.has_data || exists != Some(false) => {
-                Some((path, FoundData { is_shared: mounts.is_shared(&resolved), ..found }))
+                let (is_shared, mount_points) = (mounts.is_shared(&resolved), mounts.below(&resolved));
+                Some((path, FoundData { is_shared, mount_points, ..found }))
             }
             (_, Some(false)) | (Probe::Missing, None) => None,
             (_, None) => Some((path, unanswered)),
@@ -110,9 +114,13 @@ impl Host for DockerEngine {
         for mut listed in self.call_with_timeout("list containers", READ_TIMEOUT, call).await? {
             let mut mounts: Vec<_> = listed.mounts.take().into_iter().flatten().filter_map(foreign_mount).collect();
             mounts.sort_compact_by(|a, b| a.target.cmp(&b.target));
+            let networks = listed.network_settings.take().and_then(|settings| settings.networks).unwrap_or_default();
             let listed = observe::summary(listed);
-            if !listed.labels.contains_key(keeper::VOLUME_LABEL) {
-                found.extend(ForeignSummary::new(listed, mounts));
+            if !listed.labels.contains_key(keeper::VOLUME_LABEL)
+                && let Some(mut summary) = ForeignSummary::new(listed, mounts)
+            {
+                summary.container.networks = networks.into_keys().collect_set();
+                found.push(summary);
             }
         }
         found.sort_compact_by(|a: &ForeignSummary, b| a.container.name.cmp(&b.container.name));
@@ -122,13 +130,19 @@ impl Host for DockerEngine {
     async fn foreign_settings(&self, id: &str) -> Result<Option<ForeignSettings>, EngineError> {
         let client = self.client().await?;
         let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
-        let host = match self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await {
+        let found = match self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await {
             Err(EngineError::NotFound(_)) => return Ok(None),
-            found => found?.host_config.unwrap_or_default(),
+            found => found?,
         };
+        let (host, config) = (found.host_config.unwrap_or_default(), found.config.unwrap_or_default());
+        let started_at = found.state.and_then(|state| state.started_at).unwrap_or_default();
+        let (name, image_id) = (config.image.unwrap_or_default(), found.image.unwrap_or_default());
         Ok(Some(ForeignSettings {
             host_ports: host.port_bindings.map(host_ports).unwrap_or_default(),
             restarts_always: host.restart_policy.is_some_and(|policy| policy.name == Some(Policy::ALWAYS)),
+            run: format!("{id} {started_at}"),
+            hostname: config.hostname.unwrap_or_default(),
+            image: ForeignImage { name, id: image_id, ..ForeignImage::default() },
         }))
     }
 

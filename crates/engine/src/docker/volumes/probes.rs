@@ -19,6 +19,8 @@ use tokio::time::{Instant, timeout_at};
 const MAX_THREADS: usize = 512;
 /// A tree with more entries than this counts as data, even if they are all directories.
 const MAX_ENTRIES: usize = 2000;
+/// The most mount points that are reported below one path.
+const MAX_MOUNT_POINTS: usize = 32;
 /// The entries that Git users and `mkfs` put into directories that are otherwise empty.
 const PLACEHOLDERS: [&str; 4] = ["lost+found", ".gitkeep", ".gitignore", ".keep"];
 /// The types of file systems that several hosts can mount, without the prefix `fuse.`.
@@ -149,6 +151,12 @@ impl MountTable {
         path.ancestors().find_map(|ancestor| self.0.get(ancestor)) == Some(&true)
     }
 
+    /// Returns the mount points below a directory, relative to it.
+    pub(super) fn below(&self, directory: &Path) -> Vec<String> {
+        let inner = self.0.keys().filter_map(|point| point.strip_prefix(directory).ok()?.to_str());
+        inner.filter(|rest| !rest.is_empty()).take(MAX_MOUNT_POINTS).map(str::to_owned).collect()
+    }
+
     /// Returns true if the path is on another mount than the root directory.
     pub(super) fn is_mounted(&self, path: &Path) -> bool {
         path.ancestors().any(|ancestor| ancestor.parent().is_some() && self.0.contains_key(ancestor))
@@ -189,5 +197,7 @@ mod tests {
         let table = MountTable::parse("a / ext4\nb /n autofs\nc /n nfs4\nd /n/own xfs\ne /my\\040files fuse.sshfs");
         let shared = ["/srv", "/n/db", "/n/own/db", "/new", "/my files"].map(|path| table.is_shared(Path::new(path)));
         assert_eq!(shared, [false, true, false, false, true]);
+        assert_eq!(table.below(Path::new("/n")), ["own"]);
+        assert!(table.below(Path::new("/n/own")).is_empty());
     }
 }

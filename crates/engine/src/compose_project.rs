@@ -1,0 +1,114 @@
+//! Describes the containers of a Compose project, with which a takeover is compared.
+
+use crate::{Engine, EngineError, ForeignSummary, ImageState};
+use compact::Collect;
+use model::{ForeignContainer, ForeignImage, NetworkNeighbor, familiar_name};
+
+/// The networks that every engine has. Their containers do not find each other by name.
+const PREDEFINED_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
+
+/// Returns the project's containers among `listed`. A project without any has those that it had last. `remembered`
+/// also tells which ones tasks have taken over.
+pub(crate) async fn containers(
+    engine: &dyn Engine,
+    project: &str,
+    listed: &[ForeignSummary],
+    remembered: &[ForeignContainer],
+) -> Result<Vec<ForeignContainer>, EngineError> {
+    let mut all = Vec::new();
+    for mut found in listed.iter().filter(|found| !found.is_one_off && found.project() == Some(project)).cloned() {
+        found.add_settings(&engine.foreign_settings(&found.id).await?.unwrap_or_default());
+        inherit_takeover(&mut found.container, remembered);
+        all.push(found.container);
+    }
+    if all.is_empty() {
+        let own = remembered.iter().filter(|old| is_of(old, project));
+        all.extend(own.map(|old| ForeignContainer { is_removed: true, ..old.clone() }));
+    }
+    for container in all.iter_mut().filter(|container| !container.image.id.is_empty()) {
+        look_up(engine, &mut container.image).await?;
+    }
+    Ok(all)
+}
+
+/// Marks a container as taken over if its record says so, and it has not run since.
+pub fn inherit_takeover(container: &mut ForeignContainer, remembered: &[ForeignContainer]) {
+    let is_same = |old: &&ForeignContainer| old.is_taken_over && old.name == container.name && old.run == container.run;
+    if let Some(old) = remembered.iter().find(is_same) {
+        (container.is_taken_over, container.image) = (true, old.image.clone());
+    }
+}
+
+fn is_of(container: &ForeignContainer, project: &str) -> bool {
+    container.compose.as_ref().is_some_and(|member| member.project == project)
+}
+
+/// Adds what the engine knows about the image now.
+async fn look_up(engine: &dyn Engine, image: &mut ForeignImage) -> Result<(), EngineError> {
+    image.digests = digests(&image.name, &engine.image(&image.id).await?.unwrap_or_default());
+    image.is_replaced = engine.image(&image.name).await?.is_some_and(|named| named.id != image.id);
+    Ok(())
+}
+
+/// Returns the digests that the image has in the repository of `name`.
+fn digests(name: &str, image: &ImageState) -> Vec<String> {
+    let repository = |name: &str| {
+        let tagged = familiar_name(name.split_once('@').map_or(name, |(tagged, _)| tagged));
+        tagged.rsplit_once(':').map(|(repository, _)| repository.to_owned())
+    };
+    let pinned = image.references.iter().filter_map(|reference| reference.split_once('@'));
+    pinned.filter(|(other, _)| repository(other) == repository(name)).map(|(_, digest)| digest.to_owned()).collect()
+}
+
+/// Returns the containers among `running` that the project's containers reach on a network that tasks cannot join.
+pub(crate) async fn neighbors(
+    engine: &dyn Engine,
+    project: &str,
+    containers: &[ForeignContainer],
+    running: &[ForeignSummary],
+) -> Result<Vec<NetworkNeighbor>, EngineError> {
+    let mut networks = containers.iter().flat_map(|container| &container.networks).collect_set();
+    networks.retain(|name| !PREDEFINED_NETWORKS.contains(&name.as_str()));
+    let mut all = Vec::new();
+    for other in running.iter().map(|found| &found.container).filter(|other| !is_of(other, project)) {
+        let shared = other.networks.iter().filter(|name| networks.contains(name));
+        all.extend(shared.map(|name| NetworkNeighbor { network: name.clone(), container: other.name.clone() }));
+    }
+    if !all.is_empty() {
+        let of_swarm =
+            engine.networks().await?.into_iter().filter(|own| own.labels.contains_key(labels::CONTAINER_NODE));
+        let of_swarm = of_swarm.map(|own| own.name).collect_set();
+        all.retain(|neighbor| !of_swarm.contains(&neighbor.network));
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_digests_of_the_same_repository_count() {
+        let references = ["postgres:17", "postgres@sha256:1", "mirror:5000/postgres@sha256:2"];
+        let image = ImageState { id: String::new(), references: references.map(str::to_owned).into() };
+        for (name, expected) in [
+            ("postgres", "sha256:1"),
+            ("docker.io/library/postgres:17", "sha256:1"),
+            ("postgres:17@sha256:1", "sha256:1"),
+            ("mirror:5000/postgres", "sha256:2"),
+            ("mysql:8", ""),
+        ] {
+            assert_eq!(digests(name, &image).concat(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn container_that_ran_again_is_no_longer_taken_over() {
+        let at = |run: &str| ForeignContainer { name: "db".into(), run: run.into(), ..ForeignContainer::default() };
+        for (run, expected) in [("monday", true), ("friday", false)] {
+            let mut container = at(run);
+            inherit_takeover(&mut container, &[ForeignContainer { is_taken_over: true, ..at("monday") }]);
+            assert_eq!(container.is_taken_over, expected, "{run}");
+        }
+    }
+}
