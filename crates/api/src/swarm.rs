@@ -129,6 +129,10 @@ pub trait Swarm: Send + Sync + 'static {
     async fn probe_routes(&self, _plan: rollouts::ProbePlan) -> rollouts::ProbeRound {
         rollouts::ProbeRound::default()
     }
+    /// Returns false only if the node confirms that the data is unchanged.
+    async fn has_data_changed(&self, _node: &NodeId, _query: &model::DataChangeQuery) -> bool {
+        true
+    }
     /// Asks a node to look up images with its own logins.
     async fn image_access(
         &self,

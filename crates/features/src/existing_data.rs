@@ -9,8 +9,10 @@ mod mounts;
 #[cfg(test)]
 mod tests;
 
+pub use decision::ChangeQuestion;
+
 use crate::access::Denial;
-use model::{DataFindings, DataQuery, Feature, Grant, NodeId, Service, ServiceName, Volume};
+use model::{DataFindings, DataQuery, Feature, Grant, NodeId, Service, ServiceName, Volume, VolumeName};
 use mounts::ServiceMounts;
 use std::collections::BTreeMap;
 use store::{Change, Object, Snapshot, Transaction};
@@ -56,6 +58,19 @@ pub struct Adoption {
     pub notes: Vec<String>,
     /// The reasons to reject the change.
     pub refusals: Vec<(ServiceName, Refusal)>,
+    /// The reverts that must succeed before the change is committed. The search is then repeated.
+    pub reverts: Vec<Revert>,
+}
+
+/// The return of a volume to the original on which Docker Compose has carried on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Revert {
+    /// The volume.
+    pub volume: VolumeName,
+    /// The original's node.
+    pub node: NodeId,
+    /// The original's name in the volume's record.
+    pub copy: VolumeName,
 }
 
 /// A reason to reject a change.

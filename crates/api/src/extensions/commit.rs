@@ -2,6 +2,7 @@
 
 use crate::Api;
 use crate::extensions::change_set;
+use crate::extensions::volumes::operations;
 use crate::handlers::services::{data_warnings, warnings_about};
 use crate::state::change::{CLUSTER_BACKOFF, MAX_CLUSTER_RETRIES, is_retryable};
 use crate::state::data_search::LastSearch;
@@ -56,6 +57,7 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
 
 async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -> Result<CommitResponse, Failure> {
     let (stack, mut conflicts) = (changes.deployment.as_ref().map(|deployment| deployment.stack.as_str()), 0);
+    let mut earlier_notes = Vec::new();
     loop {
         let (store, state) = api.read_for_write().await?;
         if let Some(deployment) = &changes.deployment {
@@ -64,13 +66,24 @@ async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -
                 return Ok(CommitResponse { is_outdated: true, ..CommitResponse::default() });
             }
         }
-        let applied = match change_set::apply(api, state.clone(), changes.clone(), AccessRole::Deploy, search).await? {
-            Ok(applied) => applied,
-            Err(errors) => return Ok(CommitResponse { errors, ..CommitResponse::default() }),
-        };
+        let mut applied =
+            match change_set::apply(api, state.clone(), changes.clone(), AccessRole::Deploy, search).await? {
+                Ok(applied) => applied,
+                Err(errors) => return Ok(CommitResponse { errors, ..CommitResponse::default() }),
+            };
         if !applied.hazards.is_empty() {
             return Ok(CommitResponse { hazards: applied.hazards, ..CommitResponse::default() });
         }
+        if !search.reverts.is_empty() {
+            for revert in std::mem::take(search).reverts {
+                operations::revert_and_wait(api, &revert).await?;
+            }
+            earlier_notes = applied.notes;
+            continue;
+        }
+        applied
+            .notes
+            .extend(Vec::from_iter(earlier_notes.iter().filter(|note| !applied.notes.contains(note)).cloned()));
         let mut tx = applied.draft.merged(api.now());
         tx.checks.extend_from_slice(&applied.checks);
         tx.checks

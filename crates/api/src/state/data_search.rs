@@ -4,8 +4,8 @@ use super::node_calls::collect_within;
 use crate::Api;
 use compact::Collect;
 use docker_api::Failure;
-use features::existing_data::{Adoption, Deployment, Findings, Refusal, Search};
-use model::{DataQuery, Feature, NodeId, NodeState, Service, VolumeRequest, VolumeResponse};
+use features::existing_data::{Adoption, ChangeQuestion, Deployment, Findings, Refusal, Revert, Search};
+use model::{DataChangeQuery, DataQuery, Feature, NodeId, NodeState, Service, VolumeRequest, VolumeResponse};
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Transaction};
 
@@ -19,6 +19,9 @@ pub(crate) struct LastSearch {
     query: DataQuery,
     nodes: Vec<NodeId>,
     findings: Findings,
+    unchanged: Vec<ChangeQuestion>,
+    /// The reverts that the search requires before the commit.
+    pub(crate) reverts: Vec<Revert>,
 }
 
 impl Api {
@@ -37,9 +40,22 @@ impl Api {
             before.nodes().filter(|node| node.status.state != NodeState::Down && node.supports(Feature::DataSearch));
         let (query, nodes) = (search.query(), Vec::from_iter(nodes.map(|node| node.id.clone())));
         if last.query != query || last.nodes != nodes {
-            *last = LastSearch { findings: self.find_data(&query, nodes.clone()).await, query, nodes };
+            let findings = self.find_data(&query, nodes.clone()).await;
+            let unchanged = self.find_unchanged(search.change_questions(&findings)).await;
+            *last = LastSearch { query, nodes, findings, unchanged, reverts: Vec::new() };
         }
-        search.decide(&last.findings, self.now())
+        let adoption = search.decide(&last.findings, &last.unchanged, self.now());
+        last.reverts.clone_from(&adoption.reverts);
+        adoption
+    }
+
+    /// Returns the questions to which the nodes answer that the data has not changed.
+    async fn find_unchanged(&self, questions: Vec<ChangeQuestion>) -> Vec<ChangeQuestion> {
+        let swarm = &self.deps().swarm;
+        let calls = Vec::from_iter(questions.into_iter().map(|(node, query)| async move {
+            (!swarm.has_data_changed(&node, &query).await).then_some((node, query))
+        }));
+        collect_within(DataChangeQuery::TIMEOUT, calls).await
     }
 
     async fn find_data(&self, query: &DataQuery, nodes: Vec<NodeId>) -> Findings {

@@ -1,8 +1,12 @@
 //! Turns the nodes' answers into records, warnings and refusals.
 
+mod parted;
 mod paths;
 mod project;
+mod takeover;
 mod volumes;
+
+pub use parted::ChangeQuestion;
 
 use super::mounts::ServiceMounts;
 use super::{Adoption, Findings, Refusal, Search};
@@ -34,6 +38,8 @@ struct Decision<'a> {
     starts_empty: Option<&'a Service>,
     /// The commands that a refusal has already given. One of them stops the writers of many mounts.
     stop_commands: BTreeSet<(&'a NodeId, String)>,
+    /// The volumes whose two copies were compared after a return to Compose.
+    compared: BTreeSet<VolumeName>,
     result: Adoption,
 }
 
@@ -53,10 +59,11 @@ fn is_of_compose(found: &FoundData) -> bool {
 }
 
 impl Search<'_> {
-    /// Decides about the data that the nodes have reported.
-    pub fn decide(&self, findings: &Findings, now: Timestamp) -> Adoption {
-        let (volumes, starts_empty, stop_commands, result) = Default::default();
-        let mut decision = Decision { search: self, findings, now, volumes, starts_empty, stop_commands, result };
+    /// Decides about the data that the nodes have reported. `unchanged` are those of [`Search::change_questions`] that a
+    /// node has answered with no.
+    pub fn decide(&self, findings: &Findings, unchanged: &[ChangeQuestion], now: Timestamp) -> Adoption {
+        let mut decision = Decision::new(self, findings, now);
+        decision.choose_parted(unchanged);
         // A service with constraints chooses the node for the others that share its data.
         let mut services: Vec<&ServiceMounts<'_>> = self.services.iter().collect();
         services.sort_compact_by_key(|own| {
@@ -64,6 +71,8 @@ impl Search<'_> {
         });
         services.into_iter().for_each(|own| decision.decide_service(own));
         decision.check_silent_nodes();
+        decision.note_missing_services();
+        decision.check_taken_ports();
         decision.check_other_projects();
         decision.check_other_stacks();
         decision.check_limited_user();
@@ -72,6 +81,11 @@ impl Search<'_> {
 }
 
 impl<'a> Decision<'a> {
+    fn new(search: &'a Search<'a>, findings: &'a Findings, now: Timestamp) -> Decision<'a> {
+        let (volumes, starts_empty, stop_commands, compared, result) = Default::default();
+        Decision { search, findings, now, volumes, starts_empty, stop_commands, compared, result }
+    }
+
     fn refuses_hazards(&self) -> bool {
         self.search.deployment.is_some_and(|deployment| deployment.policy.refuses_hazards)
     }
@@ -137,7 +151,8 @@ impl<'a> Decision<'a> {
     fn decide_service(&mut self, own: &'a ServiceMounts<'a>) {
         let (mut service, mut volumes) = (own.service.clone(), own.volumes.clone());
         if own.takes_over {
-            service.progress.data.project_node = self.containers().next().map(|(node, _)| node.clone());
+            let first = self.predecessors(&service).first().copied().or_else(|| self.containers().next());
+            service.progress.data.project_node = first.map(|(node, _)| node.clone());
             volumes.extend(self.adopt_anonymous_volumes(&mut service));
         }
         let mut has_all_data = true;
@@ -147,6 +162,9 @@ impl<'a> Decision<'a> {
         }
         for mount in &own.paths {
             has_all_data &= self.decide_path(&mut service, mount);
+        }
+        if own.takes_over {
+            self.continue_container(&mut service);
         }
         self.starts_empty = self.starts_empty.or((!has_all_data).then_some(own.service));
         if own.volumes.iter().any(|mount| mount.is_pinned) || own.paths.iter().any(|mount| mount.is_new) {

@@ -1,5 +1,7 @@
 //! Tests the decisions about the data that the nodes `a`, `b` and `c` report.
 
+mod takeover;
+
 use super::{Adoption, Deployment, Findings, Refusal, Search};
 use model::*;
 use std::collections::BTreeMap;
@@ -16,6 +18,8 @@ struct Case {
     others: Vec<Service>,
     policy: model::DeploymentPolicy,
     grant: Option<Grant>,
+    /// The nodes whose data has not changed.
+    unchanged: Vec<NodeId>,
 }
 
 fn id(hostname: &str) -> NodeId {
@@ -36,8 +40,8 @@ impl Case {
         let mount = Mount { kind, source: source.into(), target: "/data".into(), ..Mount::default() };
         Arc::make_mut(&mut service.spec.task).container_mut().unwrap().mounts.push(mount);
         let findings = ["a", "b", "c"].map(|name| (id(name), DataFindings::default())).into();
-        let (directories, records, others) = Default::default();
-        Case { service, findings, directories, records, others, policy: model::DeploymentPolicy::DEPLOY, grant: None }
+        let (directories, records, others, grant, unchanged) = Default::default();
+        Case { service, findings, directories, records, others, policy: DeploymentPolicy::DEPLOY, grant, unchanged }
     }
 
     fn on(&mut self, node: &str) -> &mut DataFindings {
@@ -79,9 +83,10 @@ impl Case {
             directories: &self.directories,
         };
         let state = store.snapshot();
-        Search::new(&state, [&self.service], Some(deployment), self.grant.as_ref())
-            .unwrap()
-            .decide(&self.findings, Timestamp(2))
+        let search = Search::new(&state, [&self.service], Some(deployment), self.grant.as_ref()).unwrap();
+        let mut questions = search.change_questions(&self.findings);
+        questions.retain(|(node, _)| self.unchanged.contains(node));
+        search.decide(&self.findings, &questions, Timestamp(2))
     }
 
     /// Returns the node to which the accepted change ties the service.

@@ -446,6 +446,7 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
             let mut volume = records::relocated(snapshot, name, source, target, since);
             let staging = staging_name(&operation, name);
             records::exchange(snapshot, &mut volume, target, &staging, result.replaced.contains(name), now);
+            records::note_parting(snapshot, &mut volume, now);
             records::write(snapshot, &mut transaction, volume);
         }
         arrival::revive_services(snapshot, &mut transaction, &operation);

@@ -8,7 +8,7 @@ use control::eligibility::is_down;
 use control::volume_location::{Evidence, node_name, observe};
 use control::volume_moves::group::{locate, users};
 use model::{
-    BackupStatus, CopyOrigin, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName,
+    BackupStatus, CopyOrigin, Feature, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName,
     VolumeOperation,
 };
 use std::collections::BTreeSet;
@@ -151,6 +151,16 @@ pub(super) fn exchange(
     }
     if has_replaced_data || is_released {
         add_replaced(snapshot, volume, node, staging, previous, now);
+    }
+}
+
+/// Records the time if this new record takes the services off foreign data.
+pub(super) fn note_parting(snapshot: &Snapshot, volume: &mut Volume, now: Timestamp) {
+    let is_adopted = |volume: &Volume| volume.copies.iter().any(|copy| copy.is_foreign() && !copy.is_original());
+    if is_adopted(volume) {
+        volume.parted_at = None;
+    } else if is_adopted(&read(snapshot, &volume.id)) && snapshot.supports(Feature::Takeovers) {
+        volume.parted_at = Some(now);
     }
 }
 

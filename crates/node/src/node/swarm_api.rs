@@ -258,6 +258,11 @@ impl Swarm for Node {
         control_drivers::rollouts::probe_routes(plan, &nodes, &*self.context().env.clock).await
     }
 
+    async fn has_data_changed(&self, node: &NodeId, query: &model::DataChangeQuery) -> bool {
+        let Ok(manager) = self.relay_manager() else { return true };
+        agent_calls::call(&manager.calls, node, query).await.unwrap_or(true)
+    }
+
     fn load(&self) -> Option<control::load::SharedLoad> {
         Some(self.member()?.manager()?.load.clone())
     }

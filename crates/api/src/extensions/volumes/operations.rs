@@ -8,12 +8,18 @@ use compact::Collect;
 use control::volume_moves::OperationError;
 use convert::lookup;
 use docker_api::{Failure, VolumeMoveRequest, VolumeRestoreRequest, VolumeRevertRequest};
+use features::existing_data::Revert;
 use features::volume_operations::{self, Removal, RestoreOptions, Started};
 use http::StatusCode;
-use model::{NodeId, Timestamp, VolumeName, VolumeOperationId};
+use model::{NodeId, OperationOutcome, Timestamp, VolumeName, VolumeOperationId};
 use seams::RandExt as _;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use store::Snapshot;
+
+/// How long a deployment waits for a revert, which copies no data.
+const REVERT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `GET /swarmlite/volume-operations`
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
@@ -96,6 +102,32 @@ pub(crate) async fn start_revert(api: &Api, mut request: Request, name: &str) ->
     .await
 }
 
+/// Reverts a volume that no task uses, as a takeover requires before its commit.
+pub(crate) async fn revert_and_wait(api: &Api, Revert { volume, node, copy }: &Revert) -> Result<(), Failure> {
+    let (store, id) = (api.store()?, new_id(api));
+    api.change(|state, now| {
+        let started = volume_operations::start_revert(state, volume, Some(node), Some(copy), id.clone(), now);
+        Ok(started.map_err(failure)?.transaction)
+    })
+    .await?;
+    let outcome = async {
+        loop {
+            match store.local().volume_operation(&id).and_then(|operation| operation.outcome.clone()) {
+                Some(outcome) => return outcome,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    };
+    let reason = match tokio::time::timeout(REVERT_TIMEOUT, outcome).await {
+        Ok(OperationOutcome::Succeeded) => return Ok(()),
+        Ok(OperationOutcome::Failed(reason)) => reason,
+        Ok(OperationOutcome::Canceled) => "the revert was canceled".to_owned(),
+        Err(_) => format!("the revert has not finished after {REVERT_TIMEOUT:?}"),
+    };
+    let remedy = format!("see `swarmlite volume inspect {volume}`, and deploy again");
+    Err(Failure::new(409, format_args!("failed to return volume {volume} to Compose's data: {reason}; {remedy}")))
+}
+
 /// `DELETE /swarmlite/volumes/{id}`
 pub(crate) async fn start_remove(api: &Api, request: Request, name: &str) -> Result<Reply, Failure> {
     let query = request.query;
@@ -120,12 +152,16 @@ pub(crate) async fn start_state_backup(api: &Api) -> Result<Reply, Failure> {
     start(api, |state, id, now| volume_operations::start_state_backup(state, id, now).map_err(failure)).await
 }
 
+fn new_id(api: &Api) -> VolumeOperationId {
+    api.deps().env.rand.id25().parse().expect("id25 returns a valid ID")
+}
+
 /// Stores the operation that `build` returns, and responds with it.
 async fn start(
     api: &Api,
     build: impl Fn(&Snapshot, VolumeOperationId, Timestamp) -> Result<Started, Failure> + Sync,
 ) -> Result<Reply, Failure> {
-    let id: VolumeOperationId = api.deps().env.rand.id25().parse().expect("id25 returns a valid ID");
+    let id = new_id(api);
     let mut shown = None;
     api.change(|state, now| {
         let Started { mut operation, transaction } = build(state, id.clone(), now)?;

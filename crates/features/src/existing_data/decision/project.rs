@@ -1,5 +1,6 @@
 //! Takes over a Compose project, and reports the signs of one whose data was not found.
 
+use super::takeover::is_of;
 use super::{CHOOSE_NODE, Decision, NAMES_MAX};
 use crate::existing_data::mounts::VolumeMount;
 use control::change::stop::services_of;
@@ -10,12 +11,8 @@ use std::collections::BTreeSet;
 impl<'a> Decision<'a> {
     /// Gives a single replica the anonymous volumes of its container under Docker Compose, and returns them.
     pub(super) fn adopt_anonymous_volumes(&mut self, service: &mut Service) -> Vec<VolumeMount> {
-        let is_own =
-            |member: &ComposeMember| service.spec.name.as_str() == format!("{}_{}", member.project, member.service);
         let (mut nodes, mut excluded, mut found) = (BTreeSet::new(), Vec::new(), model::AnonymousVolumes::new());
-        for (node, container) in
-            self.containers().filter(|(_, container)| container.compose.as_ref().is_some_and(is_own))
-        {
+        for (node, container) in self.containers().filter(|(_, container)| is_of(service, container)) {
             for mount in
                 container.mounts.iter().filter(|mount| service.spec.task.allows_anonymous_volume(&mount.target))
             {
@@ -26,11 +23,11 @@ impl<'a> Decision<'a> {
                     Some(kept) if *kept == name => {}
                     Some(kept) => {
                         let message = format!(
-                            "it uses its earlier volume at {}, and not that of container {}; to use that, remove the \
-                     service, run `swarmlite volume rm {kept}`, and deploy again",
+                            "it has an earlier volume at {}, and container {} has another: to use the container's, run \
+                             `swarmlite volume rm {kept}` while the service does not exist",
                             mount.target, container.name
                         );
-                        self.report(service, false, message);
+                        self.report_rival(service, node, message);
                     }
                     None if !self.is_allowed(service, node) => excluded.push(node),
                     None => {
@@ -148,6 +145,31 @@ impl<'a> Decision<'a> {
              takes over: ask one to make the first deployment"
             );
             self.report(service, has_directory, message);
+        }
+    }
+
+    /// A published port is open on every node, whereas Compose opened it on one. A takeover must not cut off the
+    /// containers that have the same port on other servers.
+    pub(super) fn check_taken_ports(&mut self) {
+        let ports = ForeignPorts::new(self.search.before);
+        for service in self.search.services.iter().filter(|own| own.takes_over).map(|own| own.service) {
+            let own = self.predecessors(service);
+            let Some(&(home, _)) = own.first().filter(|(_, container)| !container.is_taken_over) else { continue };
+            let stack = self.search.deployment.map(|deployment| deployment.stack);
+            let mut taken = ports.taken_by(service);
+            if let Some((node, foreign)) =
+                taken.find(|(node, port)| node.id != *home || port.project.as_deref() != stack)
+            {
+                let message = format!(
+                    "a published port is open on every node, so it would take port {} from container {} on {}: publish \
+                     it with `mode: host` or on one address, choose another port, or run `{}` there",
+                    foreign.port,
+                    foreign.container,
+                    self.names([&node.id]),
+                    foreign.stop_command()
+                );
+                self.report(service, self.refuses_hazards(), message);
+            }
         }
     }
 

@@ -9,9 +9,10 @@ use compact::{Collect, Sort};
 use control::volume_location::{host, node_name};
 use model::{
     AnonymousMount, CopyOrigin, FoundData, GrantedName, NodeId, PathLocation, STACK_LABEL, Service, Volume, VolumeCopy,
-    limits,
+    VolumeName, limits,
 };
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// A volume that a service mounts, and the data for it that its record does not list.
 struct Choice<'a> {
@@ -105,13 +106,13 @@ impl<'a> Decision<'a> {
         let Choice { mut record, subject, mut all, is_shared } = choice;
         let name = &record.id;
         all.retain(|one| one.origin != CopyOrigin::Swarm && !is_shared && !self.volumes.contains_key(name));
-        if let Some(other) = with_data(&all).first().copied().or(original) {
-            let (own, other) = (host(current), node_name(self.search.before, other));
+        if let Some(node) = with_data(&all).first().copied().or(original.filter(|_| !self.compared.contains(name))) {
+            let (own, other) = (host(current), node_name(self.search.before, node));
             let message = format!(
                 "it uses {subject} on node {own}, but node {other} has data for it too; to use that instead, run \
                      `swarmlite volume revert --node {other} {name}`"
             );
-            self.report(service, false, message);
+            self.report_rival(service, node, message);
             record.copies.splice(..0, self.unused_copies(&all));
             self.volumes.insert(name.clone(), record);
         }
@@ -177,6 +178,7 @@ impl<'a> Decision<'a> {
                 .notes
                 .push(format!("service {} uses the existing data in {place} on node {chosen_name}", service.spec.name));
         }
+        self.check_mount_points(service, name, chosen);
         if !is_shared {
             // The data on an excluded node may be meant for another service.
             let claimed = |node: &NodeId| self.search.services.iter().any(|own| self.is_confined(own.service, node));
@@ -193,7 +195,28 @@ impl<'a> Decision<'a> {
         true
     }
 
-    /// Warns if the recorded copy is on a node that also has the project's directory, and was not made from that.
+    /// Reports the file systems below an adopted directory that the service would not see, because the volume does not
+    /// bind them.
+    fn check_mount_points(&mut self, service: &Service, name: &VolumeName, chosen: &Candidate<'_>) {
+        let (CopyOrigin::Directory(directory), spec) = (&chosen.origin, &service.spec.task) else { return };
+        for outer in
+            spec.mounts().iter().filter(|mount| mount.source == name.as_str() && mount.volume_subpath.is_empty())
+        {
+            let targets = chosen.found.mount_points.iter().map(|rest| (rest, Path::new(&outer.target).join(rest)));
+            for (rest, target) in targets.filter(|(_, target)| spec.mount_at(&target.to_string_lossy()).is_none()) {
+                let source = outer.volume_labels.get(labels::RELATIVE_MOUNT).unwrap_or(directory);
+                let message = format!(
+                    "{directory}/{rest} on node {} is another file system, which the volume of `{source}` would hide: \
+                     also mount `{source}/{rest}:{}`",
+                    node_name(self.search.before, chosen.node),
+                    target.display()
+                );
+                self.report(service, self.refuses_hazards(), message);
+            }
+        }
+    }
+
+    /// Reports if the recorded copy is on a node that also has the project's directory, and was not made from that.
     fn check_ignored_directory(
         &mut self,
         service: &Service,
@@ -204,16 +227,15 @@ impl<'a> Decision<'a> {
         let has_data = |path: &&String| {
             self.findings.get(&current.node).and_then(|all| all.paths.get(*path)).is_some_and(|found| found.has_data)
         };
-        let was_adopted =
-            record.copies.iter().any(VolumeCopy::is_foreign) || record.replaced.iter().any(|old| old.is_foreign());
+        let was_adopted = record.parted_at.is_some() || record.has_foreign_data();
         if let Some(path) = mount.directories.iter().find(has_data).filter(|_| !was_adopted && !mount.has_options) {
             let message = format!(
-                "it uses the earlier volume {0}, and not the data in {path} on node {1}; to use that, remove the service, \
-             run `swarmlite volume rm {0}`, and deploy again",
+                "it has the earlier volume {0}, and not the data in {path} on node {1}: to use that directory, run \
+                 `swarmlite volume rm {0}` while the service does not exist",
                 record.id,
                 host(current)
             );
-            self.report(service, false, message);
+            self.report_rival(service, &current.node, message);
         }
     }
 

@@ -1,0 +1,227 @@
+//! Compares a new service with the container that Docker Compose ran for it.
+//!
+//! The container is the truth. The server may have had an override file or other variables, which the deployed files
+//! do not show. Each rule of [`RULES`] returns the differences that would cost the service its data or its neighbors.
+//! The client compares the image, because only it knows what is built (`deploy/src/deployment/image/takeover.rs`).
+//!
+//! | Rule | The takeover is refused if |
+//! |---|---|
+//! | [`lost_mounts`] | The container has data at a path at which the service mounts something else, or nothing |
+//! | [`other_hostname`] | The container writes data, and the service sets another host name |
+//! | [`lost_neighbors`] | A running container of another project is on one of the container's networks |
+
+use super::{Decision, NAMES_MAX};
+use compact::Collect;
+use control::volume_location::node_name;
+use model::{
+    ContainerSpec, DataFindings, Feature, ForeignContainer, ForeignMount, FoundData, Mount, MountKind, NodeId, Service,
+    TaskSpec,
+};
+use std::path::Path;
+
+/// A service, and a container that it replaces.
+struct Comparison<'a> {
+    spec: &'a ContainerSpec,
+    container: &'a ForeignContainer,
+    /// The findings of the container's node.
+    found: &'a DataFindings,
+}
+
+/// The end of a sentence about the container, and the remedy.
+struct Difference {
+    text: String,
+    remedy: String,
+}
+
+const RULES: [fn(&Comparison<'_>) -> Vec<Difference>; 3] = [lost_mounts, other_hostname, lost_neighbors];
+
+fn lost_mounts(case: &Comparison<'_>) -> Vec<Difference> {
+    let lost = case.container.mounts.iter().filter(|mount| case.has_data(mount) && !case.keeps(mount));
+    let difference = |ForeignMount { source, target, read_only, .. }: &ForeignMount| {
+        let planned = match case.planned_at(target) {
+            Some(mount) if !mount.source.is_empty() => describe(&mount.source),
+            Some(_) => "an empty file system".to_owned(),
+            None => "nothing".to_owned(),
+        };
+        let change = match source {
+            _ if is_anonymous(source) => "remove the mount at that path".to_owned(),
+            path if path.starts_with('/') => format!("mount `{path}:{target}{}`", if *read_only { ":ro" } else { "" }),
+            name => format!("mount a volume with `name: {name}` at that path"),
+        };
+        Difference {
+            text: format!("has {} at {target}, where the service would mount {planned}", describe(source)),
+            remedy: format!("{change}, or add the server's override file with -c"),
+        }
+    };
+    lost.map(difference).collect()
+}
+
+fn other_hostname(case: &Comparison<'_>) -> Vec<Difference> {
+    let (had, planned) = (&case.container.hostname, &case.spec.hostname);
+    let writes = case.container.mounts.iter().any(|mount| !mount.read_only && case.has_data(mount));
+    let differs = !had.is_empty() && !planned.is_empty() && had != planned;
+    Vec::from_iter((writes && differs).then(|| Difference {
+        text: format!(
+            "has the host name {had} instead of {planned}, and programs such as RabbitMQ find their data by it"
+        ),
+        remedy: format!("set `hostname: {had}`"),
+    }))
+}
+
+fn lost_neighbors(case: &Comparison<'_>) -> Vec<Difference> {
+    let difference = |network: &String| {
+        let neighbors = case.found.neighbors.iter().filter(|neighbor| neighbor.network == *network);
+        let names = Vec::from_iter(neighbors.map(|neighbor| neighbor.container.as_str()).take(NAMES_MAX));
+        (!names.is_empty()).then(|| Difference {
+            text: format!(
+                "shares the network {network} with {}, and tasks cannot join a network of one engine",
+                names.join(", ")
+            ),
+            remedy: format!(
+                "stop those containers, and move their projects in too; or run `swarmlite network create --attachable \
+                 {network}-swarm`, give the network `name: {network}-swarm` and `external: true` in every project, and \
+                 run `docker compose up -d` for those that stay"
+            ),
+        })
+    };
+    case.container.networks.iter().filter_map(difference).collect()
+}
+
+fn is_anonymous(source: &str) -> bool {
+    source.parse().is_ok_and(|name: model::VolumeName| name.is_anonymous())
+}
+
+fn describe(source: &str) -> String {
+    match source {
+        _ if is_anonymous(source) => "an anonymous volume".to_owned(),
+        path if path.starts_with('/') => path.to_owned(),
+        name => format!("volume {name}"),
+    }
+}
+
+/// Returns true for a socket or a system path, such as `/etc/localtime`.
+fn is_system_path(path: &str) -> bool {
+    let (mut spec, mount) =
+        (TaskSpec::default(), Mount { kind: MountKind::Bind, source: path.into(), ..Mount::default() });
+    spec.container_mut().into_iter().for_each(|container| container.mounts.push(mount.clone()));
+    !spec.writes_data()
+}
+
+// === impl Comparison ===
+
+impl Comparison<'_> {
+    fn found_at(&self, source: &str) -> Option<&FoundData> {
+        self.found.paths.get(source).or_else(|| self.found.volumes.get(&source.parse().ok()?))
+    }
+
+    fn has_data(&self, mount: &ForeignMount) -> bool {
+        let is_system = mount.kind == MountKind::Bind && is_system_path(&mount.source);
+        !is_system && self.found_at(&mount.source).is_some_and(|found| found.has_data)
+    }
+
+    fn planned_at(&self, target: &str) -> Option<&Mount> {
+        self.spec.mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(target))
+    }
+
+    /// Returns true if the service gets the data of the container's mount at the same path.
+    fn keeps(&self, had: &ForeignMount) -> bool {
+        let is_bind = had.kind == MountKind::Bind;
+        let Some(planned) = self.planned_at(&had.target) else {
+            // Compose binds the files of secrets and configs, and the client has compared a sent source with the node's.
+            let is_file = self.spec.dependency_files().any(|file| Path::new(&file.path) == Path::new(&had.target));
+            return if is_file { is_bind } else { is_anonymous(&had.source) };
+        };
+        let identity = |source: &str| self.found_at(source).and_then(|found| found.identity.as_ref());
+        let is_volume = planned.kind == MountKind::Volume;
+        Path::new(&planned.source) == Path::new(&had.source)
+            || identity(&planned.source).is_some_and(|own| Some(own) == identity(&had.source))
+            || is_volume && planned.source.is_empty() && is_anonymous(&had.source)
+            // The client looks for a relative source wherever the container binds it.
+            || is_volume && is_bind && planned.volume_labels.contains_key(labels::RELATIVE_MOUNT)
+    }
+}
+
+// === impl Decision ===
+
+impl<'a> Decision<'a> {
+    /// Returns the containers that Compose has for the service on the nodes on which it may run, stopped ones first.
+    /// Another server can run a project of the same name.
+    pub(super) fn predecessors(&self, service: &Service) -> Vec<(&'a NodeId, &'a ForeignContainer)> {
+        let own = self.containers().filter(|(node, found)| is_of(service, found) && self.is_allowed(service, node));
+        let (running, stopped): (Vec<_>, Vec<_>) = own.partition(|(_, container)| container.is_running);
+        [stopped, running].concat()
+    }
+
+    /// Returns the container on the node if Compose has run it since a task last ran in its place.
+    pub(super) fn last_user(&self, service: &Service, node: &NodeId) -> Option<&'a ForeignContainer> {
+        let mut own = self.findings.get(node)?.containers.iter();
+        own.find(|container| is_of(service, container) && !container.is_taken_over)
+    }
+
+    /// Reports data on the node that the service would not use, because the swarm has its own. That is refused if
+    /// Compose's container was the last to run.
+    pub(super) fn report_rival(&mut self, service: &Service, node: &NodeId, message: String) {
+        match self.last_user(service, node).filter(|container| self.refuses_hazards() && !container.is_removed) {
+            Some(ForeignContainer { name, .. }) => {
+                let host = node_name(self.search.before, node);
+                self.report(
+                    service,
+                    true,
+                    format!("{message}; for the swarm's data, run `docker rm {name}` on node {host}"),
+                );
+            }
+            None => self.report(service, false, message),
+        }
+    }
+
+    /// Gives the service the host name of its container, and reports the differences from it.
+    pub(super) fn continue_container(&mut self, service: &mut Service) {
+        let (all, home) = (self.predecessors(service), self.pinned_node(service));
+        let at_home = all.iter().find(|(node, _)| Some(*node) == home.as_ref());
+        let Some(&(node, container)) = at_home.or(all.first()) else { return };
+        let keeps_hostname = service.spec.mode.has_single_slot() && self.search.before.supports(Feature::Takeovers);
+        if keeps_hostname && !container.hostname.is_empty() {
+            service.progress.data.hostname = Some(container.hostname.clone());
+        }
+        let Some(spec) = service.spec.task.container().filter(|_| !container.is_taken_over) else { return };
+        let case = Comparison { spec, container, found: &self.findings[node] };
+        let (name, host) = (&container.name, node_name(self.search.before, node));
+        for Difference { text, remedy } in RULES.iter().flat_map(|rule| rule(&case)) {
+            // Removing the container is how a user says that a difference is wanted.
+            if container.is_removed {
+                self.report(
+                    service,
+                    false,
+                    format!("Compose's removed container {name} on node {host} {text}: {remedy}"),
+                );
+            } else {
+                let message = format!(
+                    "Compose's container {name} on node {host} {text}: {remedy}; if you want the difference, run `docker \
+                     rm {name}` on that node"
+                );
+                self.report(service, self.refuses_hazards(), message);
+            }
+        }
+    }
+
+    /// Notes the services that Compose ran and the files lack, because an override file or a profile may have them.
+    pub(super) fn note_missing_services(&mut self) {
+        let is_planned = |container: &ForeignContainer| self.search.changed.iter().any(|own| is_of(own, container));
+        let left = self.containers().map(|(_, container)| container);
+        let left = left.filter(|container| !container.is_taken_over && !container.is_removed && !is_planned(container));
+        let names = left.filter_map(|container| Some(container.compose.as_ref()?.service.as_str())).collect_set();
+        if self.is_first_deployment() && !names.is_empty() {
+            self.result.warnings.push(format!(
+                "Compose also has containers of these services, which this deployment lacks: {}; to include them, add the \
+                 server's override file with -c, or enable their profiles",
+                Vec::from_iter(names).join(", ")
+            ));
+        }
+    }
+}
+
+/// Returns true if Compose created the container for this service.
+pub(super) fn is_of(service: &Service, container: &ForeignContainer) -> bool {
+    let name = service.spec.name.as_str();
+    container.compose.as_ref().is_some_and(|member| name == format!("{}_{}", member.project, member.service))
+}
