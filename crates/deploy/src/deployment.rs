@@ -366,7 +366,7 @@ impl<'a> Deployment<'a> {
         self.read_services(&stack).await?;
         secrets::check_variable_support(self.ctx, &stack).await?;
         crate::host_ip::adapt(self.ctx, &mut stack, &self.existing).await?;
-        self.look_up_images(&stack).await?;
+        self.choose_images(&mut stack).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
         if self.options.plan {
             let steps = self.prepare(&stack).await?;

@@ -48,5 +48,29 @@ bodies! {
         "Directory" directory: String;
         /// The sources of its bind mounts, by target.
         "Binds" binds: BTreeMap<String, String>;
+        /// The container's name.
+        "Name" name: String, "omit";
+        /// The host name of its node.
+        "Node" node: String, "omit";
+        /// Whether it runs.
+        "IsRunning" is_running: bool, "omit";
+        /// Whether the node only remembers it.
+        "IsRemoved" is_removed: bool, "omit";
+        /// Whether it has anonymous volumes.
+        "HasAnonymousVolumes" has_anonymous_volumes: bool, "omit";
+        /// Its image. Absent if the node cannot tell, or if a task has continued with another one.
+        "Image" image: Option<ProjectImage>, "omit";
+    }
+
+    /// The image of a container that Docker Compose created.
+    pub struct ProjectImage {
+        /// The name with which the container was created.
+        "Name" name: String;
+        /// The engine's ID.
+        "Id" id: String;
+        /// Its digests in the repository of that name.
+        "Digests" digests: Vec<String>;
+        /// Whether the name now stands for another image on the node.
+        "IsReplaced" is_replaced: bool;
     }
 }

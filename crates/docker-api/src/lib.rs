@@ -92,7 +92,7 @@ pub use extensions::{
 pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};
 pub use host_ip::{HOST_IP_LABEL, InvalidHostIp, host_prefix, parse_host_ip};
-pub use host_paths::{HostPath, HostPaths, HostPathsRequest, ProjectContainer};
+pub use host_paths::{HostPath, HostPaths, HostPathsRequest, ProjectContainer, ProjectImage};
 pub use image::is_reference;
 pub use image_lookup::{ImageLookup, ImageLookupRequest, ResolvedImage, is_earlier_build, is_registry_denial};
 pub use import::{ImportRequest, ImportedService, ImportedTask};

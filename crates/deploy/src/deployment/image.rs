@@ -2,6 +2,7 @@
 
 pub(super) mod moved_tags;
 mod pull_policy;
+mod takeover;
 
 use super::{Deployment, ResolveImage};
 use crate::error::CommandError;

@@ -6,10 +6,10 @@ use crate::state::node_calls::collect_within;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use compact::Collect;
-use docker_api::{Failure, HostPath, HostPaths, HostPathsRequest, ProjectContainer};
+use docker_api::{Failure, HostPath, HostPaths, HostPathsRequest, ProjectContainer, ProjectImage};
 use model::{
-    DataFindings, DataQuery, Feature, FileVersions, ForeignContainer, FoundData, MountKind, NodeId, VolumeRequest,
-    VolumeResponse,
+    DataFindings, DataQuery, Feature, FileVersions, ForeignContainer, ForeignImage, FoundData, MountKind, NodeId,
+    VolumeName, VolumeRequest, VolumeResponse,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub(crate) async fn find(api: &Api, mut request: Request) -> Result<Reply, Failu
             result.unsearched.push(name);
             continue;
         };
-        result.containers.extend(findings.containers.into_iter().filter_map(container));
+        result.containers.extend(findings.containers.into_iter().filter_map(|found| container(found, &name)));
         for (path, found) in findings.paths {
             if !query.project.is_empty() {
                 let first = HostPath { files: Some(BTreeMap::new()), ..HostPath::default() };
@@ -85,8 +85,11 @@ async fn ask(api: &Api, state: &Snapshot, node: &NodeId, query: &HostPathsReques
             Some((DataFindings { paths, ..DataFindings::default() }, BTreeMap::new()))
         }
         VolumeResponse::Data(findings) if !findings.unanswered.is_empty() => None,
-        VolumeResponse::Data(findings) if findings.paths.is_empty() => Some((findings, BTreeMap::new())),
-        VolumeResponse::Data(findings) => {
+        VolumeResponse::Data(mut findings) => {
+            findings.paths.retain(|path, _| query.paths.contains(path));
+            if findings.paths.is_empty() {
+                return Some((findings, BTreeMap::new()));
+            }
             let request = VolumeRequest::HashFiles { paths: findings.paths.keys().cloned().collect() };
             match node_queries::call(api, state, node, request, SEARCH_TIMEOUT / 2).await {
                 Ok(VolumeResponse::Files(files)) => Some((findings, files)),
@@ -97,11 +100,23 @@ async fn ask(api: &Api, state: &Snapshot, node: &NodeId, query: &HostPathsReques
     }
 }
 
-fn container(found: ForeignContainer) -> Option<ProjectContainer> {
-    let member = found.compose?;
+fn container(found: ForeignContainer, node: &str) -> Option<ProjectContainer> {
+    let (member, ForeignImage { name, id, digests, is_replaced }) = (found.compose?, found.image);
+    let mut volumes = found.mounts.iter().filter_map(|mount| mount.source.parse::<VolumeName>().ok());
+    let has_anonymous_volumes = volumes.any(|name| name.is_anonymous());
     let binds = found.mounts.into_iter().filter(|mount| mount.kind == MountKind::Bind);
     let binds = binds.map(|mount| (mount.target, mount.source)).collect_map();
-    Some(ProjectContainer { service: member.service, directory: member.directory, binds })
+    Some(ProjectContainer {
+        service: member.service,
+        directory: member.directory,
+        binds,
+        name: found.name,
+        node: node.to_owned(),
+        is_running: found.is_running,
+        is_removed: found.is_removed,
+        has_anonymous_volumes,
+        image: (!id.is_empty()).then_some(ProjectImage { name, id, digests, is_replaced }),
+    })
 }
 
 /// Adds what one more node has at a path.

@@ -39,7 +39,7 @@ impl MovedTag {
 }
 
 /// Returns whether a service mounts a writable volume, or a host path with data.
-fn mounts_data(spec: &ServiceSpec) -> bool {
+pub(super) fn mounts_data(spec: &ServiceSpec) -> bool {
     let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
     let mounts = mounts.filter_map(|mount| {
         let kind = match mount.kind.as_str() {
