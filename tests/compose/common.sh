@@ -12,6 +12,12 @@ umask 022
 
 swarmlite() { "$SWARMLITE" -H "$MANAGER" "$@"; }
 
+# on_server PROJECT SCRIPT: runs on the node that SERVER_PID identifies, in a checkout that no other host has.
+on_server() {
+    DOCKER_HOST=unix:///run/docker.sock nsenter --target "$SERVER_PID" --net --mount --uts --pid -- \
+        sh -ec "mkdir -p \"\$HOST_DATA/$1\"; cd \"\$HOST_DATA/$1\"; $2"
+}
+
 fail() {
     echo "$*" >&2
     exit 1

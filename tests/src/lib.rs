@@ -29,6 +29,7 @@ pub mod ports;
 pub mod postgres;
 pub mod private_engine;
 pub mod programs;
+pub mod registry;
 pub mod router;
 pub mod s3;
 pub mod shop;

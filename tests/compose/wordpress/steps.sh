@@ -7,12 +7,6 @@ SITE=http://$SERVER_ADDRESS:8080
 SERVER_ENGINE=${ENGINES##* }
 VOLUMES=(blog_db blog_html blog_uploads)
 
-# on_server SCRIPT: runs in the server's checkout, which no other host has.
-on_server() {
-    DOCKER_HOST=unix:///run/docker.sock nsenter --target "$SERVER_PID" --net --mount --uts --pid -- \
-        sh -ec "mkdir -p \"\$HOST_DATA/blog\"; cd \"\$HOST_DATA/blog\"; $1"
-}
-
 deploy() { (cd "$LAPTOP/blog" && swarmlite deploy); }
 
 # --- The site
@@ -73,7 +67,7 @@ start_with_compose() {
     commit "$WORK/origin" "Release 1"
     git clone --quiet "$WORK/origin" "$LAPTOP/blog"
     echo DB_PASSWORD=test-password | tee "$WORK/env" >"$LAPTOP/blog/.env"
-    on_server 'git clone --quiet "$WORK/origin" .; cp "$WORK/env" .env; docker compose up --detach'
+    on_server blog 'git clone --quiet "$WORK/origin" .; cp "$WORK/env" .env; docker compose up --detach'
     eventually request "$SITE/wp-admin/install.php"
     request "$SITE/wp-admin/install.php?step=2" -d weblog_title=Blog -d user_name=admin -d pw_weak=1 -o /dev/null \
         -d admin_password=test-password -d admin_password2=test-password -d admin_email=admin@example.org
@@ -86,19 +80,19 @@ refusal() {
 }
 
 takeover() {
-    on_server 'docker compose stop'
+    on_server blog 'docker compose stop'
     deploy
 }
 
 return_to_compose() {
     swarmlite stack rm blog
     eventually server_runs_no_task
-    eventually on_server 'docker compose up --detach'
+    eventually on_server blog 'docker compose up --detach'
 }
 
 second_takeover() {
     refusal
-    on_server 'cd / && sh "$WORK/remedy"'
+    on_server blog 'cd / && sh "$WORK/remedy"'
     deploy
 }
 
@@ -134,7 +128,7 @@ drain() {
     eventually has_left_server
     eventually has_header 'X-Release: release-2'
     # The data that Compose created stays on the server.
-    on_server 'ls uploads/*/*/compose.txt "$(docker volume inspect -f {{.Mountpoint}} blog_db)/wordpress/wp_posts.ibd"'
+    on_server blog 'ls uploads/*/*/compose.txt "$(docker volume inspect -f {{.Mountpoint}} blog_db)/wordpress/wp_posts.ibd"'
 }
 
 # The server still has Compose's containers and their outdated data, which the deployment must not return to.

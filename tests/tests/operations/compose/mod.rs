@@ -4,4 +4,5 @@ mod differences;
 mod keys;
 mod oracle;
 mod steps;
+mod takeover;
 mod wordpress;

@@ -15,8 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use swarmlite_tests::http::{json, percent_encode};
 use swarmlite_tests::laptop::{Laptop, busybox};
-use swarmlite_tests::programs::{self, BackgroundProcess};
-use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome, programs, registry, wait};
 
 const CHANGE_ROW: u8 = 22;
 const DELIVERY_ROW: u8 = 23;
@@ -28,7 +27,6 @@ const BASE_BYTES: u64 = 197_000_000;
 /// The size of the random data in the application's layer, which also contains the changed line. Swarmlite transfers
 /// layers in chunks. This layer fits in one chunk, so both methods send the whole layer.
 const APPLICATION_BYTES: u64 = 1_000_000;
-const REGISTRY_PORT: u16 = 5000;
 
 /// The way in which an image reaches the nodes.
 #[derive(Clone, Copy)]
@@ -55,7 +53,7 @@ pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     settle().await;
     eprintln!("{}: rows {rows:?} …", Product::Lite);
-    let engine_args = vec![insecure_registry_args(); NODES];
+    let engine_args = vec![registry::engine_args(); NODES];
     let options = ClusterOptions {
         managers: 1,
         workers: NODES - 1,
@@ -72,15 +70,10 @@ pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
 }
 
-/// Returns the arguments with which an engine accepts a registry without TLS in the test network.
-fn insecure_registry_args() -> Vec<String> {
-    vec!["--insecure-registry=10.213.0.0/16".into()]
-}
-
 async fn measure_rows(cluster: &Cluster, plan: &BenchPlan, table: &mut ResultTable) -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let _registry = start_registry(cluster, dir.path()).await?;
-    let laptop = Laptop::start(cluster, &insecure_registry_args()).await?;
+    let _registry = registry::start(cluster, dir.path()).await?;
+    let laptop = Laptop::start(cluster, &registry::engine_args()).await?;
     let bench = ImageBench { cluster, laptop, registry_dir: dir.path() };
     for method in METHODS {
         bench.build_base(method).await?;
@@ -94,19 +87,6 @@ async fn measure_rows(cluster: &Cluster, plan: &BenchPlan, table: &mut ResultTab
         bench.measure_change(if plan.quick { 5 } else { 15 }, table).await?;
     }
     Ok(())
-}
-
-async fn start_registry(cluster: &Cluster, dir: &Path) -> Outcome<BackgroundProcess> {
-    let program = programs::from_debian("docker-registry")?.join("docker-registry");
-    let address = cluster.nodes[0].socket_addr(REGISTRY_PORT);
-    let config =
-        format!("version: 0.1\nstorage: {{filesystem: {{rootdirectory: images}}}}\nhttp: {{addr: '{address}'}}");
-    std::fs::write(dir.join("registry.yml"), config).map_err(|error| error.to_string())?;
-    let mut command = cluster.network().command(0, &program);
-    let registry = BackgroundProcess::start("registry", dir, command.args(["serve", "registry.yml"]))?;
-    let ready = wait::until("the registry responds", TIMEOUT, || cluster.fetch(address, "/v2/")).await;
-    ready.map_err(|error| format!("{error}\n{}", registry.log_tail()))?;
-    Ok(registry)
 }
 
 /// Records the median of each method, and their ratio.
@@ -190,7 +170,7 @@ impl ImageBench<'_> {
     fn image(&self, method: Method, version: usize) -> String {
         match method {
             Method::Pushed => format!("localhost/app:{version}"),
-            Method::Registry => format!("{}/app:{version}", self.cluster.nodes[0].socket_addr(REGISTRY_PORT)),
+            Method::Registry => format!("{}/app:{version}", registry::address(self.cluster)),
         }
     }
 
