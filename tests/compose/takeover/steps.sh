@@ -207,7 +207,7 @@ move_to() { swarmlite volume move --quiet again_rows "$1"; }
 
 return_to_compose() {
     local other
-    other=$(docker -H "$OTHER_ENGINE" info --format '{{.Name}}')
+    other=$(swarmlite node ls --filter role=manager --format '{{.Hostname}}')
     project again <<END
 services:
   db: {$BOX, volumes: ["rows:/rows", "./files:/files"]}
@@ -243,7 +243,7 @@ END
     inside db 'echo swarm >/files/table'
     write_with_compose fifth
     refuses 'may each have writes that the other lacks'
-    follow_advice 'volume rm'
+    follow_advice 'volume rm' <<<y
     swarmlite deploy
     prints swarm inside db 'cat /files/table'
     prints fifth on_server again 'cat files/table'

@@ -78,9 +78,9 @@ fn lost_neighbors(case: &Comparison<'_>) -> Vec<Difference> {
                 names.join(", ")
             ),
             remedy: format!(
-                "stop those containers, and move their projects in too; or run `swarmlite network create --attachable \
-                 {network}-swarm`, give the network `name: {network}-swarm` and `external: true` in every project, and \
-                 run `docker compose up -d` for those that stay"
+                "run `swarmlite network create --driver overlay --attachable {network}-swarm`, give the network `name: \
+                 {network}-swarm` and `external: true` in every project, and run `docker compose up -d` for those that \
+                 stay"
             ),
         })
     };
