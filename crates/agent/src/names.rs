@@ -54,6 +54,9 @@ fn add_compose_labels(task: &Task, labels: &mut BTreeMap<String, String>) {
 /// Builds the container for a task on this node. `spec` is the task's spec with templates expanded.
 pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec) -> NewContainer {
     spec.env.extend(GenericResource::environment(&task.generic));
+    if let Some(hostname) = &task.data().hostname {
+        spec.hostname.clone_from(hostname);
+    }
     if task.data().is_compose && task.one_off().is_none() {
         add_compose_labels(task, &mut spec.labels);
     }
@@ -155,6 +158,14 @@ mod tests {
         add_compose_labels(&task, &mut labels);
         let added = labels.iter().filter_map(|(k, v)| Some((k.strip_prefix("com.docker.compose.")?, v.as_str())));
         assert_eq!(Vec::from_iter(added), [("container-number", "2"), ("project", "shop"), ("service", "web")]);
+    }
+
+    #[test]
+    fn container_gets_the_host_name_of_its_replica() {
+        let mut task = test_task(1);
+        assert_eq!(container(&task).spec.hostname, "");
+        task.set_data(model::TaskData { hostname: Some("a0b1c2d3e4f5".into()), ..Default::default() });
+        assert_eq!(container(&task).spec.hostname, "a0b1c2d3e4f5");
     }
 
     #[test]

@@ -291,6 +291,14 @@ fn temporary_service_reaches_nothing_of_the_original() {
 }
 
 #[test]
+fn container_has_the_host_name_of_a_compose_service() {
+    let (mut world, db) = database(&["rows"], &[COMMAND]);
+    world.edit_service(&db, |service| service.progress.data.hostname = Some("0123456789ab".into()));
+    request(&mut world, "rows");
+    assert_eq!(drill_service(&world).spec.task.container().unwrap().hostname, "0123456789ab");
+}
+
+#[test]
 fn container_without_a_hostname_can_resolve_its_own_name() {
     let (mut world, _) = database(&["rows"], &[COMMAND]);
     request(&mut world, "rows");

@@ -24,6 +24,7 @@ mod failing_nodes;
 mod failover;
 mod filters;
 mod grants;
+mod hostnames;
 mod ingress;
 mod kept_places;
 mod modes;

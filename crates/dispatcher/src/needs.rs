@@ -185,9 +185,6 @@ pub(crate) fn service_record(snapshot: &Snapshot, service: &Service, network: &N
     (requested.is_some() || is_present).then_some(record)
 }
 
-/// Length of a container's short ID.
-const SHORT_ID_LEN: usize = 12;
-
 /// Builds a task's endpoint record, or `None` if the task is not on the network.
 ///
 /// The record exists from the task's assignment until the task ends or its node is down. Removing the record at that
@@ -196,10 +193,9 @@ const SHORT_ID_LEN: usize = 12;
 /// shutdown is requested.
 pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
-    let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID_LEN));
     // Include the container's short ID and hostname, because members of a clustered application find each other by
     // them.
-    let own = short_id.map(str::to_owned).into_iter().chain(task.hostname_on(node));
+    let own = task.short_container_id().map(str::to_owned).into_iter().chain(task.hostname_on(node));
     let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
     let is_starting = task.status.state == TaskState::Starting && task.should_run();
     (!task.status.state.is_terminal()).then_some(EndpointRecord {

@@ -1,11 +1,11 @@
 //! Checks that a slot does not lose the data in its bind mounts and anonymous volumes silently (S51), and that the only
-//! replica of a Compose service keeps its anonymous volumes (S52).
+//! replica of a Compose service keeps its anonymous volumes and its host name (S52).
 //!
 //! The checker remembers where tasks ran instead of reading the task history. It therefore also detects a history that
 //! was pruned too far. [`crate::VolumeChecker`] checks S51 for pinned volumes.
 
 use crate::Violation;
-use model::{DataSource, Feature, Mode, NodeId, OnNodeLoss, Service, ServiceId, Task, TaskState};
+use model::{DataSource, Feature, Mode, Mount, NodeId, OnNodeLoss, Service, ServiceId, Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Commit, Object, Snapshot};
@@ -33,6 +33,7 @@ impl LocalDataChecker {
                 self.on_failed_replacement(after, service, task);
             } else if let Some(holder) = self.holders.get(&(service.id.clone(), task.slot)) {
                 check_assignment(before, service, holder, task, &mut violations);
+                violations.extend(check_hostname(before, service, holder, task));
             }
         }
         violations
@@ -92,6 +93,19 @@ fn is_scaled_away_on_old_node(before: &Snapshot, after: &Snapshot, holder: &Task
 fn needs_data(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { .. })
         && OnNodeLoss::from_labels(Some(&service.spec), None) != Some(OnNodeLoss::StartEmpty)
+}
+
+/// The only replica keeps the name that its service has stored, as long as its container has the same kind of access.
+fn check_hostname(before: &Snapshot, service: &Service, holder: &Task, task: &Task) -> Option<Violation> {
+    let name = holder.data().hostname.as_ref()?;
+    let is_kept = service.spec.mode.has_single_slot()
+        && before.service(&service.id).is_some_and(|old| old.progress.data.hostname.as_ref() == Some(name))
+        && task.spec.container().is_some_and(|container| container.hostname.is_empty())
+        && holder.spec.networks == task.spec.networks
+        && !task.spec.mounts().iter().any(Mount::is_docker_socket);
+    (is_kept && task.data().hostname.as_ref() != Some(name)).then(|| {
+        Violation::new("S52", format!("task {} does not get the host name of task {}", task.name(), holder.id))
+    })
 }
 
 fn check_assignment(before: &Snapshot, service: &Service, holder: &Task, task: &Task, out: &mut Vec<Violation>) {

@@ -45,7 +45,7 @@ pub struct ServiceData {
     pub project_node: Option<NodeId>,
     /// Whether no foreign container wrote to the data when the service first used it.
     pub is_exclusive: bool,
-    /// The host name of the only replica of a Compose service, unless its spec sets one.
+    /// The host name of the first replica of a Compose service or of its copy, unless its spec sets one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
 }
@@ -79,7 +79,7 @@ pub struct TaskData {
     pub directories: BTreeMap<VolumeName, String>,
     /// The slot's data on other nodes, without which the task starts.
     pub left_behind: Vec<LeftData>,
-    /// [`ServiceData::hostname`] at the time of the assignment.
+    /// The container's host name, if the task has that of [`ServiceData::hostname`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
 }

@@ -66,9 +66,16 @@ impl From<&Node> for TemplateContext {
 // === impl Task ===
 
 impl Task {
-    /// Returns the container's host name on `node`. Returns `None` if the spec sets no host name or the name is
-    /// invalid.
+    /// Returns the start of the container's ID, which is also its default host name.
+    pub fn short_container_id(&self) -> Option<&str> {
+        self.status.container.as_ref()?.id.get(..12)
+    }
+
+    /// Returns the container's host name on `node`. Returns `None` if it is the default or invalid.
     pub fn hostname_on(&self, node: &Node) -> Option<String> {
+        if let Some(hostname) = &self.data().hostname {
+            return Some(hostname.clone());
+        }
         // Fast path: most tasks have no host name, and a network can have 100,000 tasks.
         let container = self.spec.container().filter(|container| !container.hostname.is_empty())?;
         let context = TemplateContext::from(node);

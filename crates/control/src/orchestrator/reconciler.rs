@@ -6,6 +6,7 @@
 
 use crate::allocator::endpoint::missing_ports;
 use crate::canary::lifecycle;
+use crate::hostnames;
 use crate::orchestrator::depends_on::{self, DependencyStatus};
 use crate::orchestrator::{canary, drain, one_off, stop};
 use crate::planning::change_group::ChangeGroup;
@@ -42,7 +43,13 @@ pub(crate) fn reconcile(planner: &mut Planner<'_>, id: &ServiceId) {
     let more = match snapshot.service(id) {
         Some(service) if one_off::expire(planner, service) => false,
         Some(service) if volumes::record_compose_data(planner, service, &mut slots) => true,
-        Some(service) => reconcile_present(planner, service, &mut slots),
+        Some(service) => match hostnames::record(snapshot, service) {
+            Some(named) => {
+                planner.update(named);
+                true
+            }
+            None => reconcile_present(planner, service, &mut slots),
+        },
         None => {
             slots.values_mut().flat_map(|s| &mut s.items).for_each(|i| i.stop(StopMode::Remove));
             reaper::reap_all(snapshot, &mut slots);

@@ -1,6 +1,7 @@
 //! Tells a task's node what to expect of the task's data, and records the data that the task leaves behind.
 
 use super::local_data::expects_data;
+use crate::hostnames;
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::is_disposable;
@@ -35,7 +36,7 @@ pub(crate) fn describe_data(context: &ServiceContext<'_>, task: &mut Task, node:
         } else {
             ties.left_behind(snapshot, node)
         },
-        hostname: None,
+        hostname: hostnames::of_task(snapshot, service, task, node),
     });
     task.required_volumes = required_volumes(context, task, node);
 }

@@ -199,6 +199,9 @@ fn expanded(snapshot: &Snapshot, subject: &Subject<'_>, copy: &str) -> Result<Co
     };
     let expanded = container.expanded(value).map_err(|error| format!("service {}: {error}", spec.name))?;
     let mut expanded = expanded.into_owned();
+    if expanded.hostname.is_empty() && (spec.mode.has_single_slot() || subject.slot == 1) {
+        expanded.hostname = control::hostnames::of_service(snapshot, subject.service).unwrap_or_default();
+    }
     for (path, name) in subject.service.kept_volumes() {
         match expanded.mounts.iter_mut().find(|mount| Path::new(&mount.target) == Path::new(path)) {
             Some(mount) => mount.source = name.to_string(),
