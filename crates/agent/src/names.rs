@@ -40,12 +40,11 @@ pub(crate) fn has_copied_labels(name: &str, labels: &BTreeMap<String, String>) -
 /// Adds the labels by which proxies and other tools group the containers of a Compose project. Compose itself manages
 /// only containers that also have its `config-hash` or `oneoff` label.
 fn add_compose_labels(task: &Task, labels: &mut BTreeMap<String, String>) {
-    let Some(stack) = labels.get(model::STACK_LABEL).cloned() else { return };
-    let Some(service) = task.service_name.as_str().strip_prefix(&format!("{stack}_")) else { return };
+    let Some((project, service, number)) = task.compose_member() else { return };
     for (name, value) in [
-        (model::ComposeMember::PROJECT_LABEL, stack),
+        (model::ComposeMember::PROJECT_LABEL, project.to_owned()),
         (model::ComposeMember::SERVICE_LABEL, service.to_owned()),
-        (model::ComposeMember::NUMBER_LABEL, task.slot.max(1).to_string()),
+        (model::ComposeMember::NUMBER_LABEL, number.to_string()),
     ] {
         labels.entry(name.to_owned()).or_insert(value);
     }
@@ -57,9 +56,7 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
     if let Some(hostname) = &task.data().hostname {
         spec.hostname.clone_from(hostname);
     }
-    if task.data().is_compose && task.one_off().is_none() {
-        add_compose_labels(task, &mut spec.labels);
-    }
+    add_compose_labels(task, &mut spec.labels);
     // A directory in the place of a socket would keep the socket's server from starting.
     for mount in spec.mounts.iter_mut().filter(|m| m.kind == model::MountKind::Bind && !m.source.ends_with(".sock")) {
         mount.bind_create_mountpoint |= task.data().creates_paths;
@@ -154,8 +151,9 @@ mod tests {
     fn compose_task_has_no_label_that_compose_manages() {
         let mut task = test_task(2);
         task.service_name = "shop_web".parse().unwrap();
-        let mut labels = BTreeMap::from([(model::STACK_LABEL.to_owned(), "shop".to_owned())]);
-        add_compose_labels(&task, &mut labels);
+        task.set_data(model::TaskData { is_compose: true, ..Default::default() });
+        Arc::make_mut(&mut task.spec).container_mut().unwrap().labels.insert(model::STACK_LABEL.into(), "shop".into());
+        let labels = container(&task).spec.labels;
         let added = labels.iter().filter_map(|(k, v)| Some((k.strip_prefix("com.docker.compose.")?, v.as_str())));
         assert_eq!(Vec::from_iter(added), [("container-number", "2"), ("project", "shop"), ("service", "web")]);
     }

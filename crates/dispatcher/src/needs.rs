@@ -196,6 +196,8 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
     // Include the container's short ID and hostname, because members of a clustered application find each other by
     // them.
     let own = task.short_container_id().map(str::to_owned).into_iter().chain(task.hostname_on(node));
+    // The ingress network has no names, and nodes store a record more compactly if its replica has no alias of its own.
+    let own = own.chain(task.compose_container_name().filter(|_| !network.spec.ingress));
     let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
     let is_starting = task.status.state == TaskState::Starting && task.should_run();
     (!task.status.state.is_terminal()).then_some(EndpointRecord {

@@ -46,12 +46,13 @@ pub struct NameScope<'a> {
 }
 
 impl NameScope<'_> {
-    /// Returns the form that a name has in a copy. On a network that it shares, a copy has only names that start with
-    /// its own, so that no other stack finds it by accident.
-    fn name_in_copy(&self, name: &str) -> Option<String> {
-        let (stack, source) = self.stack.zip(self.copy_of)?;
-        let short = name.strip_prefix(&format!("{}_", source.to_ascii_lowercase())).unwrap_or(name);
-        Some(format!("{stack}_{short}"))
+    /// Returns the forms that a name may have in a copy. On a network that it shares, a copy has only names that start
+    /// with its own, so that no other stack finds it by accident.
+    fn names_in_copy(&self, name: &str) -> Vec<String> {
+        let Some((stack, source)) = self.stack.zip(self.copy_of) else { return Vec::new() };
+        let rest = name.strip_prefix(&source.to_ascii_lowercase()).filter(|_| !source.is_empty()).unwrap_or_default();
+        let of_container = rest.starts_with('-').then(|| format!("{stack}{rest}"));
+        [format!("{stack}_{}", rest.strip_prefix('_').unwrap_or(name))].into_iter().chain(of_container).collect()
     }
 
     fn is_own(&self, stack: Option<&str>) -> bool {
@@ -68,7 +69,7 @@ impl NameScope<'_> {
 ///
 /// The first match in the client's own stack wins, even if an earlier network has a match outside that stack. If the
 /// client's stack has no match, the first network that has the name wins. In a copy, `db` and `SOURCE_db` also match
-/// the copy's `STACK_db`, and no name matches the source.
+/// the copy's `STACK_db`, `SOURCE-db-1` matches its `STACK-db-1`, and no name matches the source.
 pub fn resolve_name<N: NameTable>(name: &str, scope: NameScope<'_>, networks: &[N]) -> Option<Resolution<N::Target>> {
     let is_own = |other: Option<&str>| scope.is_own(other);
     let mut foreign = None;
@@ -76,8 +77,10 @@ pub fn resolve_name<N: NameTable>(name: &str, scope: NameScope<'_>, networks: &[
         for (kind, key) in lookup_keys(name, table.network_name()) {
             let mut found = table.lookup(kind, key);
             found.retain(|(other, _)| !scope.hides(*other));
-            if let Some(in_copy) = scope.name_in_copy(key).filter(|_| !found.iter().any(|(other, _)| is_own(*other))) {
-                found.extend(table.lookup(kind, &in_copy).into_iter().filter(|(other, _)| is_own(*other)));
+            for in_copy in scope.names_in_copy(key) {
+                if !found.iter().any(|(other, _)| is_own(*other)) {
+                    found.extend(table.lookup(kind, &in_copy).into_iter().filter(|(other, _)| is_own(*other)));
+                }
             }
             let has_own = found.iter().any(|(other, _)| is_own(*other));
             if has_own {

@@ -27,6 +27,7 @@ mod backup_command;
 mod bug_switch;
 mod canary;
 mod cluster;
+mod compose_names;
 mod constraint;
 mod container;
 mod cron;
@@ -109,6 +110,7 @@ pub use cluster::{
     AttestationKey, CertificateHistory, Cluster, ClusterSecurity, ClusterSpec, CustomJoinToken, ExternalCa, JoinTokens,
     Login, RootCa, RootRotation, SharedKey, TunnelKeys, UnlockKey,
 };
+pub use compose_names::compose_service_name;
 pub use constraint::{Constraint, InvalidConstraint};
 pub use container::{
     AppArmor, ContainerSpec, Device, DnsConfig, Gpus, Healthcheck, HostAccess, Mount, MountKind, Privileges,

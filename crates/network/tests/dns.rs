@@ -435,7 +435,8 @@ fn names_of_a_copy_stay_in_the_copy() {
     let names = ["shop_db db pg", "shop_search search", "mail_smtp smtp", "pr_db pr_pg", "pr_web", "shop_web web"];
     for (number, names) in (2..).zip(names) {
         put_stack_service(&mut desired, 1, number, names, &format!("10.1.0.{number}"));
-        put_container(&mut desired, &shared, (number, number + 10), "task", &format!("10.1.0.1{number}"), true);
+        let task = format!("{}-1", names.split(' ').next().unwrap().replace('_', "-"));
+        put_container(&mut desired, &shared, (number, number + 10), &task, &format!("10.1.0.1{number}"), true);
     }
     for number in [5, 6] {
         Arc::make_mut(desired.services.get_mut(&(shared.clone(), id(number))).unwrap()).copy_of = Some("shop".into());
@@ -449,6 +450,9 @@ fn names_of_a_copy_stay_in_the_copy() {
         (copy, "db.back", "10.1.0.5"),
         (copy, "shop_db", "10.1.0.5"),
         (copy, "tasks.db", "10.1.0.15"),
+        (copy, "shop-db-1", "10.1.0.15"),
+        (original, "shop-db-1", "10.1.0.12"),
+        (third, "shop-db-1", "10.1.0.12"),
         (copy, "smtp", "10.1.0.4"),
         (original, "db", "10.1.0.2"),
         (third, "db", "10.1.0.2"),
@@ -456,7 +460,7 @@ fn names_of_a_copy_stay_in_the_copy() {
     ] {
         assert_eq!(records(&found(from, name)), set(expected), "{name} from {from}");
     }
-    for name in ["search", "shop_search", "tasks.search"] {
+    for name in ["search", "shop_search", "tasks.search", "shop-search-1"] {
         assert_eq!(found(copy, name), QueryOutcome::Forward, "{name}");
     }
 

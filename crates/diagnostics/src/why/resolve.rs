@@ -62,7 +62,8 @@ impl<'a> NameTable for NetworkNames<'a> {
             (NameKind::Container, ObjectId::Task(id)) => {
                 let task = state.task(id)?;
                 let hostname = task.hostname_on(state.node(task.node_id.as_ref()?)?);
-                let is_match = matches(&task.name()) || hostname.is_some_and(|hostname| matches(&hostname));
+                let mut names = [Some(task.name()), hostname, task.compose_container_name()].into_iter().flatten();
+                let is_match = names.any(|own| matches(&own));
                 is_match.then(|| (state.service(&task.service_id).and_then(|s| stack_of(s)), Target::Task(task)))
             }
             (NameKind::Container, ObjectId::NetworkAttachment(id)) => {
