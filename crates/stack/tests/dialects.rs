@@ -83,6 +83,21 @@ fn dots_in_network_names_become_hyphens() {
 }
 
 #[test]
+fn dots_in_service_names_become_hyphens() {
+    let text = "services: {api.internal: {image: a}, web: {image: a, links: ['api.internal:api']}, \
+                z: {image: a, depends_on: [api.internal]}}";
+    let services = compose(text).unwrap().0.services;
+    let (spec, task) = (&services[0].spec, &services[0].spec.task_template);
+    assert_eq!(spec.name, "shop_api-internal");
+    assert_eq!(task.networks[0].aliases, ["api.internal", "api"]);
+    assert_eq!(task.container_spec.as_ref().unwrap().labels["com.docker.compose.service"], "api.internal");
+    assert!(services[1..].iter().all(|service| service.depends_on.contains_key(&spec.name)));
+    assert!(!container("init: true").labels.contains_key("com.docker.compose.service"));
+    let error = compose(&text.replace("z:", "api-internal:")).unwrap_err();
+    assert!(error.contains("is also named `shop_api-internal`"), "{error}");
+}
+
+#[test]
 fn ports_are_exposed_only_if_a_proxy_has_to_guess() {
     for (keys, is_exposed) in [
         ("environment: [VIRTUAL_HOST=a]", true),

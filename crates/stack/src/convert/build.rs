@@ -151,7 +151,7 @@ fn add_contexts(scope: StackScope<'_>, field: &Field<'_>, flags: &mut Vec<String
                  `service:NAME` as the value"
             ));
         } else if let Some(service) = value.strip_prefix("service:") {
-            services.insert(name, scope.name(service));
+            services.insert(name, scope.service(service));
         } else {
             let value = map_context_path(&value, |path| scope.directory.absolute(path));
             flags.push(format!("--build-context={name}={value}"));

@@ -18,9 +18,9 @@ impl Stack {
 /// order of `all`.
 pub(super) fn check(scope: StackScope<'_>, all: &[StackService], entries: &[(&str, Field<'_>)]) {
     let with_build = entries.iter().filter(|(_, field)| field.node.get("build").is_some());
-    let with_build: BTreeSet<&str> = with_build.map(|(key, _)| *key).collect_set();
+    let with_build: BTreeSet<String> = with_build.map(|(key, _)| scope.service(key)).collect_set();
     for (service, (_, field)) in all.iter().zip(entries) {
-        for key in bases(service).map(|name| scope.key(name)).filter(|key| !with_build.contains(key)) {
+        for key in bases(service).filter(|name| !with_build.contains(*name)).map(|name| scope.key(name)) {
             field.error(format_args!(
                 "`build.additional_contexts` names service `{key}`, which is undefined or has no `build` section: \
                  check its name and profile, or use `docker-image://IMAGE`"

@@ -9,11 +9,11 @@ use docker_api::StartRules;
 pub(super) fn read(scope: StackScope<'_>, field: &Field<'_>) -> StackService {
     let mut service = StackService::default();
     if let crate::Value::List(_) = field.node.value {
-        service.depends_on.extend(field.texts().iter().map(|name| (scope.name(name), DependencyCondition::Started)));
+        service.depends_on.extend(field.texts().iter().map(|name| (scope.service(name), DependencyCondition::Started)));
         return service;
     }
     for (name, field) in field.entries() {
-        let (name, mut other) = (scope.name(name), field.section());
+        let (name, mut other) = (scope.service(name), field.section());
         let condition = match other.text("condition").as_str() {
             "" | "service_started" => DependencyCondition::Started,
             "service_healthy" => DependencyCondition::Running,

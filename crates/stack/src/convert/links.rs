@@ -30,11 +30,11 @@ pub(super) fn apply(
             };
             if scope.dialect == Dialect::Compose && target != at {
                 // In Compose, the dependency that a link implies has `restart: true`.
-                if !all[at].depends_on.contains_key(&scope.name(key)) {
-                    all[at].restarts_with.insert(scope.name(key));
+                if !all[at].depends_on.contains_key(&scope.service(key)) {
+                    all[at].restarts_with.insert(scope.service(key));
                 }
-                all[at].depends_on.entry(scope.name(key)).or_insert(DependencyCondition::Started);
-            } else if !all[at].depends_on.contains_key(&scope.name(key)) {
+                all[at].depends_on.entry(scope.service(key)).or_insert(DependencyCondition::Started);
+            } else if !all[at].depends_on.contains_key(&scope.service(key)) {
                 link.note("does not set the start order, unlike with `swarmlite deploy`: add `depends_on`");
             }
             if alias.is_empty() || alias == key {

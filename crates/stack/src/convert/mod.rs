@@ -207,6 +207,7 @@ pub fn convert_leniently(
                 service::service(scope, name, field, &definitions, builds, &build_secrets, &variables)
             });
             let mut all: Vec<StackService> = all.collect();
+            check_names(&all, &entries);
             links::apply(scope, &mut all, &entries, &networks::own(&definitions.networks));
             check_dependencies(scope, &mut all, &entries);
             build_order::check(scope, &all, &entries);
@@ -232,6 +233,17 @@ pub fn convert_leniently(
     stack.relative_sources = report.relative_sources.take();
     let (problems, notes) = report.end();
     (Stack { problems, ..stack }, notes)
+}
+
+/// Reports services whose keys differ only in dots and hyphens. `entries` holds their definitions, in the order of `all`.
+fn check_names(all: &[StackService], entries: &[(&str, Field<'_>)]) {
+    let mut first: BTreeMap<&String, &str> = BTreeMap::new();
+    for (StackService { spec, .. }, (key, field)) in all.iter().zip(entries) {
+        if let Some(other) = first.insert(&spec.name, key) {
+            let name = &spec.name;
+            field.error(format_args!("the service `{other}` is also named `{name}` in the swarm: rename one of them"));
+        }
+    }
 }
 
 /// Checks that all dependencies are defined, and drops optional ones that are absent. `entries` holds the
@@ -331,7 +343,15 @@ impl StackScope<'_> {
         format!("{}_{name}", self.name)
     }
 
-    /// Returns a service's key in the Compose file, given its name in the swarm.
+    /// Returns a service's name in the swarm. As in Docker Swarm, a key with dots is invalid for `stack deploy`.
+    fn service(self, key: &str) -> String {
+        match self.dialect {
+            Dialect::Compose => model::compose_service_name(self.name, key),
+            Dialect::Swarm => self.name(key),
+        }
+    }
+
+    /// Returns a service's name for messages: its key in the Compose file, with hyphens for any dots.
     fn key(self, name: &str) -> &str {
         name.strip_prefix(self.name).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
     }

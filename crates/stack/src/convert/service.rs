@@ -19,7 +19,7 @@ pub(super) fn service(
     build_secrets: &SecretDefinitions<'_>,
     variables: &Variables<'_>,
 ) -> StackService {
-    field.defines("service", &scope.name(name));
+    field.defines("service", &scope.service(name));
     let mut service = field.section();
     // The loader has already handled these keys. Consume them, so that they are not reported as unknown.
     let _ = ["env_file", "extends", "profiles"].map(|key| service.take(key));
@@ -28,9 +28,6 @@ pub(super) fn service(
     let is_compose = scope.dialect == crate::Dialect::Compose;
     if is_compose {
         let _ = service.take("expose");
-        if name.contains('.') {
-            field.error("the name of a swarm's service has no dots: rename it, and keep this name as `container_name`");
-        }
     }
     let dependent = service.take("depends_on").map(|field| super::depends_on::read(scope, &field)).unwrap_or_default();
     let (access_labels, all_gpus) = (host_access_labels(&mut service), all_gpus(&mut service));
@@ -47,6 +44,9 @@ pub(super) fn service(
     let published = ports::ports(service.take("ports"));
     let environment = service.take("environment");
     let mut container = container::container(scope, &mut service, environment.clone(), definitions);
+    if is_compose && name.contains('.') {
+        container.labels.insert(model::ComposeMember::SERVICE_LABEL.to_owned(), name.to_owned());
+    }
     let build = service.take("build").and_then(|field| {
         let has_image = !container.image.is_empty();
         if !has_image {
@@ -114,7 +114,7 @@ pub(super) fn service(
     }
     labels.insert(IMAGE_LABEL.to_owned(), container.image.clone());
     let mut spec = ServiceSpec {
-        name: scope.name(name),
+        name: scope.service(name),
         labels,
         mode: deploy::mode(&mut deploy, field, scale),
         update_config: deploy::update(deploy.section("update_config")),
