@@ -57,7 +57,7 @@ pub(crate) async fn remember(context: &AgentContext, listed: &[ForeignSummary], 
 /// Marks a stopped container as taken over if a task runs in its place. Its image counts until a task runs another one.
 async fn note_successor(engine: &dyn Engine, container: &mut ForeignContainer, running: &[Task]) {
     let Some(member) = &container.compose else { return };
-    let name = format!("{}_{}", member.project, member.service);
+    let name = model::compose_service_name(&member.project, &member.service);
     let successor = running.iter().find(|task| task.data().is_compose && task.service_name.as_str() == name);
     let Some(spec) = successor.and_then(|task| task.spec.container()) else { return };
     container.is_taken_over = true;

@@ -166,7 +166,9 @@ impl Deployment<'_> {
         let mut own_images = resolve::pushed_tags(self.ctx).await?;
         own_images.extend(stack.services.iter().filter(|s| s.build.is_some()).map(|s| tag_of(image_of(&s.spec))));
         for StackService { spec, pull_policy, .. } in new {
-            let is_own = |container: &&ProjectContainer| spec.name == format!("{}_{}", self.stack, container.service);
+            let is_own = |container: &&ProjectContainer| {
+                spec.name == model::compose_service_name(self.stack, &container.service)
+            };
             let Some(container) = containers.iter().find(is_own) else { continue };
             let (planned, none) = (familiar_name(image_of(spec)), ResolvedImage::default());
             let Some(ran) = container.image.as_ref().filter(|_| !own_images.contains(&tag_of(&planned))) else {

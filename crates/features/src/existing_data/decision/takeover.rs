@@ -223,5 +223,8 @@ impl<'a> Decision<'a> {
 /// Returns true if Compose created the container for this service.
 pub(super) fn is_of(service: &Service, container: &ForeignContainer) -> bool {
     let name = service.spec.name.as_str();
-    container.compose.as_ref().is_some_and(|member| name == format!("{}_{}", member.project, member.service))
+    container
+        .compose
+        .as_ref()
+        .is_some_and(|member| name == model::compose_service_name(&member.project, &member.service))
 }
