@@ -44,7 +44,8 @@ pub fn short_name<'a>(stack: &str, name: &'a str) -> &'a str {
 /// Returns the one of a stack's `services` that has this name in the Compose file, or else in the swarm.
 pub fn find_service<'a>(stack: &str, services: &[&'a str], name: &str) -> Result<&'a str, CommandError> {
     let known = || services.iter().copied();
-    known().find(|known| short_name(stack, known) == name).or(known().find(|known| *known == name)).ok_or_else(|| {
+    let in_swarm = model::compose_service_name(stack, name);
+    known().find(|known| *known == in_swarm).or(known().find(|known| *known == name)).ok_or_else(|| {
         let known = Vec::from_iter(known().map(|known| short_name(stack, known))).join(", ");
         CommandError::text(format!("stack {stack} has no service {name}: choose from {known}"))
     })
@@ -146,7 +147,8 @@ impl Project {
     ) -> Result<(), CommandError> {
         let name = session.stack;
         // The argument of `docker compose up` is a service.
-        let is_service = stack.services.iter().any(|service| service.spec.name == format!("{name}_{name}"));
+        let is_service =
+            stack.services.iter().any(|service| service.spec.name == model::compose_service_name(name, name));
         if is_service
             && !is_deployed(session)
             && let Ok(Some(own)) = self.find_name(None)
@@ -210,6 +212,7 @@ mod tests {
     fn service_name_in_the_file_takes_precedence() {
         let find = |name| find_service("a", &["a_web", "a_a_web", "a_db"], name);
         assert_eq!(["web", "a_web", "a_db"].map(|name| find(name).unwrap()), ["a_web", "a_a_web", "a_db"]);
+        assert_eq!(find_service("a", &["a_api-internal"], "api.internal").unwrap(), "a_api-internal");
         assert_eq!(find("x").unwrap_err().to_string(), "stack a has no service x: choose from web, a_web, db");
     }
 }

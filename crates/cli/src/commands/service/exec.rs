@@ -156,12 +156,20 @@ pub(super) async fn find_service(ctx: &Context, name: &str) -> Result<Option<Ser
     };
     if is_inexact
         && let Some(stack) = project_name()
-        && let Some(own) = look_up(ctx, &format!("{stack}_{name}")).await?
+        && let Some(own) = look_up(ctx, &model::compose_service_name(&stack, name)).await?
         && own.spec.labels.get(model::STACK_LABEL) == Some(&stack)
+        // The task `web.2` is not the service `web-2`.
+        && (!name.contains('.') || compose_key(&own) == Some(name))
     {
         return Ok(Some(own));
     }
     found
+}
+
+/// Returns the service's key in the Compose file, if that has dots.
+fn compose_key(service: &Service) -> Option<&str> {
+    let labels = &service.spec.task_template.container_spec.as_ref()?.labels;
+    labels.get(model::ComposeMember::SERVICE_LABEL).map(String::as_str)
 }
 
 /// Returns the project of the working directory. A broken Compose file must not prevent the use of task names and IDs.
