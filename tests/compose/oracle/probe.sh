@@ -34,6 +34,9 @@ write() { for directory; do echo "$RELEASE" >"$directory/written-$RELEASE"; done
 # listen NAME: answers HTTP requests with the name.
 listen() { echo "$1" >/tmp/index.html && httpd -h /tmp; }
 
+# note_host: adds a file that is named after the host, as RabbitMQ does for its data.
+note_host() { touch "/journal/$RELEASE@$(hostname)"; }
+
 # --- Facts
 
 # fact NAME COMMAND…
@@ -44,6 +47,9 @@ arguments() { fact arguments cat /dev/shm/arguments; }
 variables() { grep -Ev '^(FACTS|START|STOP|HOSTNAME)=' /dev/shm/variables | sed 's/^/variable:/; s/=/ =/'; }
 
 status() { for field; do fact "$field" sed -n "s/^$field://p" /proc/self/status; done; }
+
+# Counts the host names of this release's starts. Compose's container gets another name with each release.
+host_names() { fact host-names eval 'ls /journal | grep -c "^$RELEASE@"'; }
 
 journal() { for file in /journal/*; do fact "${file##*/}" cat "$file"; done; }
 

@@ -97,7 +97,7 @@ observe() {
                 {
                     if grep -rq --exclude="$3" "$id $start" "$seen"; then echo process kept; else echo process new; fi
                     facts "$id"
-                } | sed "s|^|${name#"$2"_}/|"
+                } | sed "s|^|$(tr . - <<<"${name#"$2"_}")/|"
             done
     done
 }

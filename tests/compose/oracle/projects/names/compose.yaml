@@ -16,7 +16,7 @@ services:
     environment:
       RELEASE: release-1
       START: listen server-$$RELEASE
-      FACTS: reach hidden localhost server; setting Name
+      FACTS: reach hidden names-hidden-1 localhost server; setting Name
 
   hidden:
     <<: *service
@@ -31,14 +31,24 @@ services:
     environment:
       START: listen replica
 
+  api.internal:
+    <<: *service
+    volumes: ["hosts:/journal"]
+    environment:
+      RELEASE: release-1
+      START: listen api; note_host
+      FACTS: host_names; label com.docker.compose.service
+
   client:
     <<: *service
-    links: ["server:linked"]
+    depends_on: [api.internal]
+    links: ["server:linked", "api.internal:api"]
     extra_hosts: ["static.test:127.0.0.9", "host.docker.internal:host-gateway"]
     environment:
       START: listen client
       FACTS: >-
         reach server fixed-name server-host nickname linked hidden replicas names-client-1 names-replicas-2
+        names-hidden-1 api.internal api names-api.internal-1
         server.names_default host.docker.internal:8080; fact hosts grep static /etc/hosts;
         fact addresses eval 'nslookup -type=a replicas. | grep -c ^Name'; fact interfaces ls /sys/class/net
 
@@ -62,3 +72,6 @@ services:
 
 networks:
   back.end: {internal: true}
+
+volumes:
+  hosts:
