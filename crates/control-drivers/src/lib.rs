@@ -7,6 +7,7 @@
 
 pub mod autoscale;
 pub mod drills;
+pub mod host_paths;
 pub mod reconcile;
 pub mod rollouts;
 pub mod stack_copies;

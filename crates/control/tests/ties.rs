@@ -81,6 +81,65 @@ fn replicas_avoid_the_nodes_without_their_path() {
     assert!(nodes.len() == 2 && !nodes.contains(&lacking));
 }
 
+/// Records that these nodes have files at `/srv/site`.
+fn find_site_on(world: &mut World, id: &ServiceId, found: &[&NodeId]) {
+    for id in world.node_ids() {
+        world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
+    }
+    let (state, content) = (world.snapshot(), PathContent { has_files: true, is_remote: false });
+    let nodes = Vec::from_iter(state.nodes().map(AsRef::as_ref));
+    let presence = Some(PathPresence::new(content, &nodes, |node| found.contains(&&node.id)).into());
+    let location = PathLocation { presence, ..PathLocation::default() };
+    world.edit_service(id, |service| service.progress.data.paths = [("/srv/site".into(), location)].into());
+}
+
+// Promise: S18
+#[test]
+fn replicas_wait_for_a_node_that_is_known_to_have_their_path() {
+    for is_drain in [false, true] {
+        let mut world = World::with_nodes(3);
+        let (web, nodes) = (world.create_service("web", 3, binding("/srv/site", true)), world.node_ids());
+        let used = |world: &World| BTreeSet::from_iter(world.running(&web).iter().flat_map(|t| t.node_id.clone()));
+        find_site_on(&mut world, &web, &[&nodes[1]]);
+        world.settle();
+        world.edit_service(&web, |service| service.progress.rebalance = Some(Rebalance::default()));
+        world.settle();
+        assert_eq!(used(&world), [nodes[1].clone()].into());
+
+        if is_drain {
+            world.set_availability(&nodes[1], Availability::Drain)
+        } else {
+            world.node_down(&nodes[1])
+        }
+        world.settle();
+        let why = diagnostics::why::explain_service(&world.snapshot(), &world.service(&web), world.now);
+        let waiting =
+            why.tasks.iter().filter(|task| task.line.contains("not known to have files at host path /srv/site"));
+        assert_eq!(waiting.count(), 3, "{why:?}");
+
+        find_site_on(&mut world, &web, &[&nodes[1], &nodes[2]]);
+        world.settle();
+        assert_eq!((world.running(&web).len(), used(&world)), (3, [nodes[2].clone()].into()));
+    }
+}
+
+#[test]
+fn pinned_task_restarts_although_another_node_has_files_at_its_path() {
+    let (mut world, mut spec) = (World::with_nodes(2), binding("/srv/site", true));
+    spec.container_mut().unwrap().mounts.push(Mount {
+        source: "rows".into(),
+        target: "/rows".into(),
+        ..Mount::default()
+    });
+    let db = world.create_service("db", 1, spec);
+    world.settle();
+    let home = node_of(&world, &db);
+    let other = world.node_ids().into_iter().find(|id| *id != home).unwrap();
+    find_site_on(&mut world, &db, &[&other]);
+    crash(&mut world, &db);
+    assert_eq!(node_of(&world, &db), home);
+}
+
 // Promise: data-safety
 #[test]
 fn project_gathers_at_its_data_and_only_services_without_data_fail_over() {

@@ -15,6 +15,7 @@ pub mod backed_up_images;
 pub mod backup_health;
 pub mod drills;
 pub mod existing_data;
+pub mod host_paths;
 pub mod image_access;
 pub mod one_off;
 pub mod route_dns;

@@ -4,8 +4,8 @@
 use crate::Violation;
 use crate::volume_operations::{may_await_move, may_resume};
 use model::{
-    Availability, GenericResource, Node, NodeId, NodeState, OperationKind, Platform, Protocol, ServiceId, SlotKey,
-    Task, TaskSpec, TaskState, Timestamp, VolumeOperation, limits,
+    Availability, GenericResource, Node, NodeId, NodeState, OnNodeLoss, OperationKind, Platform, Protocol, ServiceId,
+    SlotKey, Task, TaskSpec, TaskState, Timestamp, VolumeOperation, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,6 +77,26 @@ fn unsuitable_reason(task: &Task, spec: &TaskSpec, node: &Node) -> Option<String
     (!platforms.is_empty() && !platforms.iter().any(runs)).then(|| "whose platform its image does not support".into())
 }
 
+/// Describes a host path of a new task that another suitable node is known to have, and `node` is not. A task with
+/// data may follow its predecessor there.
+fn missing_path(commit: &Commit, state: &Snapshot, task: &Task, node: &Node) -> Option<String> {
+    let service = state.service(&task.service_id).filter(|_| task.for_node.is_none())?;
+    let has_data = task.has_local_volumes() || task.writes_data();
+    if has_data && earlier_on_node(commit, state, task).any(|old| old.status.container.is_some() || old.has_started()) {
+        return None;
+    }
+    let starts_empty = OnNodeLoss::from_labels(Some(&service.spec), None) == Some(OnNodeLoss::StartEmpty);
+    let is_missing = |path: &&str| {
+        let presence = service.progress.data.paths.get(*path).and_then(|location| location.presence.as_ref());
+        presence.filter(|presence| !presence.admits(node)).is_some_and(|presence| {
+            state.nodes().any(|other| presence.includes(other) && task.spec.is_allowed_on(other))
+        })
+    };
+    let mut needed =
+        task.spec.bind_sources().filter(|path| !starts_empty || task.spec.data_binds().all(|p| p != *path));
+    needed.find(is_missing).map(|path| format!("which is not known to have {path}"))
+}
+
 /// Checks S19 and S20 on the nodes to which the commit assigned tasks: reservations fit, and no port is published
 /// twice.
 // Promise: S18, S19, S20
@@ -135,14 +155,18 @@ pub(crate) fn check_kept_places(before: &Snapshot, after: &Snapshot, out: &mut V
     }
 }
 
-/// Returns true if a task of the same slot was stopped on the same node with its service. The commit may delete it.
-fn follows_stop(commit: &Commit, after: &Snapshot, task: &Task) -> bool {
+/// Returns the tasks of the same slot on the same node, including those that the commit deletes.
+fn earlier_on_node<'a>(commit: &'a Commit, after: &'a Snapshot, task: &'a Task) -> impl Iterator<Item = &'a Arc<Task>> {
     let changed =
         commit.deltas.iter().filter_map(|d| if let Some(Object::Task(t)) = &d.before { Some(t) } else { None });
-    after.tasks_of_slot(task).chain(changed).any(|old| {
+    after.tasks_of_slot(task).chain(changed).filter(|old| {
         (&old.service_id, old.slot_key(), &old.node_id) == (&task.service_id, task.slot_key(), &task.node_id)
-            && old.status.stop_reason() == Some(model::StopReason::ServiceStopped)
     })
+}
+
+/// Returns true if a task of the same slot was stopped on the same node with its service.
+fn follows_stop(commit: &Commit, after: &Snapshot, task: &Task) -> bool {
+    earlier_on_node(commit, after, task).any(|old| old.status.stop_reason() == Some(model::StopReason::ServiceStopped))
 }
 
 fn check_node(commit: &Commit, after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Vec<Violation>) {
@@ -156,7 +180,9 @@ fn check_node(commit: &Commit, after: &Snapshot, node: &Node, placed: &[&Arc<Tas
         out.push(Violation::new("S18", format!("a task was placed on node {id}, which is not schedulable")));
     }
     for task in placed {
-        if let Some(message) = unsuitable_reason(task, &task.spec, node) {
+        if let Some(message) =
+            unsuitable_reason(task, &task.spec, node).or_else(|| missing_path(commit, after, task, node))
+        {
             out.push(Violation::new("S18", format!("task {} was placed on node {id}, {message}", task.id)));
         }
     }

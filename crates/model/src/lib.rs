@@ -61,6 +61,7 @@ mod node;
 mod normalize;
 mod one_off;
 mod packed_endpoint;
+mod path_presence;
 mod placement;
 mod policy;
 mod port_check;
@@ -161,6 +162,7 @@ pub use node::{
 pub use normalize::are_same_ports;
 pub use one_off::{OneOffJob, OneOffTask};
 pub use packed_endpoint::{EndpointGroup, PackedEndpoint};
+pub use path_presence::{PathContent, PathPresence};
 pub use placement::{GenericRequest, GenericResource, Placement, Preference};
 pub use policy::{
     AllowedDevices, Autopilot, Backoff, ClusterPolicy, HostAccessDenied, HostPolicy, RebalancePolicy, ReservedHost,

@@ -1,10 +1,11 @@
 //! The data that a task keeps on its node outside named volumes: in anonymous volumes and in bind mounts.
 
-use crate::{Mount, MountKind, NodeId, Service, ServiceName, Task, TaskSpec, VolumeName};
+use crate::{Mount, MountKind, NodeId, PathPresence, Service, ServiceName, Task, TaskSpec, VolumeName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Host paths that hold the system's own files, not the data of a service.
 const SYSTEM_PATHS: [&str; 9] =
@@ -61,6 +62,9 @@ pub struct PathLocation {
     pub lacking: BTreeSet<NodeId>,
     /// Whether the nodes that had the path all saw the same files.
     pub is_shared: bool,
+    /// The nodes that are known to have the path, unless none is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub presence: Option<Arc<PathPresence>>,
 }
 
 /// The facts about a task's data that its spec does not have.

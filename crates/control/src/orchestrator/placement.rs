@@ -142,7 +142,8 @@ fn place_in_batches(
         });
         fresh = others;
         let equal: Vec<(&mut SlotTask, Ties)> = equal;
-        let request = TaskRequirements::new(&sample.spec, &sample.host_ports);
+        let paths = equal[0].1.paths().to_vec();
+        let request = TaskRequirements::new(&sample.spec, &sample.host_ports).with_paths(&paths);
         // Allocate addresses first, because there is no point in selecting a node for a task that gets no address.
         let (mut addresses, mut address_error) = (Vec::new(), None);
         while addresses.len() < equal.len() && address_error.is_none() {

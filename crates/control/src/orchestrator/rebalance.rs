@@ -273,7 +273,7 @@ fn best_node(
     let others = others.filter(|t| !(never_ran(t) && Some(t.status.at) <= asked_at));
     let mut spread = TaskDistribution::of(others, context.service.spec_version, context.now);
     let (spec, ports) = (&context.service.spec.task, context.service.host_ports());
-    let request = TaskRequirements::new(spec, &ports);
+    let request = TaskRequirements::new(spec, &ports).with_paths(ties.paths());
     let placed = view.without_nodes(&ties.avoided(), |view| match ties.home() {
         Some(home) => view.place_on(home, &request, &mut spread, &[]),
         None => view.place(&request, &mut spread, 1),

@@ -13,6 +13,7 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::{Handover, Slot, SlotTask, Slots, StopMode};
 use crate::planning::ties::Ties;
 use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements, reserves};
+use crate::volume_location::required_paths;
 use compact::Collect;
 use model::{
     Feature, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
@@ -108,7 +109,8 @@ fn resolve_deadlocks(
                     continue;
                 }
                 let others = others.get_or_insert_with(|| old_tasks_of_waiting_updates(planner, context.service));
-                let request = TaskRequirements::new(&standby.spec, &standby.host_ports);
+                let paths = required_paths(context.snapshot, context.stored_service(), &standby.spec);
+                let request = TaskRequirements::new(&standby.spec, &standby.host_ports).with_paths(&paths);
                 let held = HeldResources::by(others.iter().copied().chain([old]));
                 !others.is_empty() && planner.view().would_fit(&request, spread, node.as_ref(), &held)
             }

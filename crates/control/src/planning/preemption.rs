@@ -6,7 +6,7 @@
 use crate::planning::kept_places;
 use crate::planning::slot::{self, Slot, Slots, StopMode};
 use crate::planning::ties::Ties;
-use crate::scheduler::{ClusterView, HeldResources, TaskDistribution, TaskRequirements, reserves};
+use crate::scheduler::{ClusterView, HeldResources, RequiredPath, TaskDistribution, TaskRequirements, reserves};
 use crate::volume_location::VolumeLocator;
 use model::{NodeId, Service, ServiceId, StopReason, Task, TaskCause, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -118,13 +118,13 @@ impl Search {
                 (Ties::of(&mut locator, service, (slot, None), task), kept_places::reusable(&self.view, slot));
             let only = ties.required_node();
             let home = ties.home().filter(|_| only.is_none());
-            if ties.is_blocked() || home.is_some() && self.place(task, &mut spread, home, &old) {
+            if ties.is_blocked() || home.is_some() && self.place(task, ties.paths(), &mut spread, home, &old) {
                 continue;
             }
-            if only.is_none() && old.is_empty() {
+            if only.is_none() && old.is_empty() && ties.paths().is_empty() {
                 fresh.push(task);
             } else {
-                self.place(task, &mut spread, only, &old);
+                self.place(task, ties.paths(), &mut spread, only, &old);
             }
         }
         // Equal tasks share one pass over the nodes. If one of them fits nowhere, neither do the rest.
@@ -134,7 +134,7 @@ impl Search {
             let rest = &equal[placed.len()..];
             self.result.promised.extend(placed.into_iter().map(|found| HeldResources::expected(&request, found)));
             for task in rest {
-                if !self.place(task, &mut spread, None, &[]) {
+                if !self.place(task, &[], &mut spread, None, &[]) {
                     break;
                 }
             }
@@ -145,11 +145,12 @@ impl Search {
     fn place(
         &mut self,
         task: &Task,
+        paths: &[RequiredPath],
         spread: &mut TaskDistribution,
         only: Option<&NodeId>,
         old: &[HeldResources],
     ) -> bool {
-        let request = TaskRequirements::new(&task.spec, &task.host_ports);
+        let request = TaskRequirements::new(&task.spec, &task.host_ports).with_paths(paths);
         let mut node = only.cloned();
         if !self.view.would_fit(&request, spread, only, old) {
             let allowed = self.occupants.iter().filter(|(id, _)| only.is_none_or(|only| only == *id));

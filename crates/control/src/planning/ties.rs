@@ -9,9 +9,10 @@ use crate::planning::slot::{self, Slot};
 use crate::planning::slot_history::{
     failed_to_start, has_node, holders, is_disposable, is_same_container, node_before_migration, started,
 };
+use crate::scheduler::RequiredPath;
 use crate::volume_location::{
     BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, follows_project, host,
-    local_paths, node_name, on_node_loss, only_node, pinned_volumes,
+    local_paths, node_name, on_node_loss, only_node, pinned_volumes, required_paths,
 };
 use compact::Collect;
 use model::{Constraint, DataSource, LeftData, Mount, NodeId, OnNodeLoss, Service, Task};
@@ -24,6 +25,8 @@ const LEFT_BEHIND_MAX: usize = 16;
 #[derive(Default)]
 pub struct Ties {
     requirement: Requirement,
+    /// The host paths that the task's node must have.
+    paths: Vec<RequiredPath>,
     /// The ties to single nodes. The first one that the scheduler accepts wins.
     ties: Vec<Tie>,
     /// Sets of constraints to try in order, so that the services that will follow the task can.
@@ -98,9 +101,14 @@ impl Ties {
             (PlacementTarget::Node(location), None) => Requirement::Volume(location),
             (PlacementTarget::Any, None) => bound.map_or(Requirement::None, Requirement::Path),
         };
-        let mut own = Ties { requirement, abandoned, ..Ties::default() };
+        let paths = required_paths(locator.snapshot, service, &task.spec);
+        let mut own = Ties { requirement, paths, abandoned, ..Ties::default() };
         if task.for_node.is_some() {
             return own;
+        }
+        // A task that can run nowhere else continues with what its predecessor mounted, even an empty directory.
+        if let Some(last) = started(slot).next().filter(|last| last.node_id.as_ref() == own.required_node()) {
+            own.paths.retain(|required| last.spec.bind_sources().all(|path| path != required.path));
         }
         own.add_pinned_volumes(locator, service, task);
         if !is_disposable(service) {
@@ -243,6 +251,11 @@ impl Ties {
     /// Returns true if the task resumes on a paused or drained node.
     pub(crate) fn resumes(&self) -> bool {
         matches!(self.requirement, Requirement::Inactive(_))
+    }
+
+    /// Returns the host paths that the task's node must have.
+    pub fn paths(&self) -> &[RequiredPath] {
+        &self.paths
     }
 
     /// Returns true if the task can run on no node now.

@@ -32,6 +32,8 @@ pub enum Filter {
     Constraints,
     /// The image is available for the node's platform, and the node's release can run the task.
     Platform,
+    /// The node is known to have the sources of the bind mounts that other nodes have.
+    HostPaths,
     /// The host-mode ports are free on the node.
     HostPorts,
     /// The node is below the service's per-node replica limit.
@@ -45,12 +47,13 @@ pub enum Filter {
 
 impl Filter {
     /// All filters, in evaluation order.
-    pub const ALL: [Filter; 8] = [
+    pub const ALL: [Filter; 9] = [
         Filter::Ready,
         Filter::Resources,
         Filter::Plugins,
         Filter::Constraints,
         Filter::Platform,
+        Filter::HostPaths,
         Filter::HostPorts,
         Filter::MaxReplicas,
         Filter::Disk,
@@ -64,6 +67,7 @@ impl Filter {
             Filter::Plugins => "plugins",
             Filter::Constraints => "constraints",
             Filter::Platform => "platform",
+            Filter::HostPaths => "host-paths",
             Filter::HostPorts => "host-ports",
             Filter::MaxReplicas => "max-replicas",
             Filter::Disk => "disk",
@@ -89,6 +93,7 @@ impl Filter {
             Filter::Plugins => format!("missing plugin on {n}"),
             Filter::Constraints => format!("scheduling constraints not satisfied on {n}"),
             Filter::Platform => format!("unsupported platform on {n}"),
+            Filter::HostPaths => format!("host path not found on {n}"),
             Filter::HostPorts => format!("host-mode port already in use on {n}"),
             Filter::MaxReplicas => "max replicas per node limit exceed".into(),
             Filter::Disk => format!("disk nearly full on {n}"),

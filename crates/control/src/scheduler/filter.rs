@@ -55,6 +55,8 @@ pub(super) fn first_obstacle(
         || node.lacks_encryption
     {
         Some(Filter::Platform)
+    } else if request.paths.iter().any(|path| !path.presence.admits(&node.node)) {
+        Some(Filter::HostPaths)
     } else if request.ports.iter().any(|p| node.usage.has_port(p)) {
         Some(Filter::HostPorts)
     } else if request.max_replicas().is_some_and(|max| spread.tasks_on(&node.node.id) >= max) {

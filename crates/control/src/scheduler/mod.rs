@@ -22,7 +22,7 @@ mod view;
 pub use explain::{Filter, UnplacedReason, explain};
 pub use reason::NodeRejection;
 pub(crate) use request::reserves;
-pub use request::{HeldResources, TaskDistribution, TaskRequirements};
+pub use request::{HeldResources, RequiredPath, TaskDistribution, TaskRequirements};
 pub use view::ClusterView;
 
 pub use reason::{format_bytes, format_cpus, unavailable, unmet};

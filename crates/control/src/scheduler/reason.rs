@@ -1,10 +1,10 @@
 //! Explains in detail why the scheduler cannot place a task on each node.
 
 use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obstacle, would_omit_variables};
-use super::request::{HeldResources, TaskDistribution, TaskRequirements};
+use super::request::{HeldResources, RequiredPath, TaskDistribution, TaskRequirements};
 use super::{ClusterView, Filter};
 use crate::plural::pluralize;
-use model::{Availability, Constraint, Image, Node, NodeId, NodeState, Platform};
+use model::{Availability, Constraint, Image, Node, NodeId, NodeState, PathContent, Platform};
 
 /// A node that cannot take a task, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,6 +112,10 @@ fn reason(
             let has = node.description.as_ref().map_or_else(|| "unknown".into(), |d| platform(&d.platform));
             format!("platform is {has}, but the image supports only {}", supported.join(", "))
         }
+        Filter::HostPaths => {
+            let missing = request.paths.iter().filter(|path| !path.presence.admits(node));
+            missing.map(describe_missing).collect::<Vec<_>>().join(", ")
+        }
         Filter::HostPorts => {
             let taken = request.ports.iter().filter(|p| view.usage.has_port(p));
             let taken: Vec<String> = taken.map(|(protocol, port)| format!("{port}/{}", protocol.as_str())).collect();
@@ -123,6 +127,15 @@ fn reason(
             format!("already has {replicas}, and --replicas-max-per-node is {max}")
         }
     }
+}
+
+fn describe_missing(RequiredPath { path, presence }: &RequiredPath) -> String {
+    let (subject, remedy) = match presence.content {
+        PathContent { is_remote: true, .. } => ("a network file system at ", "mount it there"),
+        PathContent { has_files: true, .. } => ("files at ", "copy them there"),
+        PathContent { .. } => ("", "create it there"),
+    };
+    format!("not known to have {subject}host path {path}, unlike another node ({remedy}, and the swarm will notice)")
 }
 
 /// Describes why a node accepts no tasks.

@@ -3,10 +3,11 @@
 
 use super::NodeAssignment;
 use model::{
-    Digest, GenericRequest, GenericResource, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, SlotUsage,
-    Task, TaskSpec, TaskState, Timestamp, limits,
+    Digest, GenericRequest, GenericResource, HostPort, MountKind, NodeId, PathPresence, Placement, PortConfig,
+    Resources, SlotUsage, Task, TaskSpec, TaskState, Timestamp, limits,
 };
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The requirements of one task. Identical tasks can share one value.
 #[derive(Debug, Clone)]
@@ -28,6 +29,16 @@ pub struct TaskRequirements<'a> {
     pub(super) has_networks: bool,
     pub(super) has_secret_variables: bool,
     pub(super) ports: Vec<HostPort>,
+    pub(super) paths: &'a [RequiredPath],
+}
+
+/// A host path that the task's node must have.
+#[derive(Debug, Clone)]
+pub struct RequiredPath {
+    /// The source of a bind mount.
+    pub path: String,
+    /// The nodes that are known to have it.
+    pub presence: Arc<PathPresence>,
 }
 
 /// The distribution of one service's tasks over the nodes, used for ranking.
@@ -76,7 +87,13 @@ impl<'a> TaskRequirements<'a> {
             has_networks: spec.swarm_networks().next().is_some(),
             has_secret_variables: spec.has_secret_variables(),
             ports: host_ports.iter().filter_map(PortConfig::fixed).collect(),
+            paths: &[],
         }
+    }
+
+    /// Adds the host paths that the task needs. Its spec does not tell where they are.
+    pub fn with_paths(self, paths: &'a [RequiredPath]) -> Self {
+        TaskRequirements { paths, ..self }
     }
 
     /// Returns true if the task reserves resources or ports that other services compete for.

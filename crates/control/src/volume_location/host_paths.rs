@@ -1,12 +1,17 @@
-//! Locates the data in writable bind mounts.
+//! Locates the sources of bind mounts.
 //!
-//! A single replica of a Compose service is *bound* to the node of such a path, as it is pinned by a volume. Unlike a
+//! If a suitable node has such a path, it is *required*: tasks start only on the nodes that are known to have it.
+//!
+//! A single replica of a Compose service is *bound* to the node of a writable path, as it is pinned by a volume. Unlike a
 //! volume, the path cannot be moved, so a constraint that excludes the node releases the service.
 
 use super::hold::node_name;
 use super::observe::on_node_loss;
-use model::{NodeId, OnNodeLoss, Service, TaskSpec};
+use crate::scheduler::RequiredPath;
+use compact::Collect;
+use model::{Node, NodeId, OnNodeLoss, PathPresence, Service, TaskSpec};
 use std::fmt;
+use std::sync::Arc;
 use store::Snapshot;
 
 /// A host path whose data a service needs, and the node that has it.
@@ -26,6 +31,36 @@ pub(crate) fn local_paths<'a>(service: &'a Service, spec: &'a TaskSpec) -> impl 
 pub(crate) fn only_node<'a>(service: &'a Service, path: &str) -> Option<&'a NodeId> {
     let nodes = &service.progress.data.paths.get(path)?.with_data;
     nodes.first().filter(|_| nodes.len() == 1)
+}
+
+/// Returns the nodes that are known to have the path, unless none of them is in the swarm and meets the constraints.
+pub fn known_presence<'a>(
+    snapshot: &Snapshot,
+    service: &'a Service,
+    spec: &TaskSpec,
+    path: &str,
+) -> Option<&'a Arc<PathPresence>> {
+    let presence = service.progress.data.paths.get(path)?.presence.as_ref()?;
+    let is_suitable = |node: &Arc<Node>| presence.includes(node) && spec.is_allowed_on(node);
+    let exists = match presence.listed() {
+        Some(nodes) => nodes.iter().filter_map(|id| snapshot.node(id)).any(is_suitable),
+        None => snapshot.nodes().any(is_suitable),
+    };
+    exists.then_some(presence)
+}
+
+/// Returns the paths that a node must have for a task with this spec. The label `start-empty` gives up only data.
+pub fn required_paths(snapshot: &Snapshot, service: &Service, spec: &TaskSpec) -> Vec<RequiredPath> {
+    let is_given_up = |path: &str| {
+        OnNodeLoss::from_labels(Some(&service.spec), None) == Some(OnNodeLoss::StartEmpty)
+            && spec.data_binds().any(|own| own == path)
+    };
+    let paths = spec.bind_sources().filter(|path| !service.spec.mode.is_global() && !is_given_up(path));
+    let required = |path: &str| {
+        let presence = known_presence(snapshot, service, spec, path)?.clone();
+        Some(RequiredPath { path: path.to_owned(), presence })
+    };
+    paths.collect_set().into_iter().filter_map(required).collect()
 }
 
 /// Returns the paths that keep the service on its node.

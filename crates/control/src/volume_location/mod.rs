@@ -15,8 +15,8 @@ mod observe;
 
 pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
 pub(crate) use hold::{hold_reason, missing_data};
-pub use host_paths::bound_paths;
 pub(crate) use host_paths::{BoundPath, local_paths, only_node};
+pub use host_paths::{bound_paths, known_presence, required_paths};
 pub use locator::groups::project_node;
 pub(crate) use locator::groups::{follows_project, is_tmpfs_volume, needs_neighbors};
 pub use locator::{

@@ -5,7 +5,7 @@ use super::group::{Group, current_copies, locate};
 use crate::node_fault;
 use crate::planning::{kept_places, preemption};
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
-use crate::volume_location::node_name;
+use crate::volume_location::{node_name, required_paths};
 use model::{Feature, Node, NodeId, NodeState, Service, UpdateState, Volume, VolumeCopy, VolumeOperation};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -41,7 +41,7 @@ impl<'a> Targets<'a> {
             let is_own = other.volumes.keys().any(|name| group.volumes.contains(name));
             let Some(target) = other.target.as_ref().filter(|_| !is_own) else { continue };
             for service in Group::of_operation(snapshot, other).unwrap_or_default().services {
-                place(&mut view, service, target, TaskDistribution::default());
+                place(snapshot, &mut view, service, target, TaskDistribution::default());
             }
         }
         let volumes = group.volumes.iter().map(|name| locate(snapshot, name)).collect();
@@ -127,9 +127,10 @@ impl<'a> Targets<'a> {
             let tasks = self.snapshot.tasks_on_node(&node.id).filter(|task| task.service_id == service.id);
             TaskDistribution::of(tasks.map(AsRef::as_ref), service.spec_version, service.meta.updated_at)
         };
-        let service = arriving.find(|service| !place(&mut self.view, service, &node.id, replicas(service)))?;
-        let ports = service.host_ports();
-        let request = TaskRequirements::new(&service.spec.task, &ports);
+        let service =
+            arriving.find(|service| !place(self.snapshot, &mut self.view, service, &node.id, replicas(service)))?;
+        let (ports, paths) = (service.host_ports(), required_paths(self.snapshot, service, &service.spec.task));
+        let request = TaskRequirements::new(&service.spec.task, &ports).with_paths(&paths);
         let rejections = detailed.then(|| self.view.rejections(&request, &replicas(service), Some(&node.id), &[]));
         let reason: String = rejections.into_iter().flatten().map(|rejection| rejection.reason).collect();
         let name = &service.spec.name;
@@ -149,9 +150,15 @@ impl<'a> Targets<'a> {
 }
 
 /// Reserves capacity for one task of the service on the node. Returns false if it does not fit.
-fn place(view: &mut ClusterView, service: &Service, node: &NodeId, mut replicas: TaskDistribution) -> bool {
-    let ports = service.host_ports();
-    let request = TaskRequirements::new(&service.spec.task, &ports);
+fn place(
+    snapshot: &Snapshot,
+    view: &mut ClusterView,
+    service: &Service,
+    node: &NodeId,
+    mut replicas: TaskDistribution,
+) -> bool {
+    let (ports, paths) = (service.host_ports(), required_paths(snapshot, service, &service.spec.task));
+    let request = TaskRequirements::new(&service.spec.task, &ports).with_paths(&paths);
     !view.place_on(node, &request, &mut replicas, &[]).assignments.is_empty()
 }
 

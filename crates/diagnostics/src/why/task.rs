@@ -24,7 +24,7 @@ pub(super) fn rejections(explainer: &mut Explainer<'_>, slot: &Slot, task: &Task
         return Vec::new();
     }
     let old = kept_places::reusable(&explainer.view, slot);
-    let request = TaskRequirements::new(&task.spec, &task.host_ports);
+    let request = TaskRequirements::new(&task.spec, &task.host_ports).with_paths(ties.paths());
     explainer.view.rejections(&request, &explainer.spread, ties.required_node(), &old)
 }
 

@@ -26,7 +26,7 @@ fn refuse_stale(VolumeLocation { volume, copy }: &VolumeLocation) -> ScheduleRes
 }
 
 impl Ties {
-    /// Returns true if the ties have no effect on the choice of a node, so that the task can be placed in a batch.
+    /// Returns true if only [`Ties::paths`] limits the choice of a node, so that the task can be placed in a batch.
     pub(crate) fn allows_any_node(&self, view: &ClusterView) -> bool {
         matches!(self.requirement, Requirement::None)
             && self.wishes.is_empty()
@@ -47,7 +47,7 @@ impl Ties {
         spread: &mut TaskDistribution,
         old: &[HeldResources],
     ) -> ScheduleResult {
-        let request = TaskRequirements::new(&task.spec, &task.host_ports);
+        let request = TaskRequirements::new(&task.spec, &task.host_ports).with_paths(&self.paths);
         let node = match (&self.requirement, self.required_node()) {
             (Requirement::Blocked(reason), _) => return unplaced(UnplacedReason::other(reason.clone())),
             (Requirement::Inactive(node), _) => return view.place_on_drained(node, &request, spread, old),
@@ -74,7 +74,8 @@ impl Ties {
         spread: &mut TaskDistribution,
         old: &[HeldResources],
     ) -> ScheduleResult {
-        let (request, avoided) = (TaskRequirements::new(&task.spec, &task.host_ports), self.avoided());
+        let (request, avoided) =
+            (TaskRequirements::new(&task.spec, &task.host_ports).with_paths(&self.paths), self.avoided());
         for tie in self.ties.iter().filter(|tie| tie.data.is_some() || !avoided.contains(&&tie.node)) {
             let applies = match tie.strength {
                 Strength::Stays => true,
@@ -88,7 +89,7 @@ impl Ties {
         for constraints in self.wishes.iter().map(Vec::as_slice).chain((!avoided.is_empty()).then_some(&[][..])) {
             let mut spec = TaskSpec::clone(&task.spec);
             spec.placement.get_or_insert_default().constraints.extend_from_slice(constraints);
-            let request = TaskRequirements::new(&spec, &task.host_ports);
+            let request = TaskRequirements::new(&spec, &task.host_ports).with_paths(&self.paths);
             let result = view.without_nodes(&avoided, |view| view.place_successor(&request, spread, old));
             if is_placed(&result) {
                 return result;

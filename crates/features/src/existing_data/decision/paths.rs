@@ -2,10 +2,13 @@
 
 use super::{CHOOSE_NODE, Candidate, Decision, is_shared};
 use crate::existing_data::mounts::PathMount;
+use crate::host_paths::content;
 use compact::Collect;
-use model::{CopyOrigin, NodeId, PathLocation, Service};
+use control::volume_location::known_presence;
+use model::{CopyOrigin, Feature, Node, NodeId, PathLocation, PathPresence, Service};
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 impl<'a> Decision<'a> {
     /// Like [`Decision::decide_volume`], for the source of a bind mount.
@@ -50,7 +53,11 @@ impl<'a> Decision<'a> {
             true => with_data.iter().collect_set(),
             false => all.iter().map(|one| one.node).collect_set(),
         };
-        let is_created = service.progress.data.is_compose && with_data.is_empty() && !is_shared;
+        // An empty directory may be one that a task has created, and is no reason to keep a service from its volumes.
+        let is_prepared = (is_new || known.is_some_and(|known| known.presence.is_some()))
+            && home.as_ref().is_none_or(|home| has_path.contains(home));
+        let is_created = service.progress.data.is_compose && with_data.is_empty() && !is_shared && !is_prepared;
+        let presence = self.presence(service, path, if is_created { &[] } else { &all }, is_shared);
         let lacks = |node: &&NodeId| {
             !has_path.is_empty() && !is_created && !has_path.contains(node) && self.is_allowed(service, node)
         };
@@ -75,8 +82,32 @@ impl<'a> Decision<'a> {
             with_data.clear();
         }
         let has_data = !(chooses && is_new && with_data.is_empty());
-        service.progress.data.paths.insert(path.to_owned(), PathLocation { with_data, lacking, is_shared });
+        service.progress.data.paths.insert(path.to_owned(), PathLocation { with_data, lacking, is_shared, presence });
         has_data
+    }
+
+    /// Returns the nodes that have the path, given the findings of the suitable ones. A node that has not answered keeps
+    /// its earlier result.
+    fn presence(
+        &self,
+        service: &Service,
+        path: &str,
+        found: &[Candidate<'_>],
+        is_shared: bool,
+    ) -> Option<Arc<PathPresence>> {
+        let (before, spec) = (self.search.before, &service.spec.task);
+        before.require(Feature::HostPaths).ok()?;
+        let answer = |node: &Node| self.findings.get(&node.id).filter(|all| !all.unanswered.contains(path));
+        let earlier = known_presence(before, service, spec, path);
+        let is_kept = |node: &Node| answer(node).is_none() && earlier.is_some_and(|known| known.includes(node));
+        let nodes = Vec::from_iter(before.nodes().map(AsRef::as_ref));
+        let content = match earlier {
+            Some(known) if nodes.iter().any(|node| is_kept(node) && spec.is_allowed_on(node)) => known.content,
+            _ if found.is_empty() => return None,
+            _ => content(spec, path, &Vec::from_iter(found.iter().map(|one| one.found)), is_shared),
+        };
+        let has_path = |node: &Node| answer(node).and_then(|all| all.paths.get(path)).is_some_and(|f| content.is_in(f));
+        Some(Arc::new(PathPresence::new(content, &nodes, |node| is_kept(node) || has_path(node))))
     }
 
     /// Returns the only suitable node on which other single replicas write to the path.
