@@ -119,6 +119,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
         control_drivers::autoscale::run(store.clone(), env.clock.clone(), load, wakes, bugs)
     };
     let drills = || control_drivers::drills::run(store.clone(), env.clock.clone(), env.rand.clone(), bugs);
+    let paths = || control_drivers::host_paths::run(store.clone(), env.clock.clone(), leader.volumes.clone());
     let rollouts = || {
         let nodes = Arc::new(crate::agent_calls::RelayedObserver(leader.calls.clone()));
         control_drivers::rollouts::run(store.clone(), env.clock.clone(), env.rand.clone(), nodes, leader.load.clone())
@@ -134,6 +135,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             restart_on_panic("stack copies", || leader.control.run(copies())),
             restart_on_panic("autoscaling", || leader.control.run(autoscaling())),
             restart_on_panic("restore drills", || leader.control.run(drills())),
+            restart_on_panic("host paths", || leader.control.run(paths())),
             restart_on_panic("deployments", || leader.control.run(rollouts())),
             restart_on_panic("leader tasks", duties),
             restart_on_panic("certificates", || acme::run(&*store, env)),
