@@ -66,7 +66,7 @@ pub fn learn(snapshot: &Snapshot, service: &Service, findings: &BTreeMap<NodeId,
 }
 
 /// Returns the paths that confine the service, and those that will once a node has files there.
-fn watched<'a>(snapshot: &Snapshot, service: &'a Service) -> Vec<(&'a str, Option<&'a PathPresence>)> {
+fn watched<'a>(snapshot: &'a Snapshot, service: &'a Service) -> Vec<(&'a str, Option<&'a PathPresence>)> {
     let spec = &service.spec.task;
     let paths = spec.bind_sources().filter(|_| !service.spec.mode.is_global() && service.progress.one_off.is_none());
     let paths = paths.collect_set();

@@ -35,12 +35,15 @@ pub(crate) fn only_node<'a>(service: &'a Service, path: &str) -> Option<&'a Node
 
 /// Returns the nodes that are known to have the path, unless none of them is in the swarm and meets the constraints.
 pub fn known_presence<'a>(
-    snapshot: &Snapshot,
+    snapshot: &'a Snapshot,
     service: &'a Service,
     spec: &TaskSpec,
     path: &str,
 ) -> Option<&'a Arc<PathPresence>> {
-    let presence = service.progress.data.paths.get(path)?.presence.as_ref()?;
+    let recorded = |service: &'a Service| service.progress.data.paths.get(path)?.presence.as_ref();
+    // No search precedes a stack copy, which shares the path with other services.
+    let borrowed = || snapshot.services().filter(|other| !snapshot.is_of_stack_copy(other)).find_map(|s| recorded(s));
+    let presence = recorded(service).or_else(|| snapshot.is_of_stack_copy(service).then(borrowed)?)?;
     let is_suitable = |node: &Arc<Node>| presence.includes(node) && spec.is_allowed_on(node);
     let exists = match presence.listed() {
         Some(nodes) => nodes.iter().filter_map(|id| snapshot.node(id)).any(is_suitable),

@@ -142,3 +142,16 @@ fn constraint_or_label_releases_the_service() {
     disposable.spec.labels.insert(OnNodeLoss::LABEL.into(), "start-empty".into());
     assert_eq!(swarm.keep(Some(disposable)), "abc");
 }
+
+#[test]
+fn stack_copy_starts_with_the_record_of_its_original() {
+    let mut swarm = Swarm::new(true);
+    let mut copy = Service { spec: swarm.service.spec.clone(), ..testing::service("pr_web") };
+    copy.spec.labels.insert(STACK_LABEL.into(), "pr".into());
+    swarm.search("-f-");
+    let mut cluster = Cluster::clone(swarm.store.snapshot().cluster().unwrap());
+    cluster.stack_copies.insert("pr".into(), StackCopy::default());
+    swarm.commit(|tx| _ = tx.update(cluster).create(swarm.service.clone()));
+    assert_eq!(swarm.keep(Some(copy)), "b");
+    assert_eq!(swarm.hear("f?-"), "ab");
+}
