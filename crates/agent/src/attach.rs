@@ -84,8 +84,8 @@ pub struct NodeNetworks {
     /// Whether another program has removed the engine's firewall rules. Containers may then start, but cannot reach
     /// other hosts.
     pub engine_rules_lost: watch::Sender<bool>,
-    /// See [`DesiredNetworks::mapped_hosts_dir`].
-    pub mapped_hosts_dir: watch::Sender<Option<PathBuf>>,
+    /// See [`DesiredNetworks::hosts_dir`].
+    pub hosts_dir: watch::Sender<Option<PathBuf>>,
     /// The reason why containers cannot join swarm networks, and how to fix it.
     pub unavailable: watch::Sender<Option<String>>,
     /// The underlying network interfaces, for connectivity checks between nodes. `None` if networks are simulated.
@@ -220,10 +220,10 @@ impl NodeNetworks {
 
     /// Returns the desired state for the data path, and keeps it current until `tasks` stop. This is the state that the
     /// managers sent, adjusted so that new connections avoid unresponsive nodes. It also has two fields that come from
-    /// the local engine: `has_egress` and `mapped_hosts_dir`.
+    /// the local engine: `has_egress` and `hosts_dir`.
     pub fn for_data_path(&self, tasks: &Tasks) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
         let (mut received, mut unresponsive) = (self.desired.subscribe(), self.unresponsive.subscribe());
-        let (mut outward, mut hosts_dir) = (self.standalone.outward(), self.mapped_hosts_dir.subscribe());
+        let (mut outward, mut hosts_dir) = (self.standalone.outward(), self.hosts_dir.subscribe());
         let (desired, for_data_path) =
             watch::channel(data_path_state(&mut received, &mut unresponsive, &mut outward, &mut hosts_dir));
         tasks.spawn("data path desired state", async move {
@@ -244,8 +244,8 @@ impl NodeNetworks {
         for_data_path
     }
 
-    pub(crate) fn set_mapped_hosts_dir(&self, dir: Option<PathBuf>) {
-        seams::send_if_changed(&self.mapped_hosts_dir, dir);
+    pub(crate) fn set_hosts_dir(&self, dir: Option<PathBuf>) {
+        seams::send_if_changed(&self.hosts_dir, dir);
     }
 
     /// Resets the state to that of a node outside any swarm.
@@ -269,9 +269,9 @@ fn data_path_state(
     let hosts_dir = hosts_dir.borrow_and_update().clone();
     let received = received.borrow_and_update().clone();
     let mut desired = received?.avoiding(&unresponsive.borrow_and_update());
-    if desired.has_egress != outward || desired.mapped_hosts_dir != hosts_dir {
+    if desired.has_egress != outward || desired.hosts_dir != hosts_dir {
         let desired = Arc::make_mut(&mut desired);
-        (desired.has_egress, desired.mapped_hosts_dir) = (outward, hosts_dir);
+        (desired.has_egress, desired.hosts_dir) = (outward, hosts_dir);
     }
     Some(desired)
 }
@@ -339,7 +339,21 @@ fn endpoints(
         });
     }
     endpoints.extend(task.attachments.iter().filter(|at| !requested.contains(&at.network)).filter_map(on_network));
+    if task.data().is_compose {
+        choose_host_address(&mut endpoints);
+    }
     Ok(endpoints)
+}
+
+/// Gives the container's host name only the address on its first network, as it has under Compose with one network.
+fn choose_host_address(endpoints: &mut [TaskEndpoint]) {
+    let Some((first, Some(network))) = endpoints.first() else { return };
+    let Some(address) = first.addresses.iter().find(|at| at.is_ipv4() && !network.spec.ingress).copied() else {
+        return;
+    };
+    for (endpoint, _) in endpoints.iter_mut().filter(|(_, network)| network.is_some()) {
+        endpoint.options.insert(driver::HOST_ADDRESS_OPTION.to_owned(), address.to_string());
+    }
 }
 
 /// Returns a copy of the network for the engine. The copy keeps the IPv6 subnets, but only the IPv4 subnet that

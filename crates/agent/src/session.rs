@@ -283,7 +283,7 @@ impl Session {
         };
         let engine = self.with_foreign_use(engine, node.foreign_use.borrow().as_ref());
         let tls = self.context.connector.tls().and_then(|tls| tls.borrow().clone());
-        self.context.networks.node.set_mapped_hosts_dir(self.context.engine.mapped_hosts_dir());
+        self.context.networks.node.set_hosts_dir(self.context.engine.hosts_dir());
         let routes = self.context.networks.node.routes().await;
         let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
         let is_proxy_port_published = proxy_error.as_ref().is_some_and(|error| error.is_port_published);

@@ -91,10 +91,9 @@ pub trait Networks: Send + Sync + 'static {
     /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if this process
     /// cannot see them.
     async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners>;
-    /// Returns the directory with the containers' hosts files, if those files contain IPv4-mapped addresses such as
-    /// `::ffff:10.0.1.5`. Some engine versions use that form for addresses from IPAM plugins. Returns `None` for other
-    /// versions, and before the first call to `Engine::describe`.
-    fn mapped_hosts_dir(&self) -> Option<std::path::PathBuf> {
+    /// Returns the directory with the containers' hosts files. Returns `None` for a remote engine, and before the first
+    /// call to `Engine::describe`.
+    fn hosts_dir(&self) -> Option<std::path::PathBuf> {
         None
     }
 }

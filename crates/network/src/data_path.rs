@@ -293,9 +293,9 @@ impl DataPath {
         })
     }
 
-    /// Repairs a container's own address in its `/etc/hosts`. Some engines write it in IPv4-mapped form.
+    /// Repairs a container's own addresses in its `/etc/hosts`.
     async fn edit_hosts_file(&self, request: &DriverRequest) {
-        let containers = self.desired.borrow().as_ref().and_then(|desired| desired.mapped_hosts_dir.clone());
+        let containers = self.desired.borrow().as_ref().and_then(|desired| desired.hosts_dir.clone());
         match (request, containers) {
             (DriverRequest::EndpointInfo(endpoint), Some(containers)) => {
                 let state = Arc::clone(&self.state.borrow());

@@ -32,9 +32,8 @@ pub struct DesiredNetworks {
     /// The local containers that are on an internal network but have external connectivity through another engine
     /// network. Each entry is the internal network and the container's address on it.
     pub has_egress: BTreeSet<(NetworkId, IpAddr)>,
-    /// The engine's `containers` directory. It is set only if the engine writes IPv4-mapped addresses
-    /// (`::ffff:10.0.1.5`) into the containers' hosts files, which then need repair.
-    pub mapped_hosts_dir: Option<PathBuf>,
+    /// The engine's `containers` directory, which has the containers' hosts files.
+    pub hosts_dir: Option<PathBuf>,
 }
 
 /// A record that differs between two maps.
@@ -84,7 +83,7 @@ impl DesiredNetworks {
             keys: BTreeMap::new(),
             nodes: BTreeMap::new(),
             has_egress: BTreeSet::new(),
-            mapped_hosts_dir: None,
+            hosts_dir: None,
         }
     }
 

@@ -51,7 +51,7 @@ fn vip_rules_are_updated_incrementally() {
     let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
     assert_eq!(
         rules_of(&desired).full_script().as_str(),
-        "table ip swarmlite_names\ndelete table ip swarmlite_names\ntable ip swarmlite\ndelete table ip swarmlite\ntable ip6 swarmlite\ndelete table ip6 swarmlite\n"
+        "table ip swarmlite_names\ndelete table ip swarmlite_names\ntable ip swarmlite_host\ndelete table ip swarmlite_host\ntable ip swarmlite\ndelete table ip swarmlite\ntable ip6 swarmlite\ndelete table ip6 swarmlite\n"
     );
     put_service(&mut desired, &front, 1, "web", "10.1.0.2");
     put_service(&mut desired, &front, 2, "round", "");

@@ -33,8 +33,14 @@ fn endpoint(at: &str) -> String {
 
 fn create(runtime: &Runtime, data_path: &Arc<DataPath>, at: &str, has_resolvers: bool) {
     let addresses = vec![format!("{at}/24").parse().unwrap()];
-    let new =
-        NewEndpoint { network: "n".into(), id: endpoint(at), addresses, mac: None, has_custom_dns: has_resolvers };
+    let new = NewEndpoint {
+        network: "n".into(),
+        id: endpoint(at),
+        addresses,
+        mac: None,
+        has_custom_dns: has_resolvers,
+        host_address: None,
+    };
     driver_request(runtime, data_path, DriverRequest::CreateEndpoint(new));
 }
 

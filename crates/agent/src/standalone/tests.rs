@@ -52,6 +52,7 @@ fn driver(addresses: &[&str]) -> DriverState {
             mac,
             sandbox: None,
             has_resolvers: false,
+            host_address: None,
             host_ports: Vec::new(),
         };
         (format!("end of {address}"), end)

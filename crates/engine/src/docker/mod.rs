@@ -92,8 +92,8 @@ pub struct DockerEngine {
     client: Arc<Mutex<Option<Docker>>>,
     /// The host user and group that root in a container maps to, cached from the most recent system info.
     root: Arc<Mutex<Option<ContainerRoot>>>,
-    /// See [`crate::Networks::mapped_hosts_dir`].
-    mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
+    /// See [`crate::Networks::hosts_dir`].
+    hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
     pulls: Arc<pull::RecentPulls>,
     registry_settings: Arc<registry::SettingsCache>,
     /// The results of probing the engine's log options on this connection.
@@ -168,7 +168,7 @@ impl DockerEngine {
             docker_config: options.docker_config.clone(),
             client: Arc::default(),
             root: Arc::default(),
-            mapped_hosts_dir: Arc::default(),
+            hosts_dir: Arc::default(),
             pulls: Arc::default(),
             registry_settings: Arc::default(),
             missing_rotation: Arc::default(),
@@ -396,7 +396,7 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         let info = self.call_with_timeout("report system info", READ_TIMEOUT, client.info()).await?;
         self.cache_root(&info);
-        *self.mapped_hosts_dir.lock() = networks::mapped_hosts_dir(&info);
+        *self.hosts_dir.lock() = networks::hosts_dir(&info);
         Ok(describe::node_description(info, self.enabled_plugins().await?, &self.generic))
     }
 

@@ -139,16 +139,14 @@ impl Networks for DockerEngine {
         }
     }
 
-    fn mapped_hosts_dir(&self) -> Option<PathBuf> {
-        self.mapped_hosts_dir.lock().clone().filter(|_| matches!(self.endpoint, Endpoint::Unix(_)))
+    fn hosts_dir(&self) -> Option<PathBuf> {
+        self.hosts_dir.lock().clone().filter(|_| matches!(self.endpoint, Endpoint::Unix(_)))
     }
 }
 
-/// On Docker Engine 28, returns the directory that holds the containers' `/etc/hosts` files. That version writes
-/// IPv4-mapped IPv6 addresses into these files, so they need repair. Returns `None` on other versions.
-pub(super) fn mapped_hosts_dir(info: &SystemInfo) -> Option<PathBuf> {
-    let is_affected = info.server_version.as_deref()?.starts_with("28.");
-    info.docker_root_dir.as_deref().filter(|_| is_affected).map(|root| Path::new(root).join("containers"))
+/// Returns the directory that holds the containers' `/etc/hosts` files.
+pub(super) fn hosts_dir(info: &SystemInfo) -> Option<PathBuf> {
+    info.docker_root_dir.as_deref().map(|root| Path::new(root).join("containers"))
 }
 
 fn create_request(network: &NewNetwork) -> NetworkCreateRequest {
@@ -181,20 +179,5 @@ pub(super) fn endpoint_settings(endpoint: &NetworkEndpoint) -> EndpointSettings 
         ipam_config: has_address.then_some(EndpointIpamConfig { ipv4_address, ipv6_address, link_local_ips: None }),
         driver_opts: (!endpoint.options.is_empty()).then(|| endpoint.options.clone().into_iter().collect()),
         ..EndpointSettings::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_engine_28_needs_its_hosts_files_repaired() {
-        let dir = |version: &str| {
-            let (server_version, docker_root_dir) = (Some(version.into()), Some("/srv/docker".into()));
-            mapped_hosts_dir(&SystemInfo { server_version, docker_root_dir, ..SystemInfo::default() })
-        };
-        assert_eq!(dir("28.5.2+dfsg1"), Some("/srv/docker/containers".into()));
-        assert_eq!([dir("20.10.28"), dir("27.5.1"), dir("29.1.0")], [None, None, None]);
     }
 }

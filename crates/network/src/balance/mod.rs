@@ -6,6 +6,7 @@
 mod anti_spoof;
 mod conn_reset;
 mod conntrack;
+mod host_address;
 mod isolation;
 mod mesh;
 mod namespace;
@@ -18,6 +19,7 @@ mod vip;
 pub use anti_spoof::AntiSpoofRules;
 pub use conntrack::Flow;
 pub(crate) use conntrack::protocol_number;
+pub use host_address::HostAddress;
 pub(crate) use mesh::peers;
 pub use mesh::{ENCRYPTED_MESH_LINK, MESH_LINK, MESH_TABLE, Mesh, mesh_rules, node_sources};
 pub use namespace::{Namespace, NamespaceError};

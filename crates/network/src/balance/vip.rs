@@ -1,6 +1,7 @@
 //! Generates the nftables rules for a container's network namespace. They load balance connections to service virtual
 //! IPs (VIPs), and redirect DNS queries to Swarmlite.
 
+use super::host_address::{self, HostAddress};
 use super::script::{NftScript, nat_chains, write_random_choice};
 use super::{Flow, Rules, protocol_number};
 use crate::DesiredNetworks;
@@ -11,11 +12,12 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// One container's rules: the backends of each reachable VIP, and the DNS redirection.
+/// One container's rules: the backends of each reachable VIP, the DNS redirection, and the host name's address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VipRules {
     services: BTreeMap<IpAddr, Arc<Backends>>,
     dns: Option<DnsRedirect>,
+    host: Option<HostAddress>,
 }
 
 /// The ports of Swarmlite's DNS server inside a container. Queries to the Docker engine's resolver are redirected to
@@ -84,6 +86,16 @@ impl VipRules {
     pub fn set_dns_redirect(&mut self, dns: Option<DnsRedirect>) {
         self.dns = dns;
     }
+
+    /// Sets the address that receives the published traffic for which no other socket listens.
+    pub fn set_host_address(&mut self, host: Option<HostAddress>) {
+        self.host = host;
+    }
+
+    /// Returns true if the rules need the kernel's `socket` and `fib` expressions.
+    pub(crate) fn has_host_address(&self) -> bool {
+        self.host.is_some()
+    }
 }
 
 impl DnsRedirect {
@@ -117,6 +129,7 @@ impl Rules for VipRules {
     fn full_script(&self) -> NftScript {
         let mut text = String::from("table ip swarmlite_names\ndelete table ip swarmlite_names\n");
         self.dns.iter().for_each(|dns| dns.write(&mut text));
+        host_address::write(&mut text, self.host.as_ref());
         for family in FAMILIES {
             let Family { table, address, .. } = family;
             // Declare the table first, because deleting a missing table is an error.
@@ -160,7 +173,7 @@ impl Rules for VipRules {
     }
 
     fn changes_from(&self, previous: &VipRules) -> Option<NftScript> {
-        if self.dns != previous.dns {
+        if self.dns != previous.dns || self.host != previous.host {
             return Some(self.full_script());
         }
         let mut text = String::new();

@@ -1,4 +1,7 @@
-//! Repairs the line in a container's `/etc/hosts` that holds the container's own address.
+//! Repairs the lines in a container's `/etc/hosts` that hold the container's own addresses.
+//!
+//! The engine writes a line for each network, in random order, and a server that listens on its host name takes the
+//! first. If the agent has chosen the host name's address, the lines of the other networks are therefore removed.
 //!
 //! Docker Engine 28 writes an address from an IPAM plugin as `::ffff:10.0.1.5`, so `hostname -i` returns an IPv6
 //! address. The engine writes the line after its `Join` request to the network driver. It then sends `EndpointOperInfo`
@@ -36,7 +39,9 @@ impl HostsFiles {
         if self.0.lock().contains_key(id) {
             return;
         }
-        let path = run(address, move || unmap(&containers, address)).await.flatten();
+        let is_unwanted = joined.and_then(|endpoint| endpoint.host_address).is_some_and(|host| host != address);
+        let path = run(address, move || rewrite(&containers, address, is_unwanted)).await.flatten();
+        let path = path.filter(|_| !is_unwanted);
         let mut repaired = self.0.lock();
         repaired.retain(|id, _| state.endpoints.contains_key(id));
         repaired.insert(id.to_owned(), path.map(|path| (path, address)));
@@ -57,14 +62,19 @@ async fn run<T: Send + 'static>(address: Ipv4Addr, work: impl FnOnce() -> io::Re
 }
 
 /// Replaces `::ffff:ADDRESS` with the plain address in the newest hosts file that has it, and returns that file's path.
-/// All containers are searched, because the engine does not tell the driver which container is joining.
-fn unmap(containers: &Path, address: Ipv4Addr) -> io::Result<Option<PathBuf>> {
+/// With `is_unwanted`, removes the line instead, whichever form it has. All containers are searched, because the engine
+/// does not tell the driver which container is joining.
+fn rewrite(containers: &Path, address: Ipv4Addr, is_unwanted: bool) -> io::Result<Option<PathBuf>> {
     let paths = containers.read_dir()?.filter_map(|entry| Some(entry.ok()?.path().join("hosts")));
     let mut files: Vec<_> = paths.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path))).collect();
     files.sort_compact();
-    let mapped = format!("::ffff:{address}\t");
+    let (mapped, plain) = (format!("::ffff:{address}\t"), format!("{address}\t"));
     for (_, path) in files.into_iter().rev() {
-        if edit(&path, &mapped, |names| format!("{address}\t{names}"))? {
+        let is_found = match is_unwanted {
+            true => edit(&path, &mapped, |_| String::new())? || edit(&path, &plain, |_| String::new())?,
+            false => edit(&path, &mapped, |names| format!("{plain}{names}"))?,
+        };
+        if is_found {
             return Ok(Some(path));
         }
     }

@@ -1,7 +1,7 @@
 //! Updates the nftables rules of the host and of its containers.
 
 use super::DataPath;
-use crate::balance::{mesh_rules, tunnel_filter};
+use crate::balance::{HostAddress, mesh_rules, tunnel_filter};
 use crate::driver::{DriverError, DriverState};
 use crate::fabric::FabricError;
 use futures::future::join_all;
@@ -13,6 +13,16 @@ use std::time::Duration;
 const MAX_CONCURRENT_RULE_UPDATES: usize = 8;
 /// The interval for polling the sandbox of a starting container.
 const SANDBOX_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Returns the address of a container's host name, if the agent has chosen one.
+fn host_address(state: &DriverState, sandbox: &str) -> Option<HostAddress> {
+    let endpoints = || state.endpoints.values().filter(|endpoint| endpoint.sandbox.as_deref() == Some(sandbox));
+    let address = endpoints().find_map(|endpoint| endpoint.host_address)?;
+    let overlays = endpoints().filter(|endpoint| state.networks.get(&endpoint.network).is_some_and(|n| !n.ingress));
+    let addresses = overlays.filter_map(|endpoint| Some(endpoint.ingress_container()?.address));
+    let (own, others): (Vec<_>, Vec<_>) = addresses.partition(|other| *other == address);
+    (!own.is_empty()).then_some(HostAddress { address, others })
+}
 
 impl DataPath {
     /// Updates the host's rules for published ports and tunnels. This completes a change of the encryption stage.
@@ -52,6 +62,7 @@ impl DataPath {
             let (newest, state) = (self.desired.borrow().clone(), Arc::clone(&self.state.borrow()));
             let mut rules = self.vip_cache.rules_for(sandbox, newest.as_ref().unwrap_or(&desired), &state);
             rules.set_dns_redirect(names);
+            rules.set_host_address(host_address(&state, sandbox));
             rules
         };
         self.fabric.set_vip_rules(sandbox, &rules).await

@@ -74,6 +74,7 @@ fn new_endpoint(id: &str, address: &str) -> DriverRequest {
         addresses,
         mac: None,
         has_custom_dns: false,
+        host_address: None,
     })
 }
 
@@ -497,7 +498,7 @@ async fn mapped_address_in_the_hosts_file_is_repaired() {
     };
     let own = write("own", "::1\tlocalhost\n10.0.1.5\textra\n::ffff:10.0.1.5\tmq.example mq\n172.17.0.2\tmq\n");
     let other = write("other", "10.0.1.5\textra\n::ffff:10.0.1.50\tother\n");
-    fixture.set_desired(DesiredNetworks { mapped_hosts_dir: Some(containers.path().into()), ..front(SUBNET, []) });
+    fixture.set_desired(DesiredNetworks { hosts_dir: Some(containers.path().into()), ..front(SUBNET, []) });
     let data_path = fixture.open().await;
     start_container(&data_path).await;
     for _ in 0..2 {
@@ -507,4 +508,33 @@ async fn mapped_address_in_the_hosts_file_is_repaired() {
     data_path.handle(DriverRequest::Leave(ENDPOINT.into())).await.unwrap();
     assert_eq!(own(), "::1\tlocalhost\n10.0.1.5\textra\n172.17.0.2\tmq\n");
     assert_eq!(other(), "10.0.1.5\textra\n::ffff:10.0.1.50\tother\n");
+}
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods)] // the test writes real hosts files
+async fn host_name_keeps_only_the_chosen_address() {
+    for (chosen, written, expected) in [
+        ("10.0.2.7", "10.0.1.5\tweb\n10.0.2.7\tweb\n", "10.0.2.7\tweb\n"),
+        ("10.0.2.7", "::ffff:10.0.1.5\tweb\n10.0.2.7\tweb\n", "10.0.2.7\tweb\n"),
+        ("10.0.1.5", "10.0.1.5\tweb\n", "10.0.1.5\tweb\n"),
+    ] {
+        let (fixture, containers) = (Fixture::new(), tempfile::tempdir().unwrap());
+        let hosts = containers.path().join("own/hosts");
+        std::fs::create_dir_all(hosts.parent().unwrap()).unwrap();
+        std::fs::write(&hosts, written).unwrap();
+        fixture.set_desired(DesiredNetworks { hosts_dir: Some(containers.path().into()), ..front(SUBNET, []) });
+        fixture.fabric.sandboxes().insert(SANDBOX.into(), VipRules::default());
+        let data_path = fixture.open().await;
+        let DriverRequest::CreateEndpoint(new) = new_endpoint(ENDPOINT, "10.0.1.5/24") else { unreachable!() };
+        for request in [
+            DriverRequest::CreateNetwork("n".into(), DriverNetwork::from(&network(1, "front", SUBNET))),
+            DriverRequest::CreateEndpoint(NewEndpoint { host_address: chosen.parse().ok(), ..new }),
+            DriverRequest::Join(ENDPOINT.into(), SANDBOX.into()),
+            DriverRequest::EndpointInfo(ENDPOINT.into()),
+        ] {
+            data_path.handle(request).await.unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(&hosts).unwrap(), expected);
+        assert_eq!(fixture.fabric.sandboxes()[SANDBOX].has_host_address(), chosen == "10.0.1.5");
+    }
 }

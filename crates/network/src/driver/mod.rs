@@ -32,6 +32,8 @@ const INGRESS: &str = "swarmlite.ingress";
 /// The endpoint option that marks a container with custom DNS servers. The engine queries those servers if Swarmlite's
 /// DNS server fails.
 pub const CUSTOM_DNS_OPTION: &str = "swarmlite.own-resolvers";
+/// The endpoint option with the only IPv4 address to which the container's host name is to resolve.
+pub const HOST_ADDRESS_OPTION: &str = "swarmlite.host-address";
 /// Docker's MTU option.
 pub(crate) const MTU: &str = "com.docker.network.driver.mtu";
 

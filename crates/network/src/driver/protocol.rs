@@ -1,7 +1,9 @@
 //! Parses the requests that the Docker engine sends to the network and IPAM driver. Only the fields that affect the
 //! response are parsed.
 
-use super::{CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, HostPort, INGRESS, MTU, NETWORK, Pool, VNI};
+use super::{
+    CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, HOST_ADDRESS_OPTION, HostPort, INGRESS, MTU, NETWORK, Pool, VNI,
+};
 use crate::{Mac, balance};
 use ipnet::IpNet;
 use model::{NetworkSpec, Protocol, Vni};
@@ -9,7 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The minimum MTU for IPv4. IPv6 needs 1280, which the kernel enforces.
 const MIN_MTU: u32 = 576;
@@ -76,6 +78,8 @@ pub struct NewEndpoint {
     pub mac: Option<Mac>,
     /// Whether the container has custom DNS servers.
     pub has_custom_dns: bool,
+    /// The value of [`HOST_ADDRESS_OPTION`].
+    pub host_address: Option<Ipv4Addr>,
 }
 
 #[derive(Deserialize)]
@@ -324,7 +328,9 @@ impl EndpointBody {
     fn new_endpoint(self, method: &str) -> Result<NewEndpoint, InvalidRequest> {
         let InterfaceBody { v4, v6, mac } = self.interface.unwrap_or_default();
         let addresses = [v4, v6].into_iter().filter(|address| !address.is_empty());
+        let host_address = self.options.as_ref().and_then(|options| options.get(HOST_ADDRESS_OPTION)?.as_str());
         Ok(NewEndpoint {
+            host_address: host_address.and_then(|address| address.parse().ok()),
             network: self.network,
             id: self.endpoint,
             addresses: addresses.map(|address| value(method, &address)).collect::<Result<_, _>>()?,

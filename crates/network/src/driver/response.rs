@@ -162,10 +162,11 @@ fn create_endpoint(state: &mut DriverState, new: NewEndpoint) -> DriverResponse 
     // If the request specified a MAC address, leave it out of the response. The engine rejects a response that repeats
     // it.
     let interface = if new.mac.is_some() { json!({}) } else { json!({ "MacAddress": mac }) };
-    let NewEndpoint { network, id, addresses, has_custom_dns: has_resolvers, .. } = new;
-    state
-        .endpoints
-        .insert(id, Endpoint { network, addresses, mac, sandbox: None, has_resolvers, host_ports: Vec::new() });
+    let NewEndpoint { network, id, addresses, has_custom_dns: has_resolvers, host_address, .. } = new;
+    state.endpoints.insert(
+        id,
+        Endpoint { network, addresses, mac, sandbox: None, has_resolvers, host_address, host_ports: Vec::new() },
+    );
     Ok(json!({ "Interface": interface }))
 }
 

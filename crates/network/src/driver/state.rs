@@ -72,6 +72,9 @@ pub struct Endpoint {
     /// Whether the container has custom DNS servers.
     #[serde(default)]
     pub has_resolvers: bool,
+    /// The address of the container's host name, if the agent has chosen one. It may belong to another endpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_address: Option<Ipv4Addr>,
     /// The container's host-mode ports.
     #[serde(default)]
     pub host_ports: Vec<HostPort>,

@@ -27,8 +27,8 @@ pub(super) struct DesiredUpdate {
     /// The whole of [`DesiredNetworks::has_egress`], not a delta. It is empty on most nodes.
     #[serde(default)]
     outward: BTreeSet<(NetworkId, IpAddr)>,
-    #[serde(default)]
-    mapped_hosts_dir: Option<PathBuf>,
+    #[serde(default, rename = "mapped_hosts_dir")]
+    hosts_dir: Option<PathBuf>,
     /// Whether another part follows. The state takes effect only after the last part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_more: bool,
@@ -87,7 +87,7 @@ impl DesiredUpdate {
             keys: MapDelta::between(&before.keys, &now.keys),
             nodes: MapDelta::between(&before.nodes, &now.nodes),
             outward: now.has_egress.clone(),
-            mapped_hosts_dir: now.mapped_hosts_dir.clone(),
+            hosts_dir: now.hosts_dir.clone(),
             has_more: false,
         }
     }
@@ -115,7 +115,7 @@ impl DesiredUpdate {
         self.keys.apply(&mut desired.keys);
         self.nodes.apply(&mut desired.nodes);
         desired.has_egress = self.outward;
-        desired.mapped_hosts_dir = self.mapped_hosts_dir;
+        desired.hosts_dir = self.hosts_dir;
     }
 }
 
@@ -162,7 +162,7 @@ mod tests {
         now.endpoints.remove(&front, &crate::testing::id(11));
         now.port = 4000;
         now.encryption = EncryptionStage::Sending;
-        now.mapped_hosts_dir = Some("/var/lib/docker/containers".into());
+        now.hosts_dir = Some("/var/lib/docker/containers".into());
         now.has_egress.insert((back, "10.0.2.9".parse().unwrap()));
 
         let size = |update: &DesiredUpdate| {

@@ -25,7 +25,9 @@ pub use ingress_net::IngressNet;
 pub(crate) use shared_sockets::ProcessSockets;
 pub use test_client::{TestClient, TestSocket};
 
-use crate::balance::{AntiSpoofRules, HostRules, MESH_LINK, Namespace, NamespaceError, RuleManager, Rules, VipRules};
+use crate::balance::{
+    AntiSpoofRules, HostAddress, HostRules, MESH_LINK, Namespace, NamespaceError, RuleManager, Rules, VipRules,
+};
 use crate::fabric::{DNS_PORT, DnsSockets, Fabric, FabricError, PortBinding, Uplink};
 use crate::ingress::{Ingress, IngressChange};
 use crate::namespace::{inside, on_thread, open};
@@ -45,6 +47,7 @@ use seams::{Net, Tasks};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -80,6 +83,8 @@ pub struct LinuxFabric {
     tasks: Tasks,
     /// The manager of each container's VIP rules, by sandbox path.
     vip_rules: Mutex<BTreeMap<String, SharedRuleManager<VipRules>>>,
+    /// The result of [`has_socket_lookups`], once a container has needed it.
+    has_socket_lookups: tokio::sync::OnceCell<bool>,
     published: Arc<HostRuleManager>,
     /// The task that restores the host's tables. It starts with the first wait for an external change, and also runs
     /// between the waits.
@@ -102,6 +107,24 @@ impl Drop for AbortOnDrop {
 
 fn rule_manager<R: Rules>(namespace: impl Into<PathBuf>) -> SharedRuleManager<R> {
     Arc::new(tokio::sync::Mutex::new(RuleManager::new(Namespace::at(namespace))))
+}
+
+/// Returns false if the kernel rejects the rules for a host name's address, as it does without `nft_socket`. They would
+/// otherwise take a container's other rules with them.
+async fn has_socket_lookups() -> bool {
+    let Ok(empty) = namespace::anonymous().await else { return true };
+    let mut rules = VipRules::default();
+    rules.set_host_address(Some(HostAddress { address: UNASSIGNED_V4, others: Vec::new() }));
+    let loaded = Namespace::at(format!("/proc/self/fd/{}", empty.as_raw_fd())).nft(&rules.full_script()).await;
+    let Err(error @ (NamespaceError::RulesRejected { .. } | NamespaceError::NftablesUnsupported(_))) = loaded else {
+        return true;
+    };
+    tracing::warn!(
+        %error,
+        "published ports and routes cannot reach a server that listens only on its container's host name; let it \
+         listen on 0.0.0.0, or install the kernel modules nft_socket and nft_fib_ipv4 and restart this node"
+    );
+    false
 }
 
 /// Finds the uplink from the routing table if no interface has the data path address. This happens if the address
@@ -132,6 +155,7 @@ impl LinuxFabric {
             namespaces: Namespaces::new(name),
             tunnels: Tunnels::new(EncryptedTunnels::new(&seams::real::env())),
             vip_rules: Mutex::default(),
+            has_socket_lookups: tokio::sync::OnceCell::new(),
             published: Arc::new(HostRuleManager::new()),
             table_keeper: OnceLock::new(),
             ipv6_relay: tokio::sync::Mutex::new(Ipv6Relay::new(tasks.clone())),
@@ -314,7 +338,10 @@ impl Fabric for LinuxFabric {
         let manager =
             Arc::clone(self.vip_rules.lock().entry(sandbox.to_owned()).or_insert_with(|| rule_manager(sandbox)));
         let mut manager = manager.lock().await;
-        let rules = rules();
+        let mut rules = rules();
+        if rules.has_host_address() && !*self.has_socket_lookups.get_or_init(has_socket_lookups).await {
+            rules.set_host_address(None);
+        }
         let is_last = rules == VipRules::default();
         let is_first = manager.applied().is_none();
         let result = manager.apply(rules).await;

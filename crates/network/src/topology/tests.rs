@@ -20,6 +20,7 @@ fn local_state(address: &str, is_attached: bool) -> DriverState {
         mac: Mac::derive([ip("10.0.1.5")]).unwrap(),
         sandbox: is_attached.then(String::new),
         has_resolvers: false,
+        host_address: None,
         host_ports: Vec::new(),
     };
     DriverState {

@@ -120,7 +120,14 @@ impl TestNode {
             self.request(DriverRequest::RequestAddress(pool.into(), RequestedAddress::Specific(at.parse().unwrap())));
         let address = granted["Address"].as_str().unwrap();
         let addresses = vec![address.parse().unwrap()];
-        let new = NewEndpoint { network: "n".into(), id: id.clone(), addresses, mac: None, has_custom_dns: false };
+        let new = NewEndpoint {
+            network: "n".into(),
+            id: id.clone(),
+            addresses,
+            mac: None,
+            has_custom_dns: false,
+            host_address: None,
+        };
         self.request(DriverRequest::CreateEndpoint(new));
         let container = lab.add(at);
         let response = self.request(DriverRequest::Join(id.clone(), lab.path(at)));

@@ -32,6 +32,7 @@ fn attached_state() -> DriverState {
         mac: Mac::derive([ip("10.0.0.5")]).unwrap(),
         sandbox: Some("/run/sandbox".into()),
         has_resolvers: false,
+        host_address: None,
         host_ports: Vec::new(),
     };
     let known = DriverNetwork::from(&network(1, "ingress", SUBNET));
