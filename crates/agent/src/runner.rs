@@ -2,6 +2,7 @@
 //! called the worker. It sends directives to the runner and receives the runner's status updates.
 
 mod anonymous;
+mod early_checks;
 pub(crate) mod existing_data;
 mod files;
 mod interrupted;
@@ -21,6 +22,7 @@ use crate::names;
 use crate::step::{self, Action, ErrorOutcome, FailureCounts, NextStep, ObservedContainer, StepInput, TaskGoal};
 use crate::validate;
 use compact::Collect;
+use early_checks::EarlyChecks;
 use engine::{Blame, ContainerPhase, ContainerState, ContainerSummary, EngineError};
 use files::FileState;
 use futures::FutureExt as _;
@@ -75,6 +77,7 @@ pub(crate) struct Runner {
     pub(crate) was_unhealthy: bool,
     pub(crate) exit_tracker: ExitTracker,
     pub(crate) readiness: Readiness,
+    pub(crate) early_checks: EarlyChecks,
     /// Consecutive failures of the current action.
     pub(crate) failures: FailureCounts,
     pub(crate) call_log: CallLog<Action>,
@@ -123,6 +126,7 @@ impl Runner {
             was_unhealthy,
             exit_tracker,
             readiness,
+            early_checks: EarlyChecks::default(),
             failures,
             call_log: CallLog::new(),
             files,
@@ -159,7 +163,10 @@ impl Runner {
                 NextStep::Do(Action::Wait) => match must_finish(NAME, self.refresh_mounts(&directive)).await {
                     Ok(()) => {
                         self.call_log.succeeded(&directive.task.id, Action::Wait);
-                        self.wait_and_report_listeners(&directive).await;
+                        match self.status.state {
+                            TaskState::Starting => self.wait_and_check_health(&directive).await,
+                            _ => self.wait_and_report_listeners(&directive).await,
+                        }
                     }
                     Err(error) => {
                         // The refresh may have failed because it sent a signal to a container that has exited. Inspect
@@ -232,7 +239,8 @@ impl Runner {
                 // This inspection covers the events so far, such as that of the container's start.
                 let _ = self.wakeup.notified().now_or_never();
                 let losses = self.engine_losses();
-                let observed = must_finish(NAME, self.inspect(&directive.task)).await?;
+                let mut observed = must_finish(NAME, self.inspect(&directive.task)).await?;
+                self.apply_early_check(&mut observed);
                 self.track_exit(&directive.task, &observed, losses).await?;
                 self.observed = observed;
             }

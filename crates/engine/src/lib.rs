@@ -40,8 +40,8 @@ pub use log_filter::{InvalidLogPattern, LogFilter};
 pub use networks::{NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
 pub use plugins::{PluginSource, PluginState, Plugins};
 pub use types::{
-    ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, LogChunk, LogOptions, NetworkEndpoint,
-    NewContainer,
+    ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, HealthCheck, LogChunk, LogOptions,
+    NetworkEndpoint, NewContainer,
 };
 pub use usage::{Usage, UsageCounters, UsageReading, UsageTarget};
 pub use volumes::{

@@ -65,6 +65,8 @@ pub struct ContainerState {
     pub is_sandboxed: bool,
     /// Its health.
     pub health: Health,
+    /// Its health check, which may be the image's.
+    pub health_check: Option<Box<HealthCheck>>,
     /// The exit code and the output of a recent health check, if the latest one failed.
     pub failed_check: Option<(i64, model::LastLines)>,
     /// Published ports.
@@ -118,6 +120,21 @@ pub enum Health {
     Healthy,
     /// The health check fails.
     Unhealthy,
+}
+
+/// A container's health check, with the engine's defaults.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HealthCheck {
+    /// The command, with its shell if it has one.
+    pub command: Vec<String>,
+    /// The pause before each check.
+    pub interval: Duration,
+    /// The time after which a check counts as failed.
+    pub timeout: Duration,
+    /// The time after the start in which failures do not count.
+    pub start_period: Duration,
+    /// The pause during the start period, if one is set.
+    pub start_interval: Option<Duration>,
 }
 
 /// A notification that a container changed and should be inspected again.

@@ -1,9 +1,9 @@
 //! Converts Docker's container descriptions and events to this crate's types.
 
-use crate::{ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health};
+use crate::{ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, HealthCheck};
 use bollard::Docker;
 use bollard::models::{
-    ContainerInspectResponse, ContainerStateStatusEnum as Status, ContainerSummary as Listed,
+    ContainerConfig, ContainerInspectResponse, ContainerStateStatusEnum as Status, ContainerSummary as Listed,
     ContainerSummaryStateEnum as ListedStatus, Health as Probes, HealthStatusEnum, MountPoint, PortMap,
     PortSummaryTypeEnum,
 };
@@ -20,6 +20,8 @@ const ACTIONS: [&str; 10] =
 
 /// Docker's default number of consecutive failed health checks (moby daemon/health.go).
 const DEFAULT_HEALTH_RETRIES: i64 = 3;
+/// Docker's default for both the interval and the timeout of a health check.
+const DEFAULT_HEALTH_TIME: Duration = Duration::from_secs(30);
 
 pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
     let state = response.state.unwrap_or_default();
@@ -30,6 +32,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         Some(Status::CREATED | Status::EMPTY) | None => ContainerPhase::Created,
     };
     let is_paused = state.status == Some(Status::PAUSED);
+    let health_check = health_check(&config).map(Box::new);
     let retries = config.healthcheck.and_then(|h| h.retries).filter(|n| *n > 0).unwrap_or(DEFAULT_HEALTH_RETRIES);
     let labels: BTreeMap<String, String> = config.labels.unwrap_or_default().into_iter().collect_map();
     // The error of a failed start can quote a variable.
@@ -47,6 +50,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         error,
         oom_killed: state.oom_killed.unwrap_or_default(),
         stop_grace: config.stop_timeout.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs),
+        health_check,
         failed_check: state.health.as_ref().and_then(failed_check),
         health: state.health.map_or(Health::None, |probes| health(&probes, retries, is_paused)),
         ports: response.network_settings.and_then(|n| n.ports).map(ports).unwrap_or_default(),
@@ -77,6 +81,24 @@ fn anonymous_volumes(mounts: Vec<MountPoint>) -> AnonymousVolumes {
 /// True when a listed container mounts the volume writable.
 pub(super) fn writes_to(listed: &Listed, volume: &str) -> bool {
     listed.mounts.iter().flatten().any(|m| m.name.as_deref() == Some(volume) && m.rw != Some(false))
+}
+
+fn health_check(config: &ContainerConfig) -> Option<HealthCheck> {
+    let check = config.healthcheck.as_ref()?;
+    let (kind, arguments) = check.test.as_ref()?.split_first()?;
+    let shell = match (kind.as_str(), config.shell.clone().filter(|shell| !shell.is_empty())) {
+        ("CMD", _) => Vec::new(),
+        ("CMD-SHELL", shell) => shell.unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()]),
+        _ => return None,
+    };
+    let time = |nanos: Option<i64>| u64::try_from(nanos?).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos);
+    Some(HealthCheck {
+        command: [shell.as_slice(), arguments].concat(),
+        interval: time(check.interval).unwrap_or(DEFAULT_HEALTH_TIME),
+        timeout: time(check.timeout).unwrap_or(DEFAULT_HEALTH_TIME),
+        start_period: time(check.start_period).unwrap_or_default(),
+        start_interval: time(check.start_interval),
+    })
 }
 
 /// Returns the first check of the latest series of failures. The last one may only have been killed with its container.
@@ -253,12 +275,25 @@ mod tests {
                 oom_killed: true,
                 stop_grace: Some(Duration::from_secs(80)),
                 health: Health::Unhealthy,
+                health_check: None,
                 failed_check: None,
                 ports: vec![port(Protocol::Udp, 53, 5353), port(Protocol::Tcp, 80, 8080)],
                 anonymous_volumes: [("/db".into(), "0123456789abcdef".repeat(4).parse().unwrap())].into(),
                 non_local_volumes: Vec::new(),
             }
         );
+    }
+
+    #[test]
+    fn health_check_has_its_shell_and_defaults() {
+        let check = |test: &str| {
+            let json = format!(r#"{{"Config":{{"Healthcheck":{{"Test":{test},"Interval":0}}}}}}"#);
+            let check = state(serde_json::from_str(&json).unwrap()).health_check?;
+            Some((check.command.join(" "), check.interval.as_secs()))
+        };
+        assert_eq!(check(r#"["CMD-SHELL","a b"]"#), Some(("/bin/sh -c a b".into(), 30)));
+        assert_eq!(check(r#"["CMD","a","b"]"#), Some(("a b".into(), 30)));
+        assert_eq!(check(r#"["NONE"]"#), None);
     }
 
     // Promise: route-health
