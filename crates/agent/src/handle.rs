@@ -149,6 +149,12 @@ impl WorkerHandle {
         self.view.lock().iter().any(|t| t.id != *task && t.anonymous_volumes().values().any(|name| name == volume))
     }
 
+    /// Returns this node's other tasks that fill or have filled the task's slot.
+    pub(crate) fn other_tasks_of_slot(&self, task: &Task) -> Vec<Task> {
+        let is_other = |t: &&Task| t.id != task.id && t.service_id == task.service_id && t.one_off().is_none();
+        self.view.lock().iter().filter(is_other).filter(|t| t.slot_key() == task.slot_key()).cloned().collect()
+    }
+
     /// Returns the networks of all non-terminal tasks.
     pub(crate) fn networks(&self) -> BTreeSet<NetworkId> {
         let view = self.view.lock();

@@ -9,6 +9,7 @@ mod interrupted;
 mod listeners;
 mod networks;
 mod output;
+mod predecessor;
 mod readiness;
 mod socket;
 mod start;

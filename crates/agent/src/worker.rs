@@ -293,8 +293,10 @@ impl Worker {
         }
         let data = self.set.payloads();
         for task in self.set.tasks() {
-            // Removing the container of a parked task would delete its anonymous volumes.
-            let keeps_container = task.parked.is_some() && !task.anonymous_volumes().is_empty();
+            // Removing the container of a parked task would delete its anonymous volumes, and the files with which a
+            // sleeping Compose service continues.
+            let keeps_container = task.parked.is_some() && !task.anonymous_volumes().is_empty()
+                || task.parked == Some(model::Parked::Asleep) && task.data().is_compose;
             let goal = if keeps_container { TaskGoal::Stopped } else { TaskGoal::from_desired(task.desired) };
             let payloads = TaskPayloads::for_task(task, &data, self.synced);
             let directive = TaskDirective { task: Arc::clone(task), goal, payloads };

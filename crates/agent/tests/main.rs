@@ -16,6 +16,7 @@ mod faulty_engines;
 mod kept_volumes;
 mod logs;
 mod plugins;
+mod predecessors;
 mod prune;
 mod secrets;
 mod start_faults;

@@ -162,3 +162,24 @@ fn project_gathers_at_its_data_and_only_services_without_data_fail_over() {
     world.settle();
     assert_eq!(nodes_of(&world, &[&proxy, &web, &db]), [home].into());
 }
+
+#[test]
+fn history_keeps_the_last_container_until_another_has_run() {
+    let mut world = World::with_nodes(1);
+    world.set_history_limit(0);
+    let id = member(&mut world, "db", image("db"));
+    world.settle();
+    let first = world.running(&id)[0].id.clone();
+    world.is_held = |_, _, _| true;
+    world.set_status(&first, TaskState::Failed);
+    for state in [TaskState::Rejected, TaskState::Starting] {
+        world.run_for(SECOND * 60);
+        let next = world.tasks(&id).into_iter().find(|task| task.is_active()).unwrap();
+        world.set_status_with(&next.id, state, |status| status.container = None);
+    }
+    world.run_for(SECOND * 60);
+    assert!(world.snapshot().task(&first).is_some(), "{}", list(world.tasks(&id).into_iter()));
+    world.is_held = |_, _, _| false;
+    world.run_for(SECOND * 60);
+    assert_eq!((world.running(&id).len(), world.tasks(&id).len()), (1, 1));
+}

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod blame;
+mod changed_files;
 pub mod compose_project;
 pub mod data_search;
 mod docker;
@@ -28,6 +29,7 @@ mod usage;
 mod volumes;
 
 pub use blame::Blame;
+pub use changed_files::CopyScope;
 pub use docker::registry::registry_answer;
 pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
 pub use embedded::EmbeddedEngine;
@@ -74,6 +76,10 @@ pub trait Engine: Execs + Host + Images + Networks + Plugins + Usage + Volumes +
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError>;
     /// Returns a reason why the container could not start, as far as that is known without its image. Creates nothing.
     async fn start_obstacle(&self, container: &NewContainer) -> Result<Option<String>, EngineError>;
+    /// Durably repeats the changes that the stopped container `from` has made to its files in the container `to`, which
+    /// has not started. Does nothing in any other phase. It never writes to a mount, and omits sockets, devices and the
+    /// companions of a mounted file that has changed since. After a failure, `to` may have some of the files.
+    async fn copy_changed_files(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError>;
     /// Starts a container. Succeeds if it is already running.
     async fn start(&self, id: &str) -> Result<(), EngineError>;
     /// Stops a container, killing it after `grace`. Succeeds if it is not running or does not exist.

@@ -75,7 +75,7 @@ pub(crate) async fn bind(
 }
 
 /// Returns the name of the Compose project that the task's stack replaces.
-fn own_project(task: &Task) -> Option<&str> {
+pub(super) fn own_project(task: &Task) -> Option<&str> {
     let stack = task.spec.container()?.labels.get(STACK_LABEL)?;
     // A user can choose a container's labels, so the service's name has to agree.
     let is_of_stack = task.service_name.as_str().starts_with(&format!("{stack}_"));

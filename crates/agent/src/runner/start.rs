@@ -17,6 +17,8 @@ pub(crate) struct StartAttempts {
     pub(super) is_unstarted: bool,
     /// True from the start of an image pull until a pull has succeeded.
     pub(super) is_pulling: bool,
+    /// The consecutive failures to copy the files of the previous container.
+    pub(super) failed_copies: u32,
     recreations: u32,
 }
 
@@ -69,7 +71,7 @@ impl Runner {
         if !self.volumes_are_free(directive).await? || !self.connect(directive, id).await? {
             return Ok(());
         }
-        if !self.deliver_files(directive).await? {
+        if !self.deliver_files(directive).await? || !self.inherit_files(directive, id).await? {
             return Ok(());
         }
         let (permit, context) = (self.acquire_permit().await, Arc::clone(&self.context));

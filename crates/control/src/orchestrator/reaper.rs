@@ -84,6 +84,7 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
         if slot.items.len() > limit.max(1) {
             evidence.extend(local_data::retained(context, slot));
             evidence.extend(interrupted_task(slot));
+            evidence.extend(task_with_files(slot));
             evidence.extend(started_new_task(context, slot));
         }
         let counted = restart::history_needed(context, slot).min(share);
@@ -95,6 +96,19 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
 fn interrupted_task(slot: &Slot) -> Option<TaskId> {
     let is_waiting = slot.is_wanted() && slot.present().filter(|i| i.is_wanted()).all(SlotTask::is_unplaced);
     slot.present().rfind(|i| is_waiting && i.was_suspended()).map(|i| i.task.id.clone())
+}
+
+/// Returns the task of a Compose service whose container ended last, until another container runs. The node copies the
+/// files of that container into the next one, whose task is already `Starting` by then.
+fn task_with_files(slot: &Slot) -> Option<TaskId> {
+    let has_run = |task: &&Task| {
+        let container = task.status.container.as_ref();
+        task.status.running_at.is_some() || container.is_some_and(|c| c.pid != 0 || c.exit_code.is_some())
+    };
+    let tasks = slot.present().map(|i| i.task.as_ref()).filter(has_run);
+    let tasks = tasks.filter(|task| task.should_run() || task.status.state.is_terminal());
+    let last = tasks.max_by_key(|task| (task.is_active(), task.status.running_at.max(Some(task.status.at))))?;
+    (last.data().is_compose && last.job_iteration.is_none()).then(|| last.id.clone())
 }
 
 /// Returns the last up-to-date task that started, while the slot is between two tasks and has an outdated one. It shows

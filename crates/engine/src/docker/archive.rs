@@ -37,9 +37,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a copy through the engine waits for its client. The container cannot be inspected or stopped meanwhile.
 const LOCKED_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size of the chunks of an archive.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// The number of chunks between a copy's thread and its client.
-const BACKLOG: usize = 4;
+pub(super) const BACKLOG: usize = 4;
 /// The first bytes of gzip, bzip2, xz and zstd data.
 const COMPRESSED: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
 
@@ -55,7 +55,7 @@ struct Container {
 }
 
 /// Sends chunks from a copy's thread.
-struct ChunkWriter(mpsc::Sender<Bytes>);
+pub(super) struct ChunkWriter(pub(super) mpsc::Sender<Bytes>);
 
 /// Reads chunks on a copy's thread. Only `None` is their end: a closed channel means that the copy was canceled.
 struct ChunkReader(mpsc::Receiver<Option<Bytes>>, Option<Bytes>);
@@ -132,7 +132,7 @@ impl DockerEngine {
         Ok(Container { state, has_user, tmpfs, process })
     }
 
-    async fn send_archive_request(
+    pub(super) async fn send_archive_request(
         &self,
         method: Method,
         id: &str,
@@ -152,7 +152,7 @@ impl DockerEngine {
     }
 }
 
-fn data_frame(chunk: Bytes) -> Result<Frame<Bytes>, Infallible> {
+pub(super) fn data_frame(chunk: Bytes) -> Result<Frame<Bytes>, Infallible> {
     Ok(Frame::data(chunk))
 }
 
@@ -192,7 +192,7 @@ async fn feed<T>(
 // === Copies through the engine ===
 
 /// Fails unless an archive ends with two empty blocks. The engine cannot report an error once it has begun to send.
-fn require_end_marker(content: BodyStream) -> BodyStream {
+pub(super) fn require_end_marker(content: BodyStream) -> BodyStream {
     stream::try_unfold((content, 0), |(mut content, zeros)| async move {
         let Some(chunk) = content.next().await.transpose()? else {
             let message = "the Docker Engine sent an incomplete archive; its log has the reason";

@@ -1,6 +1,7 @@
 //! The [`Engine`] implementation for Docker, based on bollard.
 
 mod archive;
+mod changed_files;
 mod connect;
 mod create;
 mod describe;
@@ -25,7 +26,7 @@ mod usage;
 mod volumes;
 
 use crate::{
-    ContainerEvent, ContainerState, ContainerSummary, Engine, EngineError, HostFiles, LogChunk, LogOptions,
+    ContainerEvent, ContainerState, ContainerSummary, CopyScope, Engine, EngineError, HostFiles, LogChunk, LogOptions,
     NewContainer,
 };
 use async_trait::async_trait;
@@ -414,6 +415,10 @@ impl Engine for DockerEngine {
 
     async fn start_obstacle(&self, container: &NewContainer) -> Result<Option<String>, EngineError> {
         start_check::obstacle(self, container).await
+    }
+
+    async fn copy_changed_files(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError> {
+        self.copy_changes(from, to, scope).await
     }
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {

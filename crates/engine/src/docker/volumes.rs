@@ -78,7 +78,7 @@ impl DockerEngine {
     /// Returns the directories of the engine's images and containers. Empty if this process cannot see them. The paths
     /// come from the engine's system info. They are cached, because each request for that info makes the engine start
     /// several processes.
-    async fn find_engine_dirs(&self) -> Result<Vec<PathBuf>, EngineError> {
+    pub(super) async fn find_engine_dirs(&self) -> Result<Vec<PathBuf>, EngineError> {
         // Connect first, because a new connection discards the cached result.
         let client = self.client().await?;
         let cached = self.data_dirs.lock().clone();

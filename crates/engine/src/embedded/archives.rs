@@ -63,6 +63,11 @@ impl FileTree {
         Ok(())
     }
 
+    /// Adds the selected files of another container.
+    pub(super) fn add_from(&mut self, other: FileTree, is_selected: impl Fn(&std::path::Path) -> bool) {
+        self.0.extend(other.0.into_iter().filter(|(path, _)| is_selected(format!("/{}", path.join("/")).as_ref())));
+    }
+
     fn pack(&self, root: &[String], name: &str) -> io::Result<Vec<u8>> {
         let mut builder = tar::Builder::new(Vec::new());
         for (path, data) in &self.0 {

@@ -330,6 +330,10 @@ impl Engine for EmbeddedEngine {
         Ok(is_rejected.then(|| "bind source path does not exist".to_owned()).or(missing))
     }
 
+    async fn copy_changed_files(&self, from: &str, to: &str, scope: crate::CopyScope) -> Result<(), EngineError> {
+        self.copy_files(from, to, scope).await
+    }
+
     async fn start(&self, id: &str) -> Result<(), EngineError> {
         self.wait_while_hung(EngineCall::Start, id).await?;
         let files = Arc::clone(&self.inner.files);

@@ -1,0 +1,135 @@
+//! Gives the container of a Compose service the files that its predecessor has changed outside mounts.
+//!
+//! Compose restarts the same container, so all its files survive a crash or a power cut. Here, the next task of the slot
+//! on the same node gets a copy before it starts. After an update or a takeover, it gets only the companions of mounted
+//! single files, such as SQLite's `app.db-wal`.
+//!
+//! A container starts only once its copy is durable. The last one that has started therefore always has the slot's
+//! files, and the managers keep its task until another one has started.
+
+use super::{Runner, TaskDirective, container_of, existing_data};
+use crate::step;
+use compact::Sort;
+use engine::{ContainerPhase, CopyScope, EngineError, ForeignSummary};
+use model::{Mount, MountKind, Task, TaskCause, TaskSpec, TaskStatus};
+use seams::Backoff;
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The delay after a failed copy.
+const RETRY: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(60) };
+
+/// A stopped container whose files a task gets.
+struct Predecessor {
+    id: String,
+    name: String,
+    scope: CopyScope,
+}
+
+/// Returns true for a task that continues the files of its slot. Each run of a job or a command starts fresh.
+fn continues_files(task: &Task) -> bool {
+    task.data().is_compose && task.job_iteration.is_none() && task.one_off().is_none()
+}
+
+/// Returns what a task gets from an earlier one. Compose too would keep its container for the differences that are
+/// ignored here.
+fn scope(old: &TaskSpec, new: &TaskSpec) -> CopyScope {
+    let mut adjusted = TaskSpec { placement: new.placement.clone(), ..old.clone() };
+    adjusted.set_registry_auth(new.registry_auth().cloned());
+    if new.matches_ignoring_data_versions(&adjusted) { CopyScope::All } else { CopyScope::Companions }
+}
+
+/// Sorts the tasks of a slot by their end, the last one first. The replacement in a failed start-first update is newer
+/// than the task that outlived it. A task may seem to end before its start, if a power cut has set the clock back.
+fn last_first(tasks: &mut [Task]) {
+    let end = |status: &TaskStatus| (!status.state.is_terminal(), status.running_at.max(Some(status.at)));
+    tasks.sort_compact_by_key(|task| Reverse(end(&task.status)));
+}
+
+// === impl Runner ===
+
+impl Runner {
+    /// Copies the predecessor's files into the container `id`, and returns whether that may start. After a failure, the
+    /// task reports it and waits: a failed task could continue on another node, without the files.
+    ///
+    /// # Errors
+    /// Returns [`EngineError::NotFound`] if the container has to be created again.
+    pub(super) async fn inherit_files(&mut self, directive: &TaskDirective, id: &str) -> Result<bool, EngineError> {
+        let (task, context) = (&*directive.task, Arc::clone(&self.context));
+        if !continues_files(task) {
+            return Ok(true);
+        }
+        let Some(old) = self.predecessor(task).await? else {
+            if std::mem::take(&mut self.attempts.failed_copies) == 0 {
+                return Ok(true);
+            }
+            self.set_status(directive, self.status.without_err()).await;
+            return Err(EngineError::NotFound("the container from which it has some files was removed".into()));
+        };
+        let copy = context.engine.copy_changed_files(&old.id, id, old.scope);
+        let error = match self.await_slow_call(directive, "copying the previous container's files", None, copy).await {
+            Ok(copied) => {
+                if std::mem::take(&mut self.attempts.failed_copies) > 0 {
+                    self.set_status(directive, self.status.without_err()).await;
+                }
+                return Ok(copied.is_some());
+            }
+            Err(error) => error,
+        };
+        self.attempts.failed_copies += 1;
+        let err = step::truncate_status_text(format!(
+            "cannot copy the files that container {name} has written outside its mounts: {error} (retrying); to start \
+             without them, run `docker rm {name}` on the node",
+            name = old.name
+        ));
+        if err != self.status.err {
+            tracing::warn!(task = %task.id, "{err}");
+            self.set_status(directive, self.status.with_err(TaskCause::Other, err)).await;
+        }
+        let _elapsed = tokio::time::timeout(RETRY.delay(self.attempts.failed_copies), self.wait()).await;
+        // A prune may have removed the task's own container.
+        self.observed = step::ObservedContainer::Unknown;
+        Ok(false)
+    }
+
+    /// Finds the slot's last container that has started on this node. If it still runs or is gone, there is no
+    /// predecessor, because the files of any earlier one are outdated.
+    async fn predecessor(&self, task: &Task) -> Result<Option<Predecessor>, EngineError> {
+        let mut earlier = self.worker.other_tasks_of_slot(task);
+        last_first(&mut earlier);
+        for old in &earlier {
+            let Some(id) = container_of(&old.status) else { continue };
+            match self.context.engine.inspect(id).await? {
+                Some(found) if found.phase == ContainerPhase::Exited => {
+                    return Ok(Some(Predecessor {
+                        id: found.id,
+                        name: found.name,
+                        scope: scope(&old.spec, &task.spec),
+                    }));
+                }
+                Some(found) if found.phase == ContainerPhase::Running => return Ok(None),
+                None if old.has_started() => return Ok(None),
+                _ => {}
+            }
+        }
+        self.compose_container(task).await
+    }
+
+    /// Finds the stopped container of Docker Compose that the task replaces, if the task may mount a single file.
+    async fn compose_container(&self, task: &Task) -> Result<Option<Predecessor>, EngineError> {
+        let is_candidate = |m: &Mount| !m.read_only && (m.kind == MountKind::Bind || !m.volume_subpath.is_empty());
+        let may_mount_file = task.spec.mounts().iter().any(is_candidate);
+        let Some(project) = existing_data::own_project(task).filter(|_| may_mount_file) else { return Ok(None) };
+        let is_of_service = |found: &ForeignSummary| {
+            let member = found.container.compose.as_ref().filter(|member| member.project == project);
+            // A dot in the name of a Compose service may have become a hyphen.
+            let plain = |name: &str| name.replace('.', "-");
+            let is_same = |service: &str| plain(&format!("{project}_{service}")) == plain(task.service_name.as_str());
+            !found.is_one_off && member.is_some_and(|member| is_same(&member.service))
+        };
+        let mut replicas = self.context.engine.foreign_containers().await?.into_iter().filter(is_of_service);
+        let found = replicas.nth(usize::try_from(task.slot.saturating_sub(1)).unwrap_or(usize::MAX));
+        Ok(found.map(|found| Predecessor { id: found.id, name: found.container.name, scope: CopyScope::Companions }))
+    }
+}
