@@ -1,11 +1,12 @@
 //! Runs the functions of a test's `steps.sh` on a host outside the swarm that has Docker Compose.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 use swarmlite_tests::laptop::Laptop;
 use swarmlite_tests::private_engine::PrivateEngine;
 use swarmlite_tests::shop::source;
-use swarmlite_tests::{Cluster, Outcome, node, programs};
+use swarmlite_tests::{Cluster, Outcome, image, node, programs};
 use tempfile::TempDir;
 
 /// The variable in which `cargo xtask` passes the directory of buildx.
@@ -25,6 +26,16 @@ pub(super) struct Steps {
 /// Downloads Docker Compose, and returns its path.
 pub(super) fn compose_binary() -> Outcome<PathBuf> {
     Ok(programs::from_conda_forge("docker-compose", COMPOSE_VERSION)?.join("docker-compose"))
+}
+
+/// Returns the file system of a Debian image with these packages.
+pub(super) fn base_image(packages: &str) -> Outcome<PathBuf> {
+    const SCRIPT: &str = "image/debian-build.sh";
+    let hash = image::hash(&format!("{packages}{}", read(SCRIPT)?));
+    let dir = programs::fetch(&format!("debian-image-{hash}"), |into| {
+        programs::run(Command::new("sh").arg(source(SCRIPT)).args(["trixie", packages]).current_dir(into))
+    })?;
+    Ok(dir.join("layer.tar"))
 }
 
 /// Reads a file whose path is relative to the `tests` directory.

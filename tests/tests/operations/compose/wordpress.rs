@@ -1,15 +1,12 @@
 //! Moves Debian's WordPress from Docker Compose into a swarm, with its file unchanged. Every step must keep the posts
 //! and uploads of the steps before it.
 
-use super::steps::{Steps, read};
+use super::steps::{Steps, base_image};
 use crate::support::hosts;
 use std::cell::Cell;
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::{Duration, Instant};
 use swarmlite_tests::cluster::log_step;
-use swarmlite_tests::shop::source;
-use swarmlite_tests::{Cluster, Outcome, image, programs};
+use swarmlite_tests::{Cluster, Outcome};
 
 const PACKAGES: &str = "wordpress wordpress-theme-twentytwentyfive mariadb-server php-fpm php-mysql nginx";
 /// The functions of `steps.sh` that run after the server has joined the swarm.
@@ -32,7 +29,7 @@ const VISIT_INTERVAL: Duration = Duration::from_millis(200);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires root, Docker, mmdebstrap and restic"]
 async fn wordpress_moves_in_with_its_data() -> Outcome<()> {
-    let layer = base_image()?;
+    let layer = base_image(PACKAGES)?;
     let scenario = async |cluster: &mut Cluster| {
         let steps = Steps::start(cluster, "wordpress").await?;
         log_step("building the images …");
@@ -53,16 +50,6 @@ async fn wordpress_moves_in_with_its_data() -> Outcome<()> {
         Ok(())
     };
     Cluster::start_daemons(hosts(1, 2)).await?.run_scenario(scenario).await
-}
-
-/// Returns the file system that the three images share.
-fn base_image() -> Outcome<PathBuf> {
-    const SCRIPT: &str = "image/debian-build.sh";
-    let hash = image::hash(&format!("{PACKAGES}{}", read(SCRIPT)?));
-    let dir = programs::fetch(&format!("debian-image-{hash}"), |into| {
-        programs::run(Command::new("sh").arg(source(SCRIPT)).args(["trixie", PACKAGES]).current_dir(into))
-    })?;
-    Ok(dir.join("layer.tar"))
 }
 
 /// Visits the server's address until the step is done, and returns the total time during which visits failed.
