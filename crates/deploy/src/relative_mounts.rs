@@ -59,8 +59,8 @@ pub fn replace<'a>(
         }
         search::add_unused_volumes(ctx, &sources, &mut facts).await?;
         let (mut plans, mut errors) = (Vec::new(), Vec::new());
-        for (source, plan) in sources.iter().zip(rule::decide(&sources, &facts)) {
-            match plan {
+        for (source, decision) in sources.iter().zip(rule::decide(&sources, &facts)) {
+            match decision.plan {
                 Ok(plan) => plans.push((source, plan)),
                 Err(text) => errors.push(source.diagnostic(text)),
             }

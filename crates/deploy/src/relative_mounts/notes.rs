@@ -2,7 +2,7 @@
 
 use super::content::Content;
 use super::guess::Meaning;
-use super::rule::{Plan, tracked_files};
+use super::rule::Plan;
 use super::source::{Facts, Source};
 
 /// Returns the sentences about a source, each without the source's path at its start.
@@ -82,7 +82,7 @@ fn sent(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
 
 fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
     let name = facts.name(&source.path);
-    if let Some(reason) = (facts.is_compose && source.is_tracked()).then(|| tracked_files(source).err()).flatten() {
+    if let Some(reason) = (facts.is_compose && source.is_tracked()).then(|| source.tracked_files().err()).flatten() {
         return Some(format!("is volume {name}, whose tracked files are not updated; the source {reason}"));
     }
     if source.is_volume() {

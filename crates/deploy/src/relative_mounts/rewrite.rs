@@ -5,7 +5,7 @@
 use super::checkout::Checkout;
 use super::content::{Content, Entry, KEY_MARK, Kind, READ_ONLY_BITS, are_equivalent};
 use super::guess::names_file;
-use super::rule::Plan;
+use super::rule::{Plan, Refusal};
 use super::source::{Facts, Source, inside, mounts_of};
 use crate::context::Context;
 use docker_api::client::escape;
@@ -242,7 +242,7 @@ impl Rewriter<'_> {
         if let Some((old, _)) = source.earlier.config.as_ref().filter(|old| has_key && old.0 != name) {
             let config = self.ctx.client().get::<SecretOrConfig>(&format!("/configs/{}", escape(old)), &[]).await;
             if !config.is_ok_and(|config| String::from_utf8_lossy(&config.spec.data.0).contains(KEY_MARK)) {
-                return Err(super::rule::untracked_key(source));
+                return Err(Refusal::UntrackedKey.message(source, self.facts));
             }
         }
         // Releases up to 0.4.0 sent the permissions that the umask had left.

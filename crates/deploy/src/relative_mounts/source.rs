@@ -242,6 +242,13 @@ impl Source {
         git.map_or(&self.local.content, |git| &git.content).as_ref().map_err(|error| format!("cannot be sent: {error}"))
     }
 
+    /// Returns the tracked files, or the end of a sentence that says why they cannot be sent.
+    pub(super) fn tracked_files(&self) -> Result<&Content, String> {
+        let content = self.content(true)?;
+        content.pack_for_volume(Default::default()).map_err(|error| format!("cannot be sent: {error}"))?;
+        if self.is_written() && content.has_active_key() { Err(guess::HAS_CREDENTIALS.into()) } else { Ok(content) }
+    }
+
     /// Returns the untracked files that the user made from tracked templates, such as `Caddyfile` from
     /// `Caddyfile.example`, unless they have credentials. A read-only directory is useless without them.
     pub(super) fn filled_templates(&self) -> Content {
