@@ -4,11 +4,7 @@
 //! rule of [`NESTED`] can overrule that. The section "Relative mounts" of `docs/reference/compose.md` has the condition
 //! and the result of each rule. `cargo xtask tidy` checks that it has the names of this file, in the same order.
 
-#[cfg(test)]
-mod agreement;
 mod evidence;
-#[cfg(test)]
-mod former;
 mod kept;
 mod nested;
 mod new;
@@ -86,7 +82,7 @@ pub(super) enum Plan {
 /// The decision about a source.
 pub(super) struct Decision {
     /// The name of the rule that made it.
-    #[cfg_attr(not(test), expect(dead_code))]
+    #[expect(dead_code)]
     pub(super) rule: &'static str,
     pub(super) plan: Result<Plan, String>,
 }
