@@ -27,7 +27,7 @@ use source::{Facts, Source};
 use stack::{Diagnostic, Dialect, Stack};
 
 /// Replaces the relative mounts of the stack `name`, and reports those that the user should know about. Returns the
-/// problems, one line each. The stack must not be deployed if there are any.
+/// problems, one line each. The stack must not be deployed if there are any. A plan also names the rule of each source.
 ///
 /// # Errors
 /// Fails if the swarm cannot be read.
@@ -38,6 +38,7 @@ pub fn replace<'a>(
     dialect: Dialect,
     copy: &'a CopyFlags,
     checkout: &'a dyn Checkout,
+    is_plan: bool,
 ) -> LocalBoxFuture<'a, Result<Vec<Diagnostic>, CommandError>> {
     Box::pin(async move {
         if stack.relative_sources.is_empty() || !is_swarmlite(ctx).await? {
@@ -60,6 +61,9 @@ pub fn replace<'a>(
         search::add_unused_volumes(ctx, &sources, &mut facts).await?;
         let (mut plans, mut errors) = (Vec::new(), Vec::new());
         for (source, decision) in sources.iter().zip(rule::decide(&sources, &facts)) {
+            if is_plan {
+                print_notes(ctx, &[source.diagnostic(notes::rule(source, &decision, &facts))]);
+            }
             match decision.plan {
                 Ok(plan) => plans.push((source, plan)),
                 Err(text) => errors.push(source.diagnostic(text)),

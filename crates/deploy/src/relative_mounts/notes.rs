@@ -2,8 +2,20 @@
 
 use super::content::Content;
 use super::guess::Meaning;
-use super::rule::Plan;
+use super::rule::{Decision, Plan};
 use super::source::{Facts, Source};
+
+/// Returns the sentence that names the rule of a source, and its result.
+pub(super) fn rule(source: &Source, decision: &Decision, facts: &Facts) -> String {
+    let result = match &decision.plan {
+        Ok(Plan::Bind(host_path)) => format!("a bind mount of {host_path}"),
+        Ok(Plan::Send { .. }) => "sent, read-only".to_owned(),
+        Ok(Plan::Volume { .. }) => format!("volume {}", facts.name(&source.path)),
+        Ok(Plan::Part(outer)) => format!("a part of volume {}", facts.name(outer)),
+        Err(_) => "an error".to_owned(),
+    };
+    format!("`{}` matches the rule `{}`: {result}", source.path, decision.rule)
+}
 
 /// Returns the sentences about a source, each without the source's path at its start.
 pub(super) fn notes(source: &Source, plan: &Plan, facts: &Facts) -> Vec<String> {

@@ -82,7 +82,6 @@ pub(super) enum Plan {
 /// The decision about a source.
 pub(super) struct Decision {
     /// The name of the rule that made it.
-    #[expect(dead_code)]
     pub(super) rule: &'static str,
     pub(super) plan: Result<Plan, String>,
 }

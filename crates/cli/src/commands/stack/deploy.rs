@@ -268,8 +268,9 @@ impl<'a> Invocation<'a> {
             project.reject_service_name(ctx, &session, &stack).await?;
         }
         let checkout = relative_mounts::DiskCheckout::new(&directory);
-        let problems = deploy::relative_mounts::replace(&session, &name, &mut stack, dialect, &copy, &checkout).await;
-        let problems = problems.map_err(|error| deploy::with_problems(&stack, error))?;
+        let plan = self.flags.plan.plan;
+        let problems = deploy::relative_mounts::replace(&session, &name, &mut stack, dialect, &copy, &checkout, plan);
+        let problems = problems.await.map_err(|error| deploy::with_problems(&stack, error))?;
         stack.problems.extend(problems);
         let sends_logins = args.with_registry_auth.or((!self.policy.sends_needed_logins).then_some(false));
         let (prune, resolve_image, consent, variables) =

@@ -121,7 +121,7 @@ impl Project {
             stack::convert_with(name, &loaded, &directory, &NoFiles, BuildMode::Never, self.dialect).unwrap();
         let copy = CopyFlags { data_from: self.original.clone(), ..CopyFlags::default() };
         let checkout = DiskCheckout::new(self.directory.path());
-        let replace = deploy::relative_mounts::replace(self, name, &mut stack, self.dialect, &copy, &checkout);
+        let replace = deploy::relative_mounts::replace(self, name, &mut stack, self.dialect, &copy, &checkout, true);
         let errors =
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(replace).unwrap();
         if !errors.is_empty() {
@@ -223,6 +223,19 @@ fn source_keeps_its_meaning_in_a_running_stack() {
     assert_eq!(project.outcome("./data:/data:ro, ./config:/config"), "sent");
     fs::remove_dir_all(project.path("config")).unwrap();
     assert!(project.outcome("./config:/config").contains("was sent earlier"));
+}
+
+#[test]
+fn plan_names_the_rule_of_each_source() {
+    let mut project = Project::with(&[("a.conf", "x")]);
+    assert!(project.deploy("./a.conf:/a.conf:ro, ./data:/data, ./b.conf:/b.conf").is_err());
+    for expected in [
+        "`./a.conf` matches the rule `read-only`: sent, read-only",
+        "`./data` matches the rule `no-files`: volume shop_data",
+        "`./b.conf` matches the rule `unclear`: an error",
+    ] {
+        assert!(project.notes.lock().unwrap().contains(expected), "{expected}");
+    }
 }
 
 #[test]
