@@ -26,6 +26,7 @@ mod failure_summary;
 mod features;
 mod layers;
 mod licenses;
+mod mount_rules;
 mod newer_engine;
 mod outcome;
 mod package;

@@ -1,6 +1,8 @@
 //! `cargo xtask tidy`: repository rules that rustfmt and clippy do not check.
 
-use crate::{cited_tests, compatibility_table, cycles, features, layers, run, security_table, specification};
+use crate::{
+    cited_tests, compatibility_table, cycles, features, layers, mount_rules, run, security_table, specification,
+};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -31,6 +33,7 @@ pub(crate) fn check(is_step: fn(&str) -> bool) -> Result<usize, String> {
     violations.extend(cited_tests::violations());
     violations.extend(security_table::violations());
     violations.extend(compatibility_table::violations());
+    violations.extend(mount_rules::violations());
     violations.extend(features::violations());
     violations.extend(unreferenced_test_files(&root, &files));
     for path in &files {
