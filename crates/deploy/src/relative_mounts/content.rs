@@ -139,12 +139,22 @@ impl Content {
         self.root().is_some_and(|root| root.kind == Kind::File && root.data.is_empty())
     }
 
+    /// Returns true for a file that has content, and no NUL byte. Git tells text from binary files in the same way.
+    pub(super) fn is_text_file(&self) -> bool {
+        self.root().is_some_and(|root| root.kind == Kind::File && !root.data.is_empty() && !root.data.contains(&0))
+    }
+
     pub(super) fn contains(&self, text: &str) -> bool {
         self.files().any(|(_, file)| String::from_utf8_lossy(&file.data).contains(text))
     }
 
     pub(super) fn has_credentials(&self) -> bool {
         self.contains(KEY_MARK) || self.files().any(|(name, file)| file.kind == Kind::File && name.ends_with(".env"))
+    }
+
+    pub(super) fn has_wireguard_key(&self) -> bool {
+        let is_key = |line: &str| line.split_once('=').is_some_and(|(name, _)| name.trim() == "PrivateKey");
+        self.files().any(|(_, file)| String::from_utf8_lossy(&file.data).lines().any(is_key))
     }
 
     /// Returns true if it has a private key outside a comment.

@@ -1,4 +1,4 @@
-//! Tells configuration from data by names and content, for `stack deploy` and for the files that Git does not track.
+//! Tells configuration from data by names and content, for `stack deploy`.
 //!
 //! A read-only source is always sent, and a directory without files becomes a volume. Most Compose files omit `:ro`, so
 //! a writable source is also sent if everything about it says configuration. It is mounted read-only all the same, so a

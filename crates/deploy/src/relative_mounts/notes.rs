@@ -83,7 +83,7 @@ fn sent(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
         return Some("has no files to send, so it is an empty, read-only directory".into());
     }
     let mut note = "is sent with the stack as a config, and mounted read-only".to_owned();
-    if source.is_written() && is_tracked {
+    if source.is_written() && (is_tracked || facts.is_compose) {
         note += "; add `:rw` if a container writes to it";
     }
     if source.content(is_tracked).is_ok_and(Content::is_private) {
@@ -99,7 +99,8 @@ fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
     }
     if source.is_volume() {
         let is_data = source.local.git.as_ref().is_some_and(|git| facts.is_compose || git.is_ignored);
-        return (!is_tracked && !is_data && source.is_written() && source.local.has_files)
+        let has_files = source.local.has_files && !is_data || source.is_text_file() && !source.needs_writes;
+        return (!is_tracked && source.is_written() && has_files)
             .then(|| "stays a volume, so its files are not sent; if they should be, add `:ro`".to_owned());
     }
     Some(match facts.server_path(source).filter(|(_, found)| found.has_data) {
@@ -115,6 +116,14 @@ fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
         None if is_tracked => format!(
             "becomes volume {name}, which receives the files that Git tracks; if no container writes to it, add `:ro`, so \
              that its services can fail over"
+        ),
+        None if source.is_text_file() => format!("becomes volume {name}, which starts with a copy of it"),
+        None if source.is_local_file == Some(true) => {
+            format!("becomes volume {name}, which starts with an empty file; to send the file instead, add `:ro`")
+        }
+        None if source.is_file() => format!(
+            "does not exist, so it becomes volume {name}, which starts with an empty file; for a directory, create it \
+             before the first deployment"
         ),
         None if source.is_in_home() => format!("was not found on a node, so it becomes volume {name}"),
         None if source.local.has_files => format!(

@@ -50,6 +50,16 @@ fn user_of(container: &ContainerSpec) -> (u32, u32) {
     (ids.next().unwrap_or(0), ids.next().unwrap_or(0))
 }
 
+/// Returns the file with which the volume of an untracked file starts.
+fn untracked_file(source: &Source) -> Entry {
+    match source.content(false).ok().and_then(Content::root) {
+        Some(file) if source.is_text_file() && !source.is_volume() => file.clone(),
+        Some(file) => Entry { mode: file.mode, owner: file.owner, ..Entry::empty(Kind::File) },
+        // The image's user is unknown.
+        None => Entry { mode: 0o666, ..Entry::empty(Kind::File) },
+    }
+}
+
 fn refer(container: &mut ContainerSpec, target: String, (name, mode): &(String, u32)) {
     let (uid, gid) = user_of(container);
     let file = Some(FileTarget { name: target, uid: uid.to_string(), gid: gid.to_string(), mode: *mode });
@@ -96,7 +106,7 @@ impl Rewriter<'_> {
     /// Returns true if the volume of this source has a single file.
     fn holds_file(&self, path: &str) -> bool {
         match self.plan_of(path).filter(|(source, _)| !source.is_volume()) {
-            Some((source, _)) => source.is_local_file == Some(true),
+            Some((source, _)) => source.needs_subpath(self.facts),
             None => self.facts.volumes.get(path).is_some_and(|options| options.subpath == FILE_SUBPATH),
         }
     }
@@ -276,9 +286,11 @@ impl Rewriter<'_> {
         }
         self.inner_volumes(source, &plan).iter().for_each(|(_, rest)| content.omit(rest));
         if self.holds_file(&source.path) {
-            let local = source.content(false).ok().and_then(Content::root).map(|file| (file.mode, file.owner));
-            let (mode, owner) = local.unwrap_or((0o644, (0, 0)));
-            let file = content.root().cloned().unwrap_or(Entry { mode, owner, ..Entry::empty(Kind::File) });
+            // An untracked file is delivered once, because other checkouts have other content or none.
+            if source.is_volume() && !is_tracked && source.earlier.config.is_some() {
+                return Ok(source.earlier.config.clone());
+            }
+            let file = content.root().cloned().unwrap_or_else(|| untracked_file(source));
             content.entries = compact::map([(FILE_SUBPATH.into(), file)]);
         } else if source.is_local_file == Some(true) {
             content = Content::default();

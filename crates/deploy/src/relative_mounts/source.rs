@@ -231,6 +231,15 @@ impl Source {
             .unwrap_or_else(|| guess::names_file(&self.path) && guess::names_file(&self.mounts[0].1.target))
     }
 
+    pub(super) fn is_text_file(&self) -> bool {
+        self.local.content.as_ref().is_ok_and(Content::is_text_file)
+    }
+
+    /// Returns true if a new volume for it holds a single file.
+    pub(super) fn needs_subpath(&self, facts: &Facts) -> bool {
+        self.is_local_file.unwrap_or_else(|| self.is_file() && facts.server_path(self).is_none())
+    }
+
     /// Returns true if Git tracks more than metadata in it.
     pub(super) fn is_tracked(&self) -> bool {
         self.local.git.as_ref().is_some_and(|git| git.content.as_ref().map_or(true, Content::has_files))
@@ -296,7 +305,8 @@ impl Source {
                 if path_of(mount) == Some(&self.path) {
                     // A user who adds `:ro` to the last writable mount asks for the local files.
                     let asks = is_replaced && !mount.read_only && !self.is_written();
-                    let has_files = self.is_tracked() || self.local.git.is_none() && self.local.has_files;
+                    let has_files =
+                        self.is_tracked() || self.is_text_file() || self.local.git.is_none() && self.local.has_files;
                     if !asks || facts.is_compose && !has_files {
                         earlier.meaning = Some(Meaning::Data);
                     }

@@ -186,7 +186,7 @@ impl Checkout for DiskCheckout<'_> {
                 tracked => Ok(tracked.unwrap_or_default()),
             },
             untracked,
-            is_ignored: has_files && repository.ignores(&place).await,
+            is_ignored: (has_files || root.is_file()) && repository.ignores(&place).await,
             has_ignore_rules: repository.has_ignore_rules(&place),
             has_strict_umask: repository.has_strict_umask,
         };

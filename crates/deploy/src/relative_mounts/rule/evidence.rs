@@ -2,7 +2,7 @@
 
 use super::Plan;
 use crate::relative_mounts::content::{Content, is_metadata};
-use crate::relative_mounts::guess::{self, Meaning};
+use crate::relative_mounts::guess::Meaning;
 use crate::relative_mounts::source::{Facts, Source, inside};
 use docker_api::FileTarget;
 use std::path::Path;
@@ -12,7 +12,9 @@ const KEY_EXTENSIONS: [&str; 4] = ["jks", "key", "p12", "pfx"];
 /// The starts of the paths at which programs read their settings.
 const SETTINGS: [&str; 3] = ["/etc/", "/usr/local/etc/", "/docker-entrypoint"];
 /// The start of the paths at which programs read static files.
-const STATIC_FILES: [&str; 1] = ["/usr/share/"];
+const STATIC_FILES: &str = "/usr/share/";
+/// The directory from which nginx serves a site. Its source is often the ignored result of a build.
+const WEB_ROOT: &str = "/usr/share/nginx/html";
 
 /// Everything that decides about a source.
 #[derive(Debug, Clone, Default)]
@@ -41,12 +43,10 @@ pub(super) struct Line {
     pub(super) is_in_home: bool,
     pub(super) is_whole_home: bool,
     pub(super) is_env_file: bool,
-    pub(super) is_named_like_data: bool,
     pub(super) is_at_settings: bool,
-    pub(super) is_at_static_files: bool,
     /// Whether each target is among the settings or the static files.
     pub(super) is_at_system_path: bool,
-    pub(super) is_at_entrypoint: bool,
+    pub(super) is_at_web_root: bool,
 }
 
 /// The source on the user's machine.
@@ -56,16 +56,20 @@ pub(super) struct Local {
     /// Whether it is a file, or is absent and named like one.
     pub(super) is_file: bool,
     pub(super) is_empty_file: bool,
+    pub(super) is_text_file: bool,
+    /// Whether a volume for it would hold a single file.
+    pub(super) needs_subpath: bool,
     /// Whether it is a directory with more than subdirectories and metadata.
     pub(super) has_files: bool,
     /// Whether it has a private key, or is a directory with a `.env` file.
     pub(super) has_key: bool,
-    /// Whether it has files, but neither credentials nor certificates.
-    pub(super) is_plain: bool,
+    pub(super) has_certificate: bool,
+    /// The end of a sentence that says why it cannot be sent as a whole.
+    pub(super) obstacle: Option<String>,
     pub(super) guess: Guess,
 }
 
-/// What names and content suggest.
+/// What names and content suggest to `stack deploy`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Guess {
     Configuration,
@@ -98,6 +102,8 @@ pub(super) struct NodeCopy {
     /// Whether it is on network storage.
     pub(super) is_shared: bool,
     pub(super) has_data: bool,
+    /// Whether it has nothing that the project lacks.
+    pub(super) is_clean: bool,
 }
 
 /// The replacement of the source in the running stack, or in the original of a copy.
@@ -137,11 +143,8 @@ pub(super) struct Swarm {
     pub(super) is_compose: bool,
     pub(super) delivers_files: bool,
     pub(super) lacks_subpaths: bool,
-    pub(super) is_takeover: bool,
     /// Whether a node has the source's absolute path.
     pub(super) has_same_path: bool,
-    /// Whether the nodes have nothing in the source that the project lacks.
-    pub(super) is_clean: bool,
     pub(super) silent_node: Option<String>,
     /// A silent node that has the Compose project of a stack that does not run yet.
     pub(super) silent_project_node: Option<String>,
@@ -163,15 +166,13 @@ fn line(source: &Source) -> Line {
         is_in_home: source.is_in_home(),
         is_whole_home: source.path == "~/",
         is_env_file: source.path.ends_with("/.env"),
-        is_named_like_data: guess::names_data(source.path.as_ref()),
         is_at_settings: is_at(source, &SETTINGS),
-        is_at_static_files: is_at(source, &STATIC_FILES),
-        is_at_system_path: is_at(source, &[&SETTINGS[..], &STATIC_FILES].concat()),
-        is_at_entrypoint: is_at(source, &["/docker-entrypoint"]),
+        is_at_system_path: is_at(source, &[&SETTINGS[..], &[STATIC_FILES]].concat()),
+        is_at_web_root: is_at(source, &[WEB_ROOT]),
     }
 }
 
-fn local(source: &Source) -> Local {
+fn local(source: &Source, facts: &Facts) -> Local {
     let content = source.local.content.as_ref();
     let is_key = |name: &Path| name.extension().is_some_and(|own| KEY_EXTENSIONS.iter().any(|known| own == *known));
     let has_key_file = |all: &Content| all.files().any(|(name, _)| is_key(&Path::new(&source.path).join(name)));
@@ -179,9 +180,12 @@ fn local(source: &Source) -> Local {
         exists: source.is_local_file.is_some(),
         is_file: source.is_file(),
         is_empty_file: content.is_ok_and(Content::is_empty_file),
+        is_text_file: content.is_ok_and(Content::is_text_file),
+        needs_subpath: source.needs_subpath(facts),
         has_files: source.local.has_files,
-        has_key: content.is_ok_and(|all| all.has_credentials() || has_key_file(all)),
-        is_plain: content.is_ok_and(|all| all.has_files() && !all.has_credentials() && !all.contains("-----BEGIN")),
+        has_key: content.is_ok_and(|all| all.has_credentials() || all.has_wireguard_key() || has_key_file(all)),
+        has_certificate: content.is_ok_and(|all| all.contains("-----BEGIN")),
+        obstacle: source.content(false).err(),
         guess: match source.guess() {
             Ok(Meaning::Configuration) => Guess::Configuration,
             Ok(Meaning::Data) => Guess::Data,
@@ -208,7 +212,13 @@ fn git(source: &Source) -> Git {
 
 fn node(source: &Source, facts: &Facts) -> Option<NodeCopy> {
     let (path, found) = facts.server_path(source)?;
-    Some(NodeCopy { path: path.clone(), is_file: found.is_file, is_shared: found.is_shared, has_data: found.has_data })
+    Some(NodeCopy {
+        path: path.clone(),
+        is_file: found.is_file,
+        is_shared: found.is_shared,
+        has_data: found.has_data,
+        is_clean: source.is_clean_on_nodes,
+    })
 }
 
 fn running(source: &Source, facts: &Facts) -> Running {
@@ -251,9 +261,7 @@ fn swarm(source: &Source, facts: &Facts) -> Swarm {
         is_compose: facts.is_compose,
         delivers_files: facts.delivers_files,
         lacks_subpaths: facts.lacks_subpaths,
-        is_takeover: facts.on_nodes.as_ref().is_some_and(|nodes| !nodes.containers.is_empty()),
         has_same_path: facts.nodes_with(&source.absolute).is_some(),
-        is_clean: source.is_clean_on_nodes,
         silent_node: facts.silent_node().cloned(),
         silent_project_node: silent.filter(|_| facts.running.is_empty()).cloned(),
     }
@@ -266,7 +274,7 @@ impl Evidence {
     pub(super) fn of(source: &Source, facts: &Facts, has_inner: bool, outer: Option<(&Source, &Plan)>) -> Evidence {
         Evidence {
             line: line(source),
-            local: local(source),
+            local: local(source, facts),
             git: git(source),
             node: node(source, facts),
             running: running(source, facts),
@@ -280,8 +288,27 @@ impl Evidence {
         self.line.has_bind_options || self.running.is_shared_with_original && self.running.is_new
     }
 
+    /// Returns true for a file that is not empty, or a directory with files of its own.
+    pub(super) fn has_content(&self) -> bool {
+        if self.local.is_file {
+            return self.local.exists && !self.local.is_empty_file;
+        }
+        let may_be_of_inner = self.nesting.has_writable_inner && self.git.is_present;
+        self.git.is_tracked || self.local.has_files && !may_be_of_inner
+    }
+
+    /// Returns true if Git ignores the source or a path in it, so the project's authors expect a program to write there.
     pub(super) fn expects_writes(&self) -> bool {
-        self.line.needs_writes || self.git.has_ignore_rules
+        self.git.has_ignore_rules || self.git.is_ignored && !self.git.is_tracked
+    }
+
+    /// Returns true if the way in which it is mounted suggests that programs only read it.
+    pub(super) fn is_configuration(&self) -> bool {
+        let Evidence { line, git, .. } = self;
+        // Replicas on several nodes cannot share a volume.
+        let is_read = line.is_at_system_path && self.has_content() || line.is_spread && git.is_tracked;
+        let is_built_site = line.is_at_web_root && self.has_content() && !git.is_tracked;
+        is_read && !self.expects_writes() || is_built_site || git.has_filled_templates
     }
 
     /// Returns true if it is a file on the nodes, or else on this machine.

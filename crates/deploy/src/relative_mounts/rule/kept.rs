@@ -10,7 +10,7 @@ pub(super) fn volume(source: &Evidence) -> Option<Outcome> {
 /// Another checkout can update read-only files only by sending them.
 pub(super) fn other_checkout(source: &Evidence) -> Option<Outcome> {
     let is_other = *source.running.bind.as_ref()? != source.line.absolute;
-    let is_unchanged = source.git.is_tracked && source.swarm.is_clean;
+    let is_unchanged = source.git.is_tracked && source.node.as_ref().is_some_and(|node| node.is_clean);
     (is_other && is_unchanged && !source.line.is_writable).then(|| results::send_tracked(source))
 }
 
@@ -28,9 +28,12 @@ pub(super) fn config(source: &Evidence) -> Option<Outcome> {
     if !source.running.is_sent || source.line.needs_writes || source.must_be_bound() {
         return None;
     }
-    let tracked = source.git.is_tracked.then(|| results::send_tracked(source));
-    if source.running.has_only_tracked_files {
-        return tracked;
+    let Evidence { local, git, running, .. } = source;
+    if running.has_only_tracked_files {
+        let has_lost_git = !git.is_present && source.has_content() && source.node.is_none();
+        return (git.is_tracked || has_lost_git).then(|| results::send(source));
     }
-    Some(results::guessed(source).or_else(|refusal| tracked.unwrap_or(Err(refusal))))
+    // Either command may have sent it.
+    let fits_deploy = git.is_tracked || local.is_text_file || source.is_configuration();
+    Some(results::guessed(source).or_else(|refusal| if fits_deploy { results::send(source) } else { Err(refusal) }))
 }

@@ -5,7 +5,7 @@ use super::{Outcome, Plan, Refusal, results};
 
 /// Returns true if these rules apply to a source that would have this outcome alone.
 pub(super) fn shares_files(source: &Evidence, alone: &Outcome) -> bool {
-    let is_settings = source.git.is_tracked && !source.expects_writes() && source.line.is_at_settings;
+    let is_settings = source.git.is_tracked && !source.git.has_ignore_rules && source.line.is_at_settings;
     let is_separate = match alone {
         Ok(Plan::Send { .. }) => source.is_file() || is_settings,
         Ok(Plan::Volume { .. }) => false,

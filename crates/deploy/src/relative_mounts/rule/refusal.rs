@@ -48,7 +48,8 @@ impl Refusal {
             ),
             Refusal::UntrackedKey => format!(
                 "`{path}` has a private key or a `.env` file that Git does not track, so it is not sent: use \
-                 `secrets`, or copy it to a node and write its absolute path"
+                 `secrets`, or copy it to a node and write its absolute path{}",
+                if source.is_written() && !source.is_file() { "; if it is data, add `:rw`" } else { "" }
             ),
             Refusal::NeedsGit => format!(
                 "`{path}` receives the files that Git tracks, but Git cannot list them here: deploy from a checkout in \

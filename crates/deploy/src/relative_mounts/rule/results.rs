@@ -2,6 +2,7 @@
 
 use super::evidence::{Evidence, Guess};
 use super::{Outcome, Plan, Refusal};
+use crate::relative_mounts::guess::HAS_CREDENTIALS;
 
 pub(super) fn unclear(reason: &str) -> Outcome {
     Err(Refusal::Unclear(reason.to_owned()))
@@ -9,6 +10,36 @@ pub(super) fn unclear(reason: &str) -> Outcome {
 
 pub(super) fn send_tracked(source: &Evidence) -> Outcome {
     source.git.obstacle.as_deref().map_or(Ok(Plan::Send { is_tracked: true }), unclear)
+}
+
+/// Sends the files that Git tracks, or all files if it tracks none.
+pub(super) fn send(source: &Evidence) -> Outcome {
+    if source.git.is_tracked {
+        send_tracked(source)
+    } else if source.local.is_file || source.has_content() {
+        check_untracked(source).map(|()| Plan::Send { is_tracked: false })
+    } else {
+        // An empty directory, which receives the files that Git tracks later.
+        Ok(Plan::Send { is_tracked: true })
+    }
+}
+
+/// Fails unless all local files of the source can be uploaded. Users can read them afterwards.
+pub(super) fn check_untracked(source: &Evidence) -> Result<(), Refusal> {
+    let Evidence { line, local, git, running, .. } = source;
+    let reason = match &local.obstacle {
+        Some(reason) => reason.as_str(),
+        None if !local.exists => "does not exist",
+        None if local.has_key && (git.is_present || running.has_only_tracked_files) => {
+            return Err(Refusal::UntrackedKey);
+        }
+        None if local.has_key && line.is_writable => HAS_CREDENTIALS,
+        None if line.is_env_file && line.is_writable && git.is_present => {
+            "is not tracked by Git and may have passwords, but users can read what is sent"
+        }
+        None => return Ok(()),
+    };
+    Err(Refusal::Unclear(reason.to_owned()))
 }
 
 /// Makes the source a volume, which receives the tracked files if possible.
@@ -21,7 +52,7 @@ pub(super) fn volume(source: &Evidence) -> Outcome {
             None => Ok(Plan::Volume { is_tracked: true }),
         };
     }
-    if local.exists && local.is_file && !running.is_volume && swarm.lacks_subpaths {
+    if local.needs_subpath && !running.is_volume && swarm.lacks_subpaths {
         return Err(Refusal::FileNeedsSubpaths);
     }
     let has_data = running.is_volume || source.node.as_ref().is_some_and(|node| node.has_data);
@@ -31,7 +62,7 @@ pub(super) fn volume(source: &Evidence) -> Outcome {
     }
 }
 
-/// Follows the names and the content of the source.
+/// Follows the names and the content of the source, as `stack deploy` does.
 pub(super) fn guessed(source: &Evidence) -> Outcome {
     let Evidence { line, local, running, .. } = source;
     match &local.guess {

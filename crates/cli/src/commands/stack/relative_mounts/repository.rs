@@ -63,7 +63,7 @@ impl Repository {
         self.files(path).next().is_some()
     }
 
-    /// Returns true if Git would ignore a new file in this directory.
+    /// Returns true if Git ignores this file, or would ignore a new file in this directory.
     pub(super) async fn ignores(&self, path: &Path) -> bool {
         let probe = format!("./{}", path.join("file").display());
         git::output(&self.root, &["check-ignore", "--quiet", "--", &probe]).await.is_some()

@@ -49,7 +49,8 @@ fn git_tells_the_project_from_data() {
     let sample = format!("# {KEY}");
     for (mounts, tracked, untracked, expected) in [
         ("./a.conf:/app/a.conf", &[("a.conf", "x")][..], None, "sent"),
-        ("./a.conf:/etc/a.conf", &[("a.conf", "")], None, "sent"),
+        ("./a.conf:/etc/a.conf", &[("a.conf", "")], None, "volume shop_a.conf"),
+        ("./a.conf:/etc/a.conf:ro", &[("a.conf", "")], None, "sent"),
         ("./a.conf:/etc/a.conf:rw", &[("a.conf", "x")], None, "volume shop_a.conf"),
         ("./a:/etc/a", &[("a/b", sample.as_str())], Some("a/key"), "sent"),
         ("./a:/etc/a:rw", &[("a/b", "x")], None, "volume shop_a"),
@@ -65,7 +66,7 @@ fn git_tells_the_project_from_data() {
         ("~/a.conf:/a.conf:ro", &[], None, "nothing is sent from your home"),
         ("./a:/a:ro", &[], Some("a/key"), "that Git does not track"),
         ("./a:/a", &[("a/key", KEY)], None, "belongs in `secrets`"),
-        ("./a.conf:/a.conf", &[], None, "does not exist"),
+        ("./a.conf:/etc/a.conf", &[], None, "does not exist"),
     ] {
         let mut project = Project::tracking(tracked);
         untracked.iter().for_each(|name| project.write(name, &format!("untracked {KEY}")));
@@ -82,6 +83,55 @@ fn git_tells_the_project_from_data() {
         }
         assert!(!project.has_sent("untracked"), "{mounts}");
     }
+}
+
+#[test]
+fn database_file_is_a_volume_whatever_the_checkout_has() {
+    const DATABASE: &str = "SQLite format 3\0rows";
+    let without_git = |files: &[(&str, &str)]| Project { dialect: Dialect::Compose, ..Project::with(files) };
+    let untracked = Project::tracking(&[]);
+    untracked.write("app.db", DATABASE);
+    for (mut project, is_delivered) in [
+        (without_git(&[]), false),
+        (without_git(&[("app.db", "")]), false),
+        (without_git(&[("app.db", DATABASE)]), false),
+        (Project::tracking(&[]), false),
+        (untracked, false),
+        (Project::tracking(&[("app.db", DATABASE)]), true),
+    ] {
+        let first = project.deploy("./app.db:/app/app.db").unwrap().services;
+        assert_eq!(project.volumes(), ["shop_app.db/swarmlite-file /app/app.db"]);
+        assert_eq!(project.deploy("./app.db:/app/app.db").unwrap().services, first);
+        assert_eq!(project.has_sent("rows"), is_delivered);
+    }
+}
+
+#[test]
+fn project_without_git_deploys_again_as_it_did_first() {
+    for (mounts, file, text, expected) in [
+        ("./nginx.conf:/etc/nginx/nginx.conf", "nginx.conf", "x", "sent"),
+        ("./data.json:/app/data.json", "data.json", "x", "sent"),
+        ("./rules:/etc/rules", "rules/db", "x", "sent"),
+        ("./site:/site", "site/index.html", "x", "is in no Git repository"),
+        ("./wireguard:/etc/wireguard", "wireguard/wg0.conf", "PrivateKey = x", "belongs in `secrets`"),
+    ] {
+        let mut project = Project { dialect: Dialect::Compose, ..Project::with(&[(file, text)]) };
+        for outcome in [project.outcome(mounts), project.outcome(mounts)] {
+            assert!(outcome == expected || expected != "sent" && outcome.contains(expected), "{mounts}: {outcome}");
+        }
+    }
+}
+
+#[test]
+fn writable_text_file_starts_with_the_local_content_once() {
+    let mut project = Project { dialect: Dialect::Compose, ..Project::with(&[("a.json", "first")]) };
+    assert_eq!(project.outcome("./a.json:/a.json"), "sent");
+    project.write("a.json", "second");
+    let first = project.deploy("./a.json:/a.json:rw").unwrap().services;
+    assert_eq!(project.volumes(), ["shop_a.json/swarmlite-file /a.json"]);
+    project.write("a.json", "third");
+    assert_eq!(project.deploy("./a.json:/a.json:rw").unwrap().services, first);
+    assert!(project.has_sent("second") && !project.has_sent("third"));
 }
 
 #[test]
