@@ -21,6 +21,8 @@ bodies! {
         "IsCopy" is_copy: bool;
         /// Whether all nodes can deliver a project's files into volumes.
         "DeliversFiles" delivers_files: bool;
+        /// Whether all nodes can take over a single file as a volume.
+        "AdoptsFiles" adopts_files: bool;
         /// Whether a node's engine is too old to mount a part of a volume.
         "LacksSubpaths" lacks_subpaths: bool;
         /// Whether the latest deployment had the defaults of `swarmlite deploy`.

@@ -102,7 +102,8 @@ fn writable(container: &ForeignContainer) -> impl Iterator<Item = &ForeignMount>
 
 async fn volume_directory(engine: &dyn Engine, name: String) -> Option<(String, String)> {
     let volume: VolumeName = name.parse().ok()?;
-    Some((name, engine.volume_place(&volume).await.ok()??.directory?))
+    let directory = engine.volume_place(&volume).await.ok()??.directory?;
+    Some((name, crate::linked_file::file_of(&directory).unwrap_or(directory)))
 }
 
 // === impl Locations ===

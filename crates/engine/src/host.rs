@@ -79,6 +79,12 @@ pub trait Host {
         labels: &BTreeMap<String, String>,
     ) -> Result<(), VolumeFailure>;
 
+    /// Creates or updates the directory that a volume binds in place of a [single file](crate::linked_file), and
+    /// returns it.
+    async fn link_file(&self, file: &str) -> Result<String, VolumeFailure> {
+        Err(VolumeFailure::permanent(format!("this engine cannot take over the file {file}; mount its absolute path")))
+    }
+
     /// Describes the paths that exist or may exist, without their writers. A hung file system does not block the call.
     async fn examine_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, FoundData>;
 

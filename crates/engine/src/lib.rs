@@ -20,6 +20,7 @@ pub mod exec_output;
 mod files;
 mod host;
 mod images;
+pub mod linked_file;
 mod log_filter;
 mod networks;
 mod plugins;

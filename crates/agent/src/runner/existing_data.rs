@@ -4,7 +4,7 @@ use super::{Runner, TaskDirective};
 use compact::Collect;
 use engine::data_search::Locations;
 use engine::staging::ADOPTED_LABEL;
-use engine::{Engine, EngineError, ForeignSummary};
+use engine::{Engine, EngineError, ForeignSummary, linked_file};
 use model::{Mount, MountKind, STACK_LABEL, Task, VolumeFailure, VolumeName};
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ pub(super) fn mount_directories(task: &Task, mounts: &mut [Mount]) {
             mount.volume_no_copy = true;
             mount.volume_labels.insert(ADOPTED_LABEL.into(), directory.clone());
             mount.volume_driver = "local".into();
-            mount.volume_driver_opts = engine::bind_options(directory);
+            let of_file = (mount.volume_subpath == linked_file::NAME).then(|| linked_file::directory_of(directory));
+            mount.volume_driver_opts = engine::bind_options(of_file.as_ref().unwrap_or(directory));
         }
     }
 }
@@ -38,13 +39,18 @@ pub(super) async fn bind_directories(
     None
 }
 
-/// Creates one volume, or describes the obstacle.
+/// Creates one volume, or describes the obstacle. `directory` can also be a single file.
 pub(crate) async fn bind(
     engine: &dyn Engine,
     name: &VolumeName,
     directory: &str,
     mount: &Mount,
 ) -> Result<Option<String>, VolumeFailure> {
+    // A volume operation has no mount. A task whose directory has become a file must wait.
+    let may_be_file = mount.source.is_empty() || mount.volume_subpath == linked_file::NAME;
+    let is_file = may_be_file
+        && engine.examine_paths(&compact::set([directory.to_owned()])).await.values().any(|found| found.is_file);
+    let directory = &*if is_file { engine.link_file(directory).await? } else { directory.to_owned() };
     let place = engine.volume_place(name).await?;
     let current = place.as_ref().and_then(|place| place.directory.clone());
     let paths: BTreeSet<String> = current.clone().into_iter().chain([directory.to_owned()]).collect_set();

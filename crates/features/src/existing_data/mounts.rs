@@ -27,6 +27,8 @@ pub(super) struct VolumeMount {
     pub(super) directories: Vec<String>,
     /// Whether the spec's driver options bind the directory.
     pub(super) has_options: bool,
+    /// Whether only a part of it is mounted, so that a single file can stand in `directories`.
+    pub(super) has_subpath: bool,
     /// The path in the Compose file, if the volume stands for a relative mount.
     pub(super) relative_path: Option<String>,
 }
@@ -41,7 +43,15 @@ pub(super) struct PathMount<'a> {
 
 impl VolumeMount {
     pub(super) fn plain(name: VolumeName, is_pinned: bool, is_written: bool) -> VolumeMount {
-        VolumeMount { name, is_pinned, is_written, directories: Vec::new(), has_options: false, relative_path: None }
+        VolumeMount {
+            name,
+            is_pinned,
+            is_written,
+            directories: Vec::new(),
+            has_options: false,
+            has_subpath: false,
+            relative_path: None,
+        }
     }
 }
 
@@ -92,6 +102,7 @@ impl<'a> ServiceMounts<'a> {
                 options.get("o").is_some_and(|flags| flags.split(',').any(|flag| matches!(flag, "bind" | "rbind")));
             (volume.has_options, volume.relative_path) =
                 (!options.is_empty(), mount.volume_labels.get(labels::RELATIVE_MOUNT).cloned());
+            volume.has_subpath = !mount.volume_subpath.is_empty();
             volume.directories = match volume.has_options {
                 true => options.get("device").filter(|_| binds).into_iter().cloned().collect(),
                 false => directories.and_then(|all| all.get(&mount.source)).cloned().unwrap_or_default(),

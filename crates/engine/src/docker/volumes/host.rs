@@ -1,6 +1,6 @@
 //! The [`Host`] implementation for Docker.
 
-use super::{changes, host_dir, keeper, probes};
+use super::{changes, file_link, host_dir, keeper, probes, threads};
 use crate::data_search::can_bind;
 use crate::docker::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
 use crate::{EngineError, ForeignSettings, ForeignSummary, Host, VolumePlace, bind_options};
@@ -181,6 +181,13 @@ impl Host for DockerEngine {
         let client = self.client().await?;
         self.call_with_timeout("create a volume", WRITE_TIMEOUT, client.create_volume(request)).await?;
         Ok(())
+    }
+
+    async fn link_file(&self, file: &str) -> Result<String, VolumeFailure> {
+        // This fails unless the daemon sees the engine's host.
+        self.volumes_dir().await?;
+        let file = file.to_owned();
+        threads::blocking(&crate::VolumeWork::default(), move |_| file_link::link(&file)).await
     }
 
     async fn examine_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, FoundData> {

@@ -42,7 +42,10 @@ impl<'a> Decision<'a> {
                 Candidate { node, found, origin: if is_foreign { CopyOrigin::Volume } else { CopyOrigin::Swarm } }
             });
             // An empty directory of the project is adopted too, so that Compose finds the later data there.
-            let is_adoptable = |found: &&FoundData| !found.is_file && (found.has_data || !all.containers.is_empty());
+            let is_adoptable = |found: &&FoundData| {
+                (!found.is_file || mount.has_subpath && !mount.has_options)
+                    && (found.has_data || !all.containers.is_empty())
+            };
             let directory = mount.directories.iter().find_map(|path| {
                 let origin = if mount.has_options { CopyOrigin::Volume } else { CopyOrigin::Directory(path.clone()) };
                 Some(Candidate { node, found: all.paths.get(path).filter(is_adoptable)?, origin })

@@ -1,0 +1,100 @@
+//! Creates the directory with which a volume takes over a single file (see [`crate::linked_file`]).
+#![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
+
+use crate::linked_file::{NAME, directory_of};
+use model::VolumeFailure;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::Path;
+
+/// The file that has the inode number of the host's file at the time of the link.
+const SOURCE_NAME: &str = "swarmlite-source";
+
+/// Held during a link, because the tasks that share a volume start concurrently.
+static LINK_LOCK: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
+/// Links the file into its directory, and returns that directory.
+pub(super) fn link(file: &str) -> Result<String, VolumeFailure> {
+    let _guard = LINK_LOCK.lock();
+    let linked = fs::canonicalize(file).and_then(|real| {
+        let directory = directory_of(&real.to_string_lossy());
+        link_into(&real, Path::new(&directory)).map(|()| directory)
+    });
+    linked.map_err(|error| {
+        VolumeFailure::permanent(format!(
+            "cannot create a hard link beside the file: {error}; move the file to a writable file system that has hard \
+             links, or mount its absolute path"
+        ))
+    })
+}
+
+fn link_into(file: &Path, directory: &Path) -> io::Result<()> {
+    let parent = directory.parent().unwrap_or(directory);
+    if let Err(error) = fs::create_dir(directory)
+        && !directory.symlink_metadata().is_ok_and(|found| found.is_dir())
+    {
+        return Err(error);
+    }
+    // The project's owner must be able to delete the project. Some file systems have no owners.
+    let owner = parent.metadata()?;
+    _ = lchown(directory, Some(owner.uid()), Some(owner.gid()));
+    let (link, source, inode) = (directory.join(NAME), directory.join(SOURCE_NAME), file.metadata()?.ino());
+    let is_recorded = fs::read_to_string(&source).is_ok_and(|recorded| recorded == inode.to_string());
+    match link.symlink_metadata() {
+        // The link has another inode if a deployment has updated a tracked file.
+        Ok(_) if is_recorded => return Ok(()),
+        Ok(found) if found.ino() == inode => {}
+        // A user has replaced the file. Like a bind mount, the next container gets the new one. The old one is kept,
+        // because this may be its last name.
+        Ok(_) => {
+            let mut names = (1..).map(|number| directory.join(format!("{NAME}.{number}")));
+            fs::rename(&link, names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default())?;
+            fs::hard_link(file, &link)?;
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => fs::hard_link(file, &link)?,
+        Err(error) => return Err(error),
+    }
+    replace(&directory.join(".gitignore"), "*\n")?;
+    replace(&source, &inode.to_string())?;
+    [directory, parent].into_iter().try_for_each(|path| File::open(path)?.sync_all())
+}
+
+/// Writes a new file, so that a symbolic link in its place is not followed.
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let _absent = fs::remove_file(path);
+    let mut file = File::create_new(path)?;
+    io::Write::write_all(&mut file, text.as_bytes())?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volume_follows_the_file_and_loses_no_version() {
+        let project = tempfile::tempdir().unwrap();
+        let file = project.path().canonicalize().unwrap().join("app.db").display().to_string();
+        let read = |path: &str| fs::read_to_string(path).unwrap();
+        let swap = |path: &str, text: &str| {
+            fs::write(project.path().join("new"), text).unwrap();
+            fs::rename(project.path().join("new"), path).unwrap();
+        };
+        fs::write(&file, "compose").unwrap();
+        let directory = link(&file).unwrap();
+        assert_eq!(crate::linked_file::file_of(&directory).as_ref(), Some(&file));
+        let inner = format!("{directory}/{NAME}");
+        assert_eq!(read(&inner), "compose");
+        fs::write(&inner, "task").unwrap();
+        assert_eq!(read(&file), "task");
+
+        swap(&file, "user");
+        link(&file).unwrap();
+        assert_eq!([read(&inner), read(&format!("{inner}.1"))], ["user", "task"]);
+
+        swap(&inner, "delivered");
+        link(&file).unwrap();
+        assert_eq!(read(&inner), "delivered");
+    }
+}
