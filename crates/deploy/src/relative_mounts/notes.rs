@@ -99,16 +99,15 @@ fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
     }
     if source.is_volume() {
         let is_data = source.local.git.as_ref().is_some_and(|git| facts.is_compose || git.is_ignored);
-        let has_files = source.local.has_files && !is_data || source.is_text_file() && !source.needs_writes;
+        let has_files =
+            source.local.has_files && !is_data || source.is_text_file() && !source.needs_writes && !source.is_tracked();
         return (!is_tracked && source.is_written() && has_files)
             .then(|| "stays a volume, so its files are not sent; if they should be, add `:ro`".to_owned());
     }
     Some(match facts.server_path(source).filter(|(_, found)| found.has_data) {
-        Some((host_path, _)) => {
-            format!(
-                "has files in {host_path} on {}, and becomes volume {name}",
-                facts.nodes_with(host_path)?.join(", ")
-            )
+        Some((host_path, found)) => {
+            let what = if found.is_file { "is the file" } else { "has files in" };
+            format!("{what} {host_path} on {}, and becomes volume {name}", facts.nodes_with(host_path)?.join(", "))
         }
         None if is_tracked && !source.is_written() => {
             format!("becomes volume {name}, which receives the files that Git tracks")

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 /// The number of hexadecimal digits of the content's hash in the name of a config.
 const HASH_CHARS: usize = 12;
-/// The name of a writable file in its volume.
+/// The name of a writable file in its volume. A node that takes a file over gives it the same one.
 const FILE_SUBPATH: &str = "swarmlite-file";
 
 /// The plans of a stack's sources, with what is needed to carry them out.
@@ -51,9 +51,9 @@ fn user_of(container: &ContainerSpec) -> (u32, u32) {
 }
 
 /// Returns the file with which the volume of an untracked file starts.
-fn untracked_file(source: &Source) -> Entry {
+fn untracked_file(source: &Source, facts: &Facts) -> Entry {
     match source.content(false).ok().and_then(Content::root) {
-        Some(file) if source.is_text_file() && !source.is_volume() => file.clone(),
+        Some(file) if source.is_text_file() && !source.is_volume() && !facts.has_file(source) => file.clone(),
         Some(file) => Entry { mode: file.mode, owner: file.owner, ..Entry::empty(Kind::File) },
         // The image's user is unknown.
         None => Entry { mode: 0o666, ..Entry::empty(Kind::File) },
@@ -83,7 +83,8 @@ impl Rewriter<'_> {
                     // The manager searches again, and may reach a node that was silent.
                     let may_exist = |place: &&String| self.facts.on_nodes.is_some() && self.facts.may_exist(place);
                     let places: Vec<String> = source.places.iter().filter(may_exist).cloned().collect();
-                    stack.directories.extend((!places.is_empty() && !self.holds_file(path)).then_some((name, places)));
+                    let can_adopt = !self.holds_file(path) || self.facts.has_file(source);
+                    stack.directories.extend((!places.is_empty() && can_adopt).then_some((name, places)));
                     self.deliver(stack, source, is_tracked).await
                 }
                 Plan::Bind(_) | Plan::Part(_) => Ok(None),
@@ -290,7 +291,7 @@ impl Rewriter<'_> {
             if source.is_volume() && !is_tracked && source.earlier.config.is_some() {
                 return Ok(source.earlier.config.clone());
             }
-            let file = content.root().cloned().unwrap_or_else(|| untracked_file(source));
+            let file = content.root().cloned().unwrap_or_else(|| untracked_file(source, self.facts));
             content.entries = compact::map([(FILE_SUBPATH.into(), file)]);
         } else if source.is_local_file == Some(true) {
             content = Content::default();

@@ -31,6 +31,7 @@ pub(super) async fn facts(
         stack: name.to_owned(),
         is_compose: dialect == Dialect::Compose && delivers_files,
         delivers_files,
+        adopts_files: state.as_ref().is_some_and(|state| state.adopts_files && !state.lacks_subpaths),
         lacks_subpaths: state.as_ref().is_none_or(|state| state.lacks_subpaths),
         running: specs(stack_services(ctx, name).await?),
         ..Facts::default()

@@ -22,6 +22,8 @@ pub(super) struct Facts {
     pub(super) is_compose: bool,
     pub(super) delivers_files: bool,
     pub(super) lacks_subpaths: bool,
+    /// Whether a volume can take over a single file of a node.
+    pub(super) adopts_files: bool,
     pub(super) running: Vec<ServiceSpec>,
     /// The configs of the stack and of its original, possibly without their data.
     pub(super) configs: Vec<SecretOrConfigSpec>,
@@ -182,6 +184,11 @@ impl Facts {
         self.nodes_with(path).is_some() || self.silent_node().is_some() || self.is_compose && self.on_nodes.is_none()
     }
 
+    /// Returns true if a node has the source as a single file.
+    pub(super) fn has_file(&self, source: &Source) -> bool {
+        self.server_path(source).is_some_and(|(_, found)| found.is_file)
+    }
+
     /// Returns the path at which a node has the source, preferably with data.
     pub(super) fn server_path(&self, source: &Source) -> Option<(&String, &HostPath)> {
         let details = &self.on_nodes.as_ref()?.details;
@@ -237,7 +244,10 @@ impl Source {
 
     /// Returns true if a new volume for it holds a single file.
     pub(super) fn needs_subpath(&self, facts: &Facts) -> bool {
-        self.is_local_file.unwrap_or_else(|| self.is_file() && facts.server_path(self).is_none())
+        match facts.server_path(self) {
+            Some((_, found)) if found.has_data || self.is_local_file.is_none() => found.is_file,
+            _ => self.is_file(),
+        }
     }
 
     /// Returns true if Git tracks more than metadata in it.

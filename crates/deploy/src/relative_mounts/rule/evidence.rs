@@ -143,6 +143,7 @@ pub(super) struct Swarm {
     pub(super) is_compose: bool,
     pub(super) delivers_files: bool,
     pub(super) lacks_subpaths: bool,
+    pub(super) adopts_files: bool,
     /// Whether a node has the source's absolute path.
     pub(super) has_same_path: bool,
     pub(super) silent_node: Option<String>,
@@ -261,6 +262,7 @@ fn swarm(source: &Source, facts: &Facts) -> Swarm {
         is_compose: facts.is_compose,
         delivers_files: facts.delivers_files,
         lacks_subpaths: facts.lacks_subpaths,
+        adopts_files: facts.adopts_files,
         has_same_path: facts.nodes_with(&source.absolute).is_some(),
         silent_node: facts.silent_node().cloned(),
         silent_project_node: silent.filter(|_| facts.running.is_empty()).cloned(),

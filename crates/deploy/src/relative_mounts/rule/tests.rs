@@ -8,6 +8,7 @@ fn evidence(facts: &str) -> Evidence {
     let mut source = Evidence::default();
     let Evidence { line, local, git, node, running, nesting, swarm } = &mut source;
     (line.is_writable, running.is_new, swarm.is_compose, swarm.delivers_files) = (true, true, true, true);
+    swarm.adopts_files = true;
     for fact in facts.split_whitespace() {
         let text = Some(fact.to_owned());
         match fact {
@@ -29,7 +30,9 @@ fn evidence(facts: &str) -> Evidence {
             "replicas" => line.is_spread = true,
             "ignore-rules" => git.has_ignore_rules = true,
             "filled-template" => git.has_filled_templates = true,
-            "old-engine" => (swarm.lacks_subpaths, local.needs_subpath) = (true, local.is_file),
+            "old-engine" => {
+                (swarm.lacks_subpaths, swarm.adopts_files, local.needs_subpath) = (true, false, local.is_file)
+            }
             "like-configuration" => local.guess = Guess::Configuration,
             "like-neither" => local.guess = Guess::Unclear(String::new()),
             "untracked" => git.is_present = true,
@@ -85,9 +88,13 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("tracked file /etc on-node", "node-path", "bind"),
     ("file /etc on-node clean", "node-path", "bind"),
     ("file /etc certificate on-node clean from-laptop", "node-path", "bind"),
-    ("file on-node clean from-laptop", "node-path", "bind"),
+    ("binary-file on-node old-engine", "node-path", "bind"),
+    ("file :ro on-node", "node-path", "bind"),
     ("ignored :ro on-node", "node-path", "bind"),
     ("replicas on-node", "node-path", "bind"),
+    ("file on-node clean from-laptop", "node-data", "volume"),
+    ("binary-file on-node", "node-data", "volume"),
+    ("file /etc :rw on-node", "node-data", "volume"),
     ("directory /etc on-node clean", "node-data", "volume"),
     ("tracked directory /etc on-node", "node-data", "volume with tracked files"),
     ("absent-file /etc", "missing-file", "error"),

@@ -89,6 +89,7 @@ impl Context for Project {
                 .map(|spec| SecretOrConfig { spec: spec.clone(), ..Default::default() })
                 .collect(),
             delivers_files: true,
+            adopts_files: true,
             ..StackState::default()
         }))
     }

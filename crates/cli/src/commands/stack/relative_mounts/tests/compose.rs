@@ -160,9 +160,10 @@ fn server_keeps_what_only_it_has() {
     for (mounts, on_server, name, id, expected) in [
         ("./conf:/conf:ro", "conf", "a", HELLO, "sent"),
         ("./conf:/conf:ro", "conf", "htpasswd", "other", "volume shop_conf"),
-        ("./conf/a:/a", "conf/a", "", "edited", "bind /srv/shop/conf/a"),
+        ("./conf/a:/etc/a", "conf/a", "", "edited", "bind /srv/shop/conf/a"),
         ("./certs:/certs:ro", "certs", "key", "other", "bind /srv/shop/certs"),
-        ("./app.db:/app.db", "app.db", "", "other", "bind /srv/shop/app.db"),
+        ("./app.db:/app.db", "app.db", "", "other", "volume shop_app.db"),
+        ("./data/rows:/rows", "data/rows", "", "other", "volume shop_data-rows"),
         ("./data:/data", "data", "rows", "other", "volume shop_data"),
     ] {
         let mut laptop = Project::tracking(&[("conf/a", "hello\n")]);
