@@ -79,7 +79,7 @@ pub fn replace<'a>(
     })
 }
 
-/// Points out the volume that a new bind mount or read-only directory takes the place of.
+/// Points out the volume that a new bind mount or sent source takes the place of.
 async fn unused_volume(
     ctx: &dyn Context,
     source: &Source,
@@ -90,17 +90,20 @@ async fn unused_volume(
         _ if !source.is_new() || facts.on_nodes.is_none() => return Ok(None),
         Plan::Bind(host_path) => format!("{host_path}, which exists on a node"),
         Plan::Send { is_tracked: true } if !source.is_file() => "the project's files".to_owned(),
+        Plan::Send { .. } if facts.is_compose && source.is_file() && source.is_written() => "your file".to_owned(),
         _ => return Ok(None),
     };
     let (name, key) = (facts.name(&source.path), source::key(&source.path));
+    let remedy = match facts.is_compose && source.needs_subpath(facts) {
+        true => "add `:rw`".to_owned(),
+        false => format!("mount the named volume `{key}` instead"),
+    };
     let is_unused =
         |volume: &docker_api::SwarmVolume| volume.services.is_empty() || facts.volumes.contains_key(&source.path);
-    Ok(search::find_volume(ctx, &name).await?.filter(is_unused).map(|_| {
-        format!(
-            "mounts {replacement}, and not the earlier volume {name}; for that volume's data, mount the named volume \
-             `{key}` instead"
-        )
-    }))
+    Ok(search::find_volume(ctx, &name)
+        .await?
+        .filter(is_unused)
+        .map(|_| format!("mounts {replacement}, and not the earlier volume {name}; for that volume's data, {remedy}")))
 }
 
 /// Splits an error at its line breaks, which a [`Diagnostic`] escapes.

@@ -106,8 +106,8 @@ fn volume(source: &Source, is_tracked: bool, facts: &Facts) -> Option<String> {
     }
     Some(match facts.server_path(source).filter(|(_, found)| found.has_data) {
         Some((host_path, found)) => {
-            let what = if found.is_file { "is the file" } else { "has files in" };
-            format!("{what} {host_path} on {}, and becomes volume {name}", facts.nodes_with(host_path)?.join(", "))
+            let relation = if found.is_file { "is the file" } else { "has files in" };
+            format!("{relation} {host_path} on {}, and becomes volume {name}", facts.nodes_with(host_path)?.join(", "))
         }
         None if is_tracked && !source.is_written() => {
             format!("becomes volume {name}, which receives the files that Git tracks")

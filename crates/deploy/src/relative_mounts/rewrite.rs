@@ -52,8 +52,12 @@ fn user_of(container: &ContainerSpec) -> (u32, u32) {
 
 /// Returns the file with which the volume of an untracked file starts.
 fn untracked_file(source: &Source, facts: &Facts) -> Entry {
-    match source.content(false).ok().and_then(Content::root) {
-        Some(file) if source.is_text_file() && !source.is_volume() && !facts.has_file(source) => file.clone(),
+    let content = source.content(false).ok();
+    let has_key = content.is_some_and(|all| all.has_credentials() || all.has_wireguard_key());
+    // In a copy, an empty file would replace the original's first content, unless the application has changed that.
+    let is_first = !source.is_volume() || source.earlier.is_inherited && source.needs_writes && !has_key;
+    match content.and_then(Content::root) {
+        Some(file) if source.is_text_file() && is_first && !facts.has_file(source) => file.clone(),
         Some(file) => Entry { mode: file.mode, owner: file.owner, ..Entry::empty(Kind::File) },
         // The image's user is unknown.
         None => Entry { mode: 0o666, ..Entry::empty(Kind::File) },

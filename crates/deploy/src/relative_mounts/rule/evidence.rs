@@ -69,7 +69,7 @@ pub(super) struct Local {
     pub(super) guess: Guess,
 }
 
-/// What names and content suggest to `stack deploy`.
+/// The purpose that `stack deploy` infers from names and content.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Guess {
     Configuration,

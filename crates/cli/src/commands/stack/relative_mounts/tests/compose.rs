@@ -132,6 +132,9 @@ fn writable_text_file_starts_with_the_local_content_once() {
     project.write("a.json", "third");
     assert_eq!(project.deploy("./a.json:/a.json:rw").unwrap().services, first);
     assert!(project.has_sent("second") && !project.has_sent("third"));
+    project.original = Some("shop".into());
+    assert_eq!(project.outcome("./a.json:/a.json:rw"), "volume copy_a.json");
+    assert!(project.has_sent("third"));
 }
 
 #[test]
