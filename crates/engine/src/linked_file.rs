@@ -3,8 +3,6 @@
 //! A volume can bind only a directory, and the file's own has the whole project. The volume therefore binds a new
 //! directory beside the file, which has a hard link to it. Docker Compose still finds every write in the file.
 
-/// The name of the file in its volume. The client uses it as the subpath of the mount.
-pub const NAME: &str = "swarmlite-file";
 /// The end of the directory's name.
 const SUFFIX: &str = ".swarmlite";
 

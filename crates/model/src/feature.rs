@@ -113,6 +113,7 @@ features! {
     // Release 0.6.0.
     ReleaseChecks: 7, ManagersAndTaskNode, "observing the routes and the data of a deployment";
     PullPolicies: 7, Managers, "pull policies";
+    LinkedFiles: 7, Nodes, "taking over a single file as a volume";
     HostPaths: 7, Managers, "keeping tasks on the nodes that have their host paths";
     StableHostnames: 7, ManagersAndTaskNode, "keeping the host name of a replica";
     SecondWriters: 7, Managers, "alerts about a second writer";

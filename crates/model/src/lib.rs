@@ -170,7 +170,7 @@ pub use policy::{
 };
 pub use port_check::{FIRST_DYNAMIC_PORT, PortCheck, PortFault};
 pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest, TrafficOutcome, TrafficProbe};
-pub use project_files::{FileVersions, PROJECT_FILES_NAME};
+pub use project_files::{FILE_SUBPATH, FileVersions, PROJECT_FILES_NAME};
 pub use proxy_probe::{AddressHistory, FaultEffect, ProxyFault, ProxyProbe, ProxyProbeReport};
 pub use raft_settings::{InvalidRaftSettings, RaftSettings, RaftTicks};
 pub use reference::{

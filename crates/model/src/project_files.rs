@@ -10,6 +10,8 @@ use std::path::Path;
 /// The last part of the config's target. In the archive, this entry has the earlier [`FileVersions`] as JSON. In the
 /// volume, this file lists what was delivered.
 pub const PROJECT_FILES_NAME: &str = ".swarmlite-files";
+/// The name of a single writable file in its volume, and so the subpath of its mount.
+pub const FILE_SUBPATH: &str = "swarmlite-file";
 
 /// The IDs that Git gives to the contents of files, by the path in a directory. A single file has the empty path.
 pub type FileVersions = BTreeMap<String, BTreeSet<String>>;

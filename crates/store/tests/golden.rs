@@ -65,6 +65,11 @@ fn samples() -> [Sample; 11] {
             transaction: sample::rollouts::transaction(sample::release_checks::objects()),
             objects: sample::release_checks::objects(),
         },
+        Sample {
+            number: "7-takeovers",
+            transaction: sample::rollouts::transaction(sample::takeovers::objects()),
+            objects: sample::takeovers::objects(),
+        },
     ]
 }
 

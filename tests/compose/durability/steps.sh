@@ -7,12 +7,6 @@ SITE=http://$SERVER_ADDRESS:8080
 STORES=(mounted unmounted queue)
 export DOCKER_HOST=$ENGINES
 
-# on_server SCRIPT: runs in the server's checkout, which no other host has.
-on_server() {
-    DOCKER_HOST=unix:///run/docker.sock nsenter --target "$SERVER_PID" --net --mount --uts --pid -- \
-        sh -ec "mkdir -p \"\$HOST_DATA/shop\"; cd \"\$HOST_DATA/shop\"; $1"
-}
-
 deploy() { (cd "$LAPTOP/shop" && swarmlite deploy); }
 
 request() { curl --silent --show-error --fail --noproxy '*' --max-time 120 "$@"; }
@@ -29,7 +23,7 @@ check() {
             echo "$note" >>"$WORK/$store"
         done
     done
-    on_server '! grep -qs compose-1 app.db' || fail "the notes have left the write-ahead log, so the test proves nothing"
+    on_server shop '! grep -qs compose-1 app.db' || fail "the notes have left the write-ahead log, so the test proves nothing"
 }
 
 # --- The steps
@@ -49,13 +43,13 @@ start_with_compose() {
     echo app.db >"$WORK/origin/.gitignore"
     commit "$WORK/origin" "Release 1"
     git clone --quiet "$WORK/origin" "$LAPTOP/shop"
-    on_server 'git clone --quiet "$WORK/origin" .; install -o nobody /dev/null app.db; docker compose up --detach'
+    on_server shop 'git clone --quiet "$WORK/origin" .; install -o nobody /dev/null app.db; docker compose up --detach'
     check compose
 }
 
 # A takeover and an update create a new container, as an update does under Compose. Only mounted data continues.
 takeover() {
-    on_server 'docker compose stop'
+    on_server shop 'docker compose stop'
     deploy
     rm "$WORK/unmounted"
 }

@@ -16,7 +16,7 @@ pub(super) fn mount_directories(task: &Task, mounts: &mut [Mount]) {
             mount.volume_no_copy = true;
             mount.volume_labels.insert(ADOPTED_LABEL.into(), directory.clone());
             mount.volume_driver = "local".into();
-            let of_file = (mount.volume_subpath == linked_file::NAME).then(|| linked_file::directory_of(directory));
+            let of_file = (mount.volume_subpath == model::FILE_SUBPATH).then(|| linked_file::directory_of(directory));
             mount.volume_driver_opts = engine::bind_options(of_file.as_ref().unwrap_or(directory));
         }
     }
@@ -47,7 +47,7 @@ pub(crate) async fn bind(
     mount: &Mount,
 ) -> Result<Option<String>, VolumeFailure> {
     // A volume operation has no mount. A task whose directory has become a file must wait.
-    let may_be_file = mount.source.is_empty() || mount.volume_subpath == linked_file::NAME;
+    let may_be_file = mount.source.is_empty() || mount.volume_subpath == model::FILE_SUBPATH;
     let is_file = may_be_file
         && engine.examine_paths(&compact::set([directory.to_owned()])).await.values().any(|found| found.is_file);
     let directory = &*if is_file { engine.link_file(directory).await? } else { directory.to_owned() };

@@ -123,9 +123,7 @@ impl Runner {
         let Some(project) = existing_data::own_project(task).filter(|_| may_mount_file) else { return Ok(None) };
         let is_of_service = |found: &ForeignSummary| {
             let member = found.container.compose.as_ref().filter(|member| member.project == project);
-            // A dot in the name of a Compose service may have become a hyphen.
-            let plain = |name: &str| name.replace('.', "-");
-            let is_same = |service: &str| plain(&format!("{project}_{service}")) == plain(task.service_name.as_str());
+            let is_same = |key: &str| model::compose_service_name(project, key) == task.service_name.as_str();
             !found.is_one_off && member.is_some_and(|member| is_same(&member.service))
         };
         let mut replicas = self.context.engine.foreign_containers().await?.into_iter().filter(is_of_service);

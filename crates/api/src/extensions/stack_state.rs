@@ -34,8 +34,7 @@ pub(crate) async fn state(api: &Api, request: &Request, stack: &str) -> Result<R
         manager: api.own_hostname().unwrap_or_default(),
         client: access::own_grant(api),
         delivers_files: state.require(model::Feature::ProjectFiles).is_ok(),
-        // The release that checks releases also links files.
-        adopts_files: state.nodes().all(|node| node.supports(model::Feature::ReleaseChecks)),
+        adopts_files: state.supports(model::Feature::LinkedFiles),
         checks_releases: state.supports(model::Feature::ReleaseChecks),
         policy: rollouts.latest.policy,
         lacks_subpaths: super::volumes::host_paths::lacks_subpaths(&state),

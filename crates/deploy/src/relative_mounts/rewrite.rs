@@ -14,7 +14,7 @@ use docker_api::{
 };
 use labels::TRACKED_FILES;
 use model::limits::DEPENDENCY_NAME_CHARS_MAX;
-use model::{FileVersions, PROJECT_FILES_NAME};
+use model::{FILE_SUBPATH, FileVersions, PROJECT_FILES_NAME};
 use ring::digest::{SHA256, digest};
 use stack::{Diagnostic, Stack};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +22,6 @@ use std::path::{Path, PathBuf};
 
 /// The number of hexadecimal digits of the content's hash in the name of a config.
 const HASH_CHARS: usize = 12;
-/// The name of a writable file in its volume. A node that takes a file over gives it the same one.
-const FILE_SUBPATH: &str = "swarmlite-file";
 
 /// The plans of a stack's sources, with what is needed to carry them out.
 pub(super) struct Rewriter<'a> {

@@ -11,6 +11,7 @@ use crate::lookup::{in_stack, stack_configs, stack_services};
 use compact::Collect;
 use docker_api::client::{ClientError, decode, escape};
 use docker_api::{HostPaths, HostPathsRequest, ProjectContainer, Service, SwarmVolume};
+use model::compose_service_name;
 use stack::{Dialect, ProjectDirectory};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -104,7 +105,7 @@ pub(super) async fn search(
     }
     let asked = paths.len();
     for source in sources.iter_mut().filter(|source| facts.is_compose && is_open(source, facts)) {
-        source.places = places(source, facts.on_nodes.as_ref().map_or(&[], |nodes| &nodes.containers));
+        source.places = places(&facts.stack, source, facts.on_nodes.as_ref().map_or(&[], |nodes| &nodes.containers));
         paths.extend(source.places.iter().cloned());
     }
     if paths.len() > asked && facts.on_nodes.is_some() {
@@ -136,10 +137,13 @@ async fn request(ctx: &dyn Context, facts: &Facts, paths: &BTreeSet<String>) -> 
 
 /// Returns where a node may have a source: where the stack or else Compose binds it, or in Compose's directory, or at
 /// the path that it has on this machine.
-fn places(source: &Source, containers: &[ProjectContainer]) -> Vec<String> {
+fn places(stack: &str, source: &Source, containers: &[ProjectContainer]) -> Vec<String> {
     let mut places = BTreeSet::new();
     for (service, mount) in &source.mounts {
-        let binds = containers.iter().filter(|container| container.service == *service).flat_map(|c| &c.binds);
+        let is_own = |container: &&ProjectContainer| {
+            compose_service_name(stack, &container.service) == compose_service_name(stack, service)
+        };
+        let binds = containers.iter().filter(is_own).flat_map(|c| &c.binds);
         places.extend(binds.filter(|(at, _)| Path::new(at) == Path::new(&mount.target)).map(|(_, path)| path.clone()));
     }
     if places.is_empty() && !source.is_in_home() {

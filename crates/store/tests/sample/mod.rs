@@ -9,6 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod release_checks;
 pub(crate) mod rollouts;
 pub(crate) mod stated;
+pub(crate) mod takeovers;
 pub(crate) mod volumes;
 
 use model::*;

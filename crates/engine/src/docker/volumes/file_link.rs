@@ -1,7 +1,8 @@
 //! Creates the directory with which a volume takes over a single file (see [`crate::linked_file`]).
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
 
-use crate::linked_file::{NAME, directory_of};
+use crate::linked_file::directory_of;
+use model::FILE_SUBPATH;
 use model::VolumeFailure;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -39,7 +40,7 @@ fn link_into(file: &Path, directory: &Path) -> io::Result<()> {
     // The project's owner must be able to delete the project. Some file systems have no owners.
     let owner = parent.metadata()?;
     _ = lchown(directory, Some(owner.uid()), Some(owner.gid()));
-    let (link, source, inode) = (directory.join(NAME), directory.join(SOURCE_NAME), file.metadata()?.ino());
+    let (link, source, inode) = (directory.join(FILE_SUBPATH), directory.join(SOURCE_NAME), file.metadata()?.ino());
     let is_recorded = fs::read_to_string(&source).is_ok_and(|recorded| recorded == inode.to_string());
     match link.symlink_metadata() {
         // The link has another inode if a deployment has updated a tracked file.
@@ -48,7 +49,7 @@ fn link_into(file: &Path, directory: &Path) -> io::Result<()> {
         // A user has replaced the file. Like a bind mount, the next container gets the new one. The old one is kept,
         // because this may be its last name.
         Ok(_) => {
-            let mut names = (1..).map(|number| directory.join(format!("{NAME}.{number}")));
+            let mut names = (1..).map(|number| directory.join(format!("{FILE_SUBPATH}.{number}")));
             fs::rename(&link, names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default())?;
             fs::hard_link(file, &link)?;
         }
@@ -84,7 +85,7 @@ mod tests {
         fs::write(&file, "compose").unwrap();
         let directory = link(&file).unwrap();
         assert_eq!(crate::linked_file::file_of(&directory).as_ref(), Some(&file));
-        let inner = format!("{directory}/{NAME}");
+        let inner = format!("{directory}/{FILE_SUBPATH}");
         assert_eq!(read(&inner), "compose");
         fs::write(&inner, "task").unwrap();
         assert_eq!(read(&file), "task");
