@@ -157,6 +157,9 @@ impl Runner {
             let pause = must_finish(NAME, self.transition_delay(&directive)).await;
             match step::step(StepInput { pause, ..self.step_input(&directive) }, self.now()) {
                 NextStep::SetStatus(status) => {
+                    if status.state.is_terminal() {
+                        self.save_companions(&directive.task).await;
+                    }
                     let status = self.with_last_lines(status).await;
                     let status = must_finish(NAME, self.with_listeners(&directive, status)).await;
                     self.set_status(&directive, status).await;
@@ -256,6 +259,7 @@ impl Runner {
             }
             Action::Remove => {
                 let Some(id) = self.container.clone() else { return Ok(()) };
+                self.save_companions(&directive.task).await;
                 self.save_log(&directive.task, &id).await;
                 self.observed = ObservedContainer::Unknown;
                 self.remove_container(&directive.task, &id).await?;

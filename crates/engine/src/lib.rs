@@ -81,6 +81,15 @@ pub trait Engine: Execs + Host + Images + Networks + Plugins + Usage + Volumes +
     /// has not started. Does nothing in any other phase. It never writes to a mount, and omits sockets, devices and the
     /// companions of a mounted file that has changed since. After a failure, `to` may have some of the files.
     async fn copy_changed_files(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError>;
+    /// Saves the companions that a stopped container has beside a single file, such as `app.db-wal`, in that file's
+    /// volume. Does nothing if the container has not run, or if the file has changed since.
+    async fn save_companions(&self, _id: &str) -> Result<(), EngineError> {
+        Ok(())
+    }
+    /// Gives a container that has not started the companions that its volumes have for their files as they are now.
+    async fn load_companions(&self, _id: &str) -> Result<(), EngineError> {
+        Ok(())
+    }
     /// Starts a container. Succeeds if it is already running.
     async fn start(&self, id: &str) -> Result<(), EngineError>;
     /// Stops a container, killing it after `grace`. Succeeds if it is not running or does not exist.

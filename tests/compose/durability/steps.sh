@@ -61,6 +61,25 @@ update() {
     rm "$WORK/unmounted"
 }
 
+# The restored file is in another volume, so its write-ahead log can only come from the backup.
+restore() {
+    mkdir "$WORK/backups"
+    echo RESTIC_PASSWORD=test-password | swarmlite secret create backup -
+    swarmlite swarm update --policy "backup-repository=$WORK/backups" --policy backup-secret=backup
+    swarmlite volume backup --quiet shop_app.db
+    eventually request --request POST "$SITE/mounted/after-the-backup"
+    swarmlite volume restore --force --quiet shop_app.db
+}
+
+runs_no_task() { [ -z "$(docker ps --all --quiet --filter label=com.docker.stack.namespace=shop)" ]; }
+
+remove() {
+    swarmlite stack rm shop
+    eventually runs_no_task
+    deploy
+    rm "$WORK/unmounted"
+}
+
 crash() { docker ps --quiet --filter label=com.docker.stack.namespace=shop | xargs docker kill; }
 
 # The history then has no room for the container with the files.

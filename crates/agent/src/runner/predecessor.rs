@@ -4,6 +4,9 @@
 //! on the same node gets a copy before it starts. After an update or a takeover, it gets only the companions of mounted
 //! single files, such as SQLite's `app.db-wal`.
 //!
+//! If such a file has a volume, the companions are also saved there whenever a task ends. They then reach another node,
+//! a backup, and a stack that is deployed again.
+//!
 //! A container starts only once its copy is durable. The last one that has started therefore always has the slot's
 //! files, and the managers keep its task until another one has started.
 
@@ -30,6 +33,10 @@ struct Predecessor {
 /// Returns true for a task that continues the files of its slot. Each run of a job or a command starts fresh.
 fn continues_files(task: &Task) -> bool {
     task.data().is_compose && task.job_iteration.is_none() && task.one_off().is_none()
+}
+
+fn has_file_volume(task: &Task) -> bool {
+    continues_files(task) && task.spec.mounts().iter().any(|m| !m.read_only && m.volume_subpath == model::FILE_SUBPATH)
 }
 
 /// Returns what a task gets from an earlier one. Compose too would keep its container for the differences that are
@@ -59,6 +66,10 @@ impl Runner {
         let (task, context) = (&*directive.task, Arc::clone(&self.context));
         if !continues_files(task) {
             return Ok(true);
+        }
+        // The predecessor's companions may be newer, and then replace these.
+        if has_file_volume(task) {
+            context.engine.load_companions(id).await?;
         }
         let Some(old) = self.predecessor(task).await? else {
             if std::mem::take(&mut self.attempts.failed_copies) == 0 {
@@ -91,6 +102,22 @@ impl Runner {
         // A prune may have removed the task's own container.
         self.observed = step::ObservedContainer::Unknown;
         Ok(false)
+    }
+
+    /// Saves the companions of a task that is about to end, before a move or a backup reads its volumes.
+    pub(super) async fn save_companions(&self, task: &Task) {
+        let Some(id) = self.container.as_ref().filter(|_| !self.status.state.is_terminal() && has_file_volume(task))
+        else {
+            return;
+        };
+        match self.context.engine.save_companions(id).await {
+            Ok(()) | Err(EngineError::NotFound(_)) => {}
+            Err(error) => tracing::error!(
+                task = %task.id,
+                "failed to save the files beside a mounted file in its volume, so a move or a backup lacks them: {error}; \
+                 they remain in container {id}"
+            ),
+        }
     }
 
     /// Finds the slot's last container that has started on this node. If it still runs or is gone, there is no

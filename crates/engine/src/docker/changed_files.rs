@@ -4,6 +4,7 @@
 //! stopped container is only read, and an interrupted copy can be repeated.
 
 mod mounted;
+mod saved;
 mod transfer;
 
 use super::exec::path_segment;
@@ -21,19 +22,24 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use transfer::Sink;
 
 /// The time limit for a whole copy.
 const COPY_TIMEOUT: Duration = Duration::from_mins(10);
 /// A copy above this size must leave as much space free as it takes, because the task history keeps several copies.
 const SMALL_COPY_BYTES: u64 = 16 << 20;
 
+async fn within_limit(copy: impl Future<Output = Result<(), EngineError>>) -> Result<(), EngineError> {
+    let timed_out = EngineError::Timeout { call: "copy the files", after: COPY_TIMEOUT };
+    tokio::time::timeout(COPY_TIMEOUT, copy).await.unwrap_or(Err(timed_out))
+}
+
 // === impl DockerEngine ===
 
 impl DockerEngine {
     /// See [`crate::Engine::copy_changed_files`].
     pub(super) async fn copy_changes(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError> {
-        let timed_out = EngineError::Timeout { call: "copy the files", after: COPY_TIMEOUT };
-        tokio::time::timeout(COPY_TIMEOUT, self.copy_without_timeout(from, to, scope)).await.unwrap_or(Err(timed_out))
+        within_limit(self.copy_without_timeout(from, to, scope)).await
     }
 
     async fn copy_without_timeout(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError> {
@@ -72,7 +78,7 @@ impl DockerEngine {
         if scope == CopyScope::All {
             self.check_space(from).await?;
         }
-        self.transfer(from, to, &selection).await?;
+        self.transfer(from, Sink::Container(to), &selection).await?;
         for path in &selection.deleted {
             self.delete_path(to, path).await?;
         }

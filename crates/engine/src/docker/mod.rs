@@ -421,6 +421,14 @@ impl Engine for DockerEngine {
         self.copy_changes(from, to, scope).await
     }
 
+    async fn save_companions(&self, id: &str) -> Result<(), EngineError> {
+        self.save_to_volumes(id).await
+    }
+
+    async fn load_companions(&self, id: &str) -> Result<(), EngineError> {
+        self.load_from_volumes(id).await
+    }
+
     async fn start(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
         tmpfs::label_for_container(self, id).await?;

@@ -85,6 +85,22 @@ impl DockerEngine {
         Ok(files)
     }
 
+    /// Returns the container's writable files that have a volume of their own, each with its target and its host path.
+    pub(super) async fn files_in_volumes(
+        &self,
+        container: &ContainerInspectResponse,
+    ) -> Result<Vec<(String, PathBuf)>, EngineError> {
+        let mut files = Vec::new();
+        for mount in container.mounts.iter().flatten() {
+            let is_visible = matches!(self.endpoint, Endpoint::Unix(_));
+            if is_visible && mount.rw != Some(false) && subpath(container, mount) == Some(model::FILE_SUBPATH) {
+                let source = self.source(container, mount).await?;
+                files.extend(mount.destination.clone().zip(source.map(|source| source.path)));
+            }
+        }
+        Ok(files)
+    }
+
     async fn source(&self, of: &ContainerInspectResponse, mount: &MountPoint) -> Result<Option<Source>, EngineError> {
         if mount.typ.as_deref() == Some("bind") {
             return Ok(mount.source.as_ref().map(|path| Source { path: path.into(), volume: None }));

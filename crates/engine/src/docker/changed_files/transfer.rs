@@ -14,7 +14,8 @@ use futures::stream::{self, StreamExt as _};
 use http::{Method, Request};
 use http_body_util::StreamBody;
 use std::collections::BTreeSet;
-use std::io::{self, BufWriter, Read, Write};
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Seek as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use tar::EntryType;
@@ -26,6 +27,15 @@ const MAX_ROOTS: usize = 32;
 
 /// A path whose archive is read, and whether to read beyond its first entry. `/` stands for the export.
 type Root = (PathBuf, bool);
+
+/// The destination of a copy.
+#[derive(Clone, Copy)]
+pub(super) enum Sink<'a> {
+    /// A container that has not started.
+    Container(&'a str),
+    /// A file, which receives a tar archive.
+    Archive(&'a File),
+}
 
 /// Lets the copy's thread wait for the engine, until nobody reads the thread's output.
 struct Waiter {
@@ -48,10 +58,17 @@ struct Filter<W: Write> {
     output: tar::Builder<W>,
 }
 
+/// Returns a handle that writes the file from its start, after any earlier attempt.
+fn restart(file: &File) -> io::Result<File> {
+    let mut own = file.try_clone()?;
+    own.set_len(0).and_then(|()| own.rewind()).map(|()| own)
+}
+
 // === impl DockerEngine ===
 
 impl DockerEngine {
-    pub(super) async fn transfer(&self, from: &str, to: &str, selection: &Selection) -> Result<(), EngineError> {
+    /// Copies the selected files of the container `from` to their destination.
+    pub(super) async fn transfer(&self, from: &str, to: Sink<'_>, selection: &Selection) -> Result<(), EngineError> {
         let roots = selection.roots();
         if roots.len() <= MAX_ROOTS {
             match self.transfer_roots(from, to, selection, roots.into_iter().collect()).await {
@@ -65,26 +82,43 @@ impl DockerEngine {
     async fn transfer_roots(
         &self,
         from: &str,
-        to: &str,
+        to: Sink<'_>,
         selection: &Selection,
         roots: Vec<Root>,
     ) -> Result<(), EngineError> {
-        let (output, mut chunks) = mpsc::channel(BACKLOG);
+        let (output, chunks) = mpsc::channel(BACKLOG);
         let (engine, from) = (self.clone(), from.to_owned());
-        let writer = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(output.clone()));
+        let failed = |error: io::Error| EngineError::Failed(format!("failed to copy them: {error}"));
+        let writer: Box<dyn Write + Send> = match to {
+            Sink::Container(_) => Box::new(ChunkWriter(output.clone())),
+            Sink::Archive(file) => Box::new(restart(file).map_err(failed)?),
+        };
+        let writer = BufWriter::with_capacity(CHUNK_BYTES, writer);
         let mut filter = Filter::new(selection.copied.keys().cloned().collect_set(), writer);
         let waiter = Waiter { runtime: Handle::current(), output };
         let (_, read) = thread::spawn("swarmlite-copy", move || {
-            let failed = |error: io::Error| EngineError::Failed(format!("failed to read them: {error}"));
             for root in roots {
                 let content = waiter.wait(engine.open_root(&from, &root.0)).map_err(failed)??;
                 filter.add(&root, ArchiveReader { waiter: &waiter, content, chunk: Bytes::new() }).map_err(failed)?;
             }
             filter.output.into_inner().and_then(|mut writer| writer.flush()).map_err(failed)
         })?;
+        match to {
+            Sink::Container(id) => self.extract(id, chunks, read).await,
+            Sink::Archive(_) => read.await,
+        }
+    }
+
+    /// Extracts the archive that a thread sends into a container.
+    pub(super) async fn extract(
+        &self,
+        id: &str,
+        mut chunks: mpsc::Receiver<Bytes>,
+        read: thread::Outcome,
+    ) -> Result<(), EngineError> {
         let body = RequestBody::new(StreamBody::new(stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(data_frame)));
         // The request ends before the next one starts, even after a failure to read.
-        let written = self.send_archive_request(Method::PUT, to, &[("path", "/")], body).await.map(drop);
+        let written = self.send_archive_request(Method::PUT, id, &[("path", "/")], body).await.map(drop);
         match (written, read.await) {
             (Err(written), Err(read)) => Err(EngineError::Failed(format!("{written} ({read})"))),
             (written, read) => written.and(read),
