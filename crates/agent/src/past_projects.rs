@@ -7,9 +7,9 @@
 //! a year later must not return to their images or mounts.
 
 use crate::AgentContext;
-use engine::compose_project::inherit_takeover;
-use engine::{Engine, ForeignSummary};
-use model::{DataFindings, DataQuery, ForeignContainer, ForeignImage, MountKind, Task, VolumeFailure};
+use engine::compose_project::{self, inherit_takeover};
+use engine::{Engine, EngineError, ForeignSummary};
+use model::{DataFindings, DataQuery, ForeignContainer, ForeignImage, Task, VolumeFailure};
 use std::path::PathBuf;
 
 /// The number of containers that are remembered. The oldest are forgotten first.
@@ -25,17 +25,13 @@ async fn read(context: &AgentContext) -> Vec<ForeignContainer> {
     bytes.and_then(|bytes| model::persisted::decode(&bytes).ok()).unwrap_or_default()
 }
 
-/// Records the containers that exist now, and which of them the `running` tasks have taken over. Of the mounts, it
-/// records only the bind mounts: Compose does not return to an anonymous volume after `down`, and a named one has its own
-/// labels. Returns false if the node has never had a project.
+/// Records the containers that exist now, and which of them the `running` tasks have taken over. Returns false if the
+/// node has never had a project.
 pub(crate) async fn remember(context: &AgentContext, listed: &[ForeignSummary], running: &[Task]) -> bool {
     let known = read(context).await;
     let members = listed.iter().filter(|found| !found.is_one_off && found.project().is_some());
     let mut all = Vec::from_iter(members.map(|found| found.container.clone()));
-    for container in &mut all {
-        container.mounts.retain(|mount| mount.kind == MountKind::Bind);
-        inherit_takeover(container, &known);
-    }
+    all.iter_mut().for_each(|container| inherit_takeover(container, &known));
     let names: std::collections::BTreeSet<String> = all.iter().map(|container| container.name.clone()).collect();
     all.extend(known.iter().filter(|old| !names.contains(&old.name)).cloned());
     all.truncate(CONTAINERS_MAX);
@@ -67,6 +63,12 @@ async fn note_successor(engine: &dyn Engine, container: &mut ForeignContainer, r
     {
         container.image = ForeignImage::default();
     }
+}
+
+/// Returns the containers of a project.
+pub(crate) async fn containers(context: &AgentContext, project: &str) -> Result<Vec<ForeignContainer>, EngineError> {
+    let (engine, remembered) = (&*context.engine, read(context).await);
+    compose_project::containers(engine, project, &engine.foreign_containers().await?, &remembered).await
 }
 
 /// Answers a query.

@@ -2,14 +2,17 @@
 
 use crate::{Engine, EngineError, ForeignSummary, ImageState};
 use compact::Collect;
-use model::{ForeignContainer, ForeignImage, NetworkNeighbor, familiar_name};
+use model::{ComposeMember, ForeignContainer, ForeignImage, NetworkNeighbor, familiar_name};
 
 /// The networks that every engine has. Their containers do not find each other by name.
 const PREDEFINED_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
 
-/// Returns the project's containers among `listed`. A project without any has those that it had last. `remembered`
+/// Returns the project's containers among `listed`. A service without any has those that it had last. `remembered`
 /// also tells which ones tasks have taken over.
-pub(crate) async fn containers(
+///
+/// # Errors
+/// Fails if the engine cannot describe a container or an image.
+pub async fn containers(
     engine: &dyn Engine,
     project: &str,
     listed: &[ForeignSummary],
@@ -21,10 +24,12 @@ pub(crate) async fn containers(
         inherit_takeover(&mut found.container, remembered);
         all.push(found.container);
     }
-    if all.is_empty() {
-        let own = remembered.iter().filter(|old| is_of(old, project));
-        all.extend(own.map(|old| ForeignContainer { is_removed: true, ..old.clone() }));
-    }
+    let present = Vec::from_iter(all.iter().filter_map(|container| container.compose.clone()));
+    // A project that has moved to another directory has no use for its containers from before.
+    let is_missing =
+        |old: &ComposeMember| present.iter().all(|own| own.service != old.service && own.directory == old.directory);
+    let removed = remembered.iter().filter(|old| is_of(old, project) && old.compose.iter().all(is_missing));
+    all.extend(removed.map(|old| ForeignContainer { is_removed: true, ..old.clone() }));
     for container in all.iter_mut().filter(|container| !container.image.id.is_empty()) {
         look_up(engine, &mut container.image).await?;
     }
@@ -33,7 +38,9 @@ pub(crate) async fn containers(
 
 /// Marks a container as taken over if its record says so, and it has not run since.
 pub fn inherit_takeover(container: &mut ForeignContainer, remembered: &[ForeignContainer]) {
-    let is_same = |old: &&ForeignContainer| old.is_taken_over && old.name == container.name && old.run == container.run;
+    let is_same = |old: &&ForeignContainer| {
+        old.is_taken_over && old.name == container.name && old.started_at == container.started_at
+    };
     if let Some(old) = remembered.iter().find(is_same) {
         (container.is_taken_over, container.image) = (true, old.image.clone());
     }
@@ -104,10 +111,10 @@ mod tests {
 
     #[test]
     fn container_that_ran_again_is_no_longer_taken_over() {
-        let at = |run: &str| ForeignContainer { name: "db".into(), run: run.into(), ..ForeignContainer::default() };
-        for (run, expected) in [("monday", true), ("friday", false)] {
+        let at = |day| ForeignContainer { started_at: Some(model::Timestamp(day)), ..ForeignContainer::default() };
+        for (run, expected) in [(1, true), (5, false)] {
             let mut container = at(run);
-            inherit_takeover(&mut container, &[ForeignContainer { is_taken_over: true, ..at("monday") }]);
+            inherit_takeover(&mut container, &[ForeignContainer { is_taken_over: true, ..at(1) }]);
             assert_eq!(container.is_taken_over, expected, "{run}");
         }
     }

@@ -37,8 +37,8 @@ pub struct ForeignSettings {
     pub host_ports: Vec<PortConfig>,
     /// Whether its restart policy is `always`, so that it starts with the engine even if a user has stopped it.
     pub restarts_always: bool,
-    /// See [`ForeignContainer::run`].
-    pub run: String,
+    /// When it was last started, or else created.
+    pub started_at: Option<model::Timestamp>,
     /// Its host name.
     pub hostname: String,
     /// The name and the ID of its image.
@@ -138,8 +138,8 @@ impl ForeignSummary {
 
     /// Adds what only an inspection of the container tells.
     pub(crate) fn add_settings(&mut self, settings: &ForeignSettings) {
-        let ForeignSettings { run, hostname, image, .. } = settings.clone();
-        (self.container.run, self.container.hostname, self.container.image) = (run, hostname, image);
+        let ForeignSettings { started_at, hostname, image, .. } = settings.clone();
+        (self.container.started_at, self.container.hostname, self.container.image) = (started_at, hostname, image);
     }
 
     /// Returns the name of the container's Compose project.

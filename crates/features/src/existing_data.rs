@@ -112,6 +112,20 @@ impl<'a> Search<'a> {
     }
 }
 
+/// Marks a node's containers as taken over if an operation has taken their services to other data since they last ran.
+/// The node itself sees only its own tasks, so it would offer an image that the service has long left behind.
+pub fn mark_outdated(snapshot: &Snapshot, node: &NodeId, findings: &mut DataFindings) {
+    for container in &mut findings.containers {
+        let Some(member) = &container.compose else { continue };
+        let Ok(service) = model::compose_service_name(&member.project, &member.service).parse() else { continue };
+        let copies = Vec::from_iter(snapshot.volumes().filter_map(|volume| volume.copy_of(&service)));
+        let has_left = copies.iter().all(|copy| copy.node != *node || !copy.is_foreign());
+        if has_left && copies.iter().any(|copy| Some(copy.since) > container.started_at) {
+            (container.is_taken_over, container.image) = (true, Default::default());
+        }
+    }
+}
+
 impl Adoption {
     /// Adds the changes to a transaction, which may already store the services.
     pub fn add_to(&self, before: &Snapshot, tx: &mut Transaction) {

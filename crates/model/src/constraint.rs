@@ -60,6 +60,12 @@ impl Constraint {
         }
     }
 
+    /// Returns false if the constraint concerns the host name, and excludes this one.
+    pub fn allows_hostname(&self, hostname: &str) -> bool {
+        NodeAttribute::parse(&self.key) != NodeAttribute::Hostname
+            || self.value.eq_ignore_ascii_case(hostname) == self.equal
+    }
+
     /// Returns the node's value for the key, for use in messages. Returns `None` for an unknown key.
     pub fn value_on<'a>(&self, node: &'a Node) -> Option<&'a str> {
         match NodeAttribute::parse(&self.key) {

@@ -2,7 +2,7 @@
 //!
 //! A container or data is *foreign* if the swarm did not create it.
 
-use crate::{MountKind, VolumeName};
+use crate::{MountKind, Timestamp, VolumeName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,14 +70,14 @@ pub struct ForeignContainer {
     pub mounts: Vec<ForeignMount>,
     /// The names of its networks.
     pub networks: BTreeSet<String>,
-    /// Identifies the container and its latest start. Like `hostname` and `image`, it is empty unless a node of release
+    /// When it was last started, or else created. Like `hostname` and `image`, it is empty unless a node of release
     /// 0.6.0 or later has inspected the container.
-    pub run: String,
+    pub started_at: Option<Timestamp>,
     /// Its host name.
     pub hostname: String,
     /// The image that it was created from. Empty once a task has continued with another one.
     pub image: ForeignImage,
-    /// Whether the node only remembers the container, because `docker compose down` has removed it.
+    /// Whether the node only remembers the container, because a user or `docker compose down` has removed it.
     pub is_removed: bool,
     /// Whether a task has run in its place since it last ran. It then no longer tells where the service has its data.
     pub is_taken_over: bool,

@@ -11,10 +11,10 @@
 //! files, and the managers keep its task until another one has started.
 
 use super::{Runner, TaskDirective, container_of, existing_data};
-use crate::step;
+use crate::{past_projects, step};
 use compact::Sort;
-use engine::{ContainerPhase, CopyScope, EngineError, ForeignSummary};
-use model::{Mount, MountKind, Task, TaskCause, TaskSpec, TaskStatus};
+use engine::{ContainerPhase, CopyScope, EngineError};
+use model::{ForeignContainer, Mount, MountKind, Task, TaskCause, TaskSpec, TaskStatus};
 use seams::Backoff;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -148,13 +148,14 @@ impl Runner {
         let is_candidate = |m: &Mount| !m.read_only && (m.kind == MountKind::Bind || !m.volume_subpath.is_empty());
         let may_mount_file = task.spec.mounts().iter().any(is_candidate);
         let Some(project) = existing_data::own_project(task).filter(|_| may_mount_file) else { return Ok(None) };
-        let is_of_service = |found: &ForeignSummary| {
-            let member = found.container.compose.as_ref().filter(|member| member.project == project);
-            let is_same = |key: &str| model::compose_service_name(project, key) == task.service_name.as_str();
-            !found.is_one_off && member.is_some_and(|member| is_same(&member.service))
+        let is_of_service = |found: &ForeignContainer| {
+            let mut members = found.compose.iter();
+            members.any(|member| model::compose_service_name(project, &member.service) == task.service_name.as_str())
         };
-        let mut replicas = self.context.engine.foreign_containers().await?.into_iter().filter(is_of_service);
+        let mut replicas = past_projects::containers(&self.context, project).await?.into_iter().filter(is_of_service);
         let found = replicas.nth(usize::try_from(task.slot.saturating_sub(1)).unwrap_or(usize::MAX));
-        Ok(found.map(|found| Predecessor { id: found.id, name: found.container.name, scope: CopyScope::Companions }))
+        // The companions of a container that was taken over are older than those that the tasks have left.
+        let name = found.filter(|found| !found.is_taken_over && !found.is_removed).map(|found| found.name);
+        Ok(name.map(|name| Predecessor { id: name.clone(), name, scope: CopyScope::Companions }))
     }
 }

@@ -40,7 +40,8 @@ impl Api {
             before.nodes().filter(|node| node.status.state != NodeState::Down && node.supports(Feature::DataSearch));
         let (query, nodes) = (search.query(), Vec::from_iter(nodes.map(|node| node.id.clone())));
         if last.query != query || last.nodes != nodes {
-            let findings = self.find_data(&query, nodes.clone()).await;
+            let mut findings = self.find_data(&query, nodes.clone()).await;
+            findings.iter_mut().for_each(|(node, found)| features::existing_data::mark_outdated(before, node, found));
             let unchanged = self.find_unchanged(search.change_questions(&findings)).await;
             *last = LastSearch { query, nodes, findings, unchanged, reverts: Vec::new() };
         }

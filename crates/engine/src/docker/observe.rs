@@ -191,6 +191,11 @@ pub(super) fn unix_seconds(rfc3339: &str) -> Option<String> {
     Some(format!("{}.{:09}", time.as_second(), time.subsec_nanosecond()))
 }
 
+/// Parses an RFC 3339 time. Returns `None` if it is invalid or before 1970.
+pub(super) fn since_epoch(rfc3339: &str) -> Option<Duration> {
+    Some(Duration::from_nanos(rfc3339.parse::<jiff::Timestamp>().ok()?.as_nanosecond().try_into().ok()?))
+}
+
 /// Returns whether the first of two RFC 3339 times is the later one. Returns false if either is invalid.
 pub(super) fn is_later(first: &str, second: &str) -> bool {
     let parse = |text: &str| text.parse::<jiff::Timestamp>().ok();

@@ -8,7 +8,7 @@
 
 mod changes;
 mod directories;
-mod file_link;
+pub(super) mod file_link;
 mod host;
 mod keeper;
 mod probes;

@@ -131,7 +131,7 @@ impl Host for EmbeddedEngine {
             Ok(s.containers.created(id).map(|created| ForeignSettings {
                 host_ports: created.ports.iter().filter(|port| port.published_port != 0).cloned().collect(),
                 restarts_always: s.host.restarting_always.contains(id),
-                run: id.to_owned(),
+                started_at: None,
                 hostname: created.spec.hostname.clone(),
                 image: ForeignImage { name: created.spec.image.clone(), ..ForeignImage::default() },
             }))

@@ -54,7 +54,7 @@ impl Swarm {
     fn search(&mut self, answers: &str) -> String {
         let state = self.store.snapshot();
         let search = Search::new(&state, [&self.service], None, None).unwrap();
-        let changed = search.decide(&findings(answers), Timestamp(2)).services.pop();
+        let changed = search.decide(&findings(answers), &[], Timestamp(2)).services.pop();
         self.keep(changed)
     }
 

@@ -41,11 +41,12 @@ pub(crate) async fn find(api: &Api, mut request: Request) -> Result<Reply, Failu
     let mut result = HostPaths { searched: answers.len() as u64, ..HostPaths::default() };
     for node in state.nodes() {
         let name = node_queries::hostname(state, &node.id);
-        let Some((findings, mut files)) = answers.remove(&node.id) else {
+        let Some((mut findings, mut files)) = answers.remove(&node.id) else {
             result.unsearched_with_project.extend(has_project(state, &node.id, query).then(|| name.clone()));
             result.unsearched.push(name);
             continue;
         };
+        features::existing_data::mark_outdated(state, &node.id, &mut findings);
         result.containers.extend(findings.containers.into_iter().filter_map(|found| container(found, &name)));
         for (path, found) in findings.paths {
             if !query.project.is_empty() {

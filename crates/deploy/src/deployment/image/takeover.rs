@@ -20,9 +20,9 @@ use super::{image_of, tag_of};
 use crate::deployment::Deployment;
 use crate::error::CommandError;
 use crate::{grant, resolve};
-use compact::{Collect, Sort};
+use compact::Collect;
 use docker_api::client::{ClientError, decode};
-use docker_api::{HostPaths, HostPathsRequest, ProjectContainer, ProjectImage, ResolvedImage};
+use docker_api::{HostPaths, HostPathsRequest, ProjectContainer, ProjectImage, ResolvedImage, ServiceSpec};
 use labels::TAKEOVER_IMAGE;
 use model::familiar_name;
 use stack::{PullPolicy, Stack, StackService};
@@ -68,8 +68,8 @@ fn other_name(case: &Case<'_>) -> Option<Verdict> {
     let ran = familiar_name(&case.ran.name);
     (case.planned != ran).then(|| {
         Verdict::Refuse(format!(
-            "ran the image {ran}, but the file names {}, which may convert the data: deploy {ran} first, or add the \
-             server's override file with -c",
+            "ran the image {ran}, but the file names {}, which may convert the data: deploy {ran} first and \
+             change it later, or add the server's override file with -c",
             case.planned
         ))
     })
@@ -98,6 +98,20 @@ fn local_image(case: &Case<'_>) -> Option<Verdict> {
     } else {
         Some(Verdict::Deploy)
     }
+}
+
+/// Returns the containers that a service may replace. Other servers can have a project of the same name, so only those
+/// count that its host name constraints allow, and of these the ones that were stopped for the takeover.
+fn predecessors<'c>(stack: &str, spec: &ServiceSpec, all: &'c [ProjectContainer]) -> Vec<&'c ProjectContainer> {
+    let constraints = spec.task_template.placement.iter().flat_map(|placement| &placement.constraints);
+    let constraints = Vec::from_iter(constraints.filter_map(|text| text.parse::<model::Constraint>().ok()));
+    let is_own = |container: &&ProjectContainer| {
+        spec.name == model::compose_service_name(stack, &container.service)
+            && constraints.iter().all(|constraint| constraint.allows_hostname(&container.node))
+    };
+    let rank = |container: &ProjectContainer| (container.is_running, container.is_removed);
+    let best = all.iter().filter(is_own).map(rank).min();
+    all.iter().filter(is_own).filter(|container| Some(rank(container)) == best).collect()
 }
 
 /// Replaces the held tags with their digests, and says so.
@@ -166,10 +180,8 @@ impl Deployment<'_> {
         let mut own_images = resolve::pushed_tags(self.ctx).await?;
         own_images.extend(stack.services.iter().filter(|s| s.build.is_some()).map(|s| tag_of(image_of(&s.spec))));
         for StackService { spec, pull_policy, .. } in new {
-            let is_own = |container: &&ProjectContainer| {
-                spec.name == model::compose_service_name(self.stack, &container.service)
-            };
-            let Some(container) = containers.iter().find(is_own) else { continue };
+            let own = predecessors(self.stack, spec, &containers);
+            let Some(container) = own.first() else { continue };
             let (planned, none) = (familiar_name(image_of(spec)), ResolvedImage::default());
             let Some(ran) = container.image.as_ref().filter(|_| !own_images.contains(&tag_of(&planned))) else {
                 continue;
@@ -178,12 +190,22 @@ impl Deployment<'_> {
             let has_data = mounts_data(spec) || container.has_anonymous_volumes;
             let subject =
                 format!("service {}: Compose's container {} on node {}", spec.name, container.name, container.node);
+            let is_rival = |other: &&&ProjectContainer| {
+                other.node != container.node && other.image.as_ref().is_some_and(|image| image.id != ran.id)
+            };
+            if let Some(other) = own.iter().find(is_rival).filter(|_| has_data) {
+                refusals.push(format!(
+                    "{subject} ran another image than the one on node {}: choose one with the placement constraint \
+                     `node.hostname==NAME`",
+                    other.node
+                ));
+                continue;
+            }
             match decide(&Case { planned: &planned, found, policy: *pull_policy, ran }) {
                 Verdict::Hold(image) if has_data => _ = holds.insert(planned, image),
-                Verdict::Refuse(text) if has_data && !container.is_removed => refusals.push(format!(
-                    "{subject} {text}; if you want the difference, run `docker rm {}` on that node",
-                    container.name
-                )),
+                Verdict::Refuse(text) if has_data && !container.is_removed => {
+                    refusals.push(format!("{subject} {text}"))
+                }
                 Verdict::Refuse(text) if has_data => self.ctx.warn(&format!("Warning: {subject} {text}")),
                 Verdict::Refuse(_) => self.ctx.warn(&format!("Note: {subject} ran another image: {}", ran.name)),
                 Verdict::Hold(_) | Verdict::Deploy => {}
@@ -195,14 +217,13 @@ impl Deployment<'_> {
         Err(CommandError::text(format!("{}\nNothing was changed.", refusals.join("\n"))))
     }
 
-    /// Returns the containers of the Compose project that has the stack's name. Those that were stopped for the takeover
-    /// come first, because another server can run a project of the same name.
+    /// Returns the containers of the Compose project that has the stack's name.
     async fn project_containers(&self) -> Result<Vec<ProjectContainer>, CommandError> {
         if self.ctx.state().is_none() || grant::is_limited(self.ctx).await {
             return Ok(Vec::new());
         }
         let request = HostPathsRequest { paths: Vec::new(), project: self.stack.to_owned() };
-        let mut found = match self.ctx.client().post(PATH, &[], &request).await {
+        let found = match self.ctx.client().post(PATH, &[], &request).await {
             Err(ClientError::Daemon { status: 404 | 501, .. }) => return Ok(Vec::new()),
             response => decode::<HostPaths>(&format!("POST {PATH}"), &response?)?,
         };
@@ -210,7 +231,6 @@ impl Deployment<'_> {
             self.ctx
                 .warn(&format!("Note: node {node} has Compose project {}, but did not tell its images", self.stack));
         }
-        found.containers.sort_compact_by_key(|container| (container.is_running, container.is_removed));
         Ok(found.containers)
     }
 }

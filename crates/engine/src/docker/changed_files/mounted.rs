@@ -2,7 +2,8 @@
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the host's paths
 
 use crate::changed_files::Change;
-use crate::docker::{DockerEngine, Endpoint};
+use crate::docker::volumes::file_link;
+use crate::docker::{DockerEngine, Endpoint, observe};
 use crate::{EngineError, Execs as _, Host as _};
 use base64::Engine as _;
 use bollard::models::{ContainerInspectResponse, MountPoint};
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The bits of Go's file modes that are set for anything but a regular file.
 const GO_TYPE_BITS: u64 = 0x8f28_0000;
@@ -153,8 +154,7 @@ fn subpath<'a>(container: &'a ContainerInspectResponse, mount: &MountPoint) -> O
 }
 
 fn parse_time(rfc3339: &str) -> Option<SystemTime> {
-    let nanos = rfc3339.parse::<jiff::Timestamp>().ok()?.as_nanosecond();
-    Some(UNIX_EPOCH + Duration::from_nanos(nanos.try_into().ok()?))
+    Some(UNIX_EPOCH + observe::since_epoch(rfc3339)?)
 }
 
 /// A time in the future does not count. It is from before a power cut that has set the clock back.
@@ -169,12 +169,12 @@ fn examine(source: &Source, next: Option<&Path>, run: Run) -> Found {
     if !file.is_file() {
         return Found::Other;
     }
+    let changed = file_link::changed_at(&file, next.and_then(Path::parent));
     let next = next.and_then(|path| fs::metadata(path).ok());
-    let changed = Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0));
     let exchanged = source.volume.as_ref().and_then(|dir| fs::metadata(dir).ok()?.modified().ok());
     Found::File(
         next.is_some_and(|next| (next.dev(), next.ino()) == (file.dev(), file.ino()))
-            && !is_after(UNIX_EPOCH + changed, run.finished)
+            && !is_after(changed, run.finished)
             && !file.created().is_ok_and(|at| is_after(at, run.started))
             && !exchanged.is_some_and(|at| is_after(at, run.finished)),
     )
@@ -183,6 +183,7 @@ fn examine(source: &Source, next: Option<&Path>, run: Run) -> Found {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn file_must_be_the_one_that_the_container_left() {

@@ -8,9 +8,12 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The file that has the inode number of the host's file at the time of the link.
 const SOURCE_NAME: &str = "swarmlite-source";
+/// The file that has the time of the host file's last status change before the link, in nanoseconds since 1970.
+const CHANGED_NAME: &str = "swarmlite-changed";
 
 /// Held during a link, because the tasks that share a volume start concurrently.
 static LINK_LOCK: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
@@ -51,14 +54,35 @@ fn link_into(file: &Path, directory: &Path) -> io::Result<()> {
         Ok(_) => {
             let mut names = (1..).map(|number| directory.join(format!("{FILE_SUBPATH}.{number}")));
             fs::rename(&link, names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default())?;
-            fs::hard_link(file, &link)?;
+            hard_link(file, directory)?;
         }
-        Err(error) if error.kind() == ErrorKind::NotFound => fs::hard_link(file, &link)?,
+        Err(error) if error.kind() == ErrorKind::NotFound => hard_link(file, directory)?,
         Err(error) => return Err(error),
     }
     replace(&directory.join(".gitignore"), "*\n")?;
     replace(&source, &inode.to_string())?;
     [directory, parent].into_iter().try_for_each(|path| File::open(path)?.sync_all())
+}
+
+fn hard_link(file: &Path, directory: &Path) -> io::Result<()> {
+    replace(&directory.join(CHANGED_NAME), &status_time(&file.metadata()?).as_nanos().to_string())?;
+    fs::hard_link(file, directory.join(FILE_SUBPATH))
+}
+
+fn status_time(file: &fs::Metadata) -> Duration {
+    Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0))
+}
+
+/// Returns the time of a file's last status change. Its link into `directory` does not count, because a takeover would
+/// otherwise find the file changed since Compose's container stopped.
+pub(in crate::docker) fn changed_at(file: &fs::Metadata, directory: Option<&Path>) -> SystemTime {
+    let changed = UNIX_EPOCH + status_time(file);
+    let before_link = |directory: &Path| {
+        let linked_at = directory.join(SOURCE_NAME).symlink_metadata().ok()?.modified().ok()?;
+        let nanos = fs::read_to_string(directory.join(CHANGED_NAME)).ok()?.parse().ok()?;
+        (changed <= linked_at).then(|| UNIX_EPOCH + Duration::from_nanos(nanos))
+    };
+    directory.and_then(before_link).unwrap_or(changed)
 }
 
 /// Writes a new file, so that a symbolic link in its place is not followed.
@@ -83,7 +107,9 @@ mod tests {
             fs::rename(project.path().join("new"), path).unwrap();
         };
         fs::write(&file, "compose").unwrap();
+        let written_at = changed_at(&fs::metadata(&file).unwrap(), None);
         let directory = link(&file).unwrap();
+        assert_eq!(changed_at(&fs::metadata(&file).unwrap(), Some(directory.as_ref())), written_at);
         assert_eq!(crate::linked_file::file_of(&directory).as_ref(), Some(&file));
         let inner = format!("{directory}/{FILE_SUBPATH}");
         assert_eq!(read(&inner), "compose");

@@ -12,8 +12,8 @@ use bollard::query_parameters as query;
 use compact::{Collect, Sort};
 use futures::{StreamExt as _, stream};
 use model::{
-    ForeignImage, ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, VolumeFailure,
-    VolumeName,
+    ForeignImage, ForeignMount, FoundData, Mount, MountKind, PortConfig, Protocol, PublishMode, Timestamp,
+    VolumeFailure, VolumeName,
 };
 use probes::{MountTable, Probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,12 +135,14 @@ impl Host for DockerEngine {
             found => found?,
         };
         let (host, config) = (found.host_config.unwrap_or_default(), found.config.unwrap_or_default());
-        let started_at = found.state.and_then(|state| state.started_at).unwrap_or_default();
+        // A container that has never run has a start time before 1970.
+        let times = [found.state.and_then(|state| state.started_at), found.created];
+        let started_at = times.iter().flatten().find_map(|text| observe::since_epoch(text)).map(Timestamp::from_unix);
         let (name, image_id) = (config.image.unwrap_or_default(), found.image.unwrap_or_default());
         Ok(Some(ForeignSettings {
             host_ports: host.port_bindings.map(host_ports).unwrap_or_default(),
             restarts_always: host.restart_policy.is_some_and(|policy| policy.name == Some(Policy::ALWAYS)),
-            run: format!("{id} {started_at}"),
+            started_at,
             hostname: config.hostname.unwrap_or_default(),
             image: ForeignImage { name, id: image_id, ..ForeignImage::default() },
         }))
@@ -198,7 +200,7 @@ impl Host for DockerEngine {
         found.buffer_unordered(MAX_CONCURRENT_PROBES).collect::<Vec<_>>().await.into_iter().flatten().collect_map()
     }
 
-    async fn are_unchanged_since(&self, paths: &BTreeSet<String>, since: model::Timestamp) -> bool {
+    async fn are_unchanged_since(&self, paths: &BTreeSet<String>, since: Timestamp) -> bool {
         let (view, mounts) = (self.view().await, MountTable::read().await);
         // Another host's clock stamps the files of a network file system.
         let is_local = |path: &Path| {

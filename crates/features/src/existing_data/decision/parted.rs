@@ -26,6 +26,8 @@ struct Parted<'a> {
     original: Revert,
     directory: Option<&'a String>,
     since: Timestamp,
+    /// Whether the original is a single file, whose last writes can be beside it in the container.
+    is_file: bool,
 }
 
 /// Returns the original that Compose would use, and the time at which the record shows the services to have left it.
@@ -78,7 +80,9 @@ impl<'a> Decision<'a> {
                 if !is_listed && self.last_user(own.service, &original.node).is_some() {
                     let directory = if let CopyOrigin::Directory(path) = origin { Some(path) } else { None };
                     let since = volume.parted_at.unwrap_or(left_at);
-                    all.push(Parted { service: own.service, current, original, directory, since });
+                    let found = directory.and_then(|path| self.findings.get(&original.node)?.paths.get(path));
+                    let is_file = found.is_some_and(|found| found.is_file);
+                    all.push(Parted { service: own.service, current, original, directory, since, is_file });
                 }
             }
         }
@@ -92,7 +96,8 @@ impl<'a> Decision<'a> {
         let is_unused = |parted: &Parted<'_>| {
             !self.search.before.tasks_mounting(&parted.original.volume).any(|task| task.is_active())
         };
-        let (has_original_changed, may_revert) = (has_changed(0), !has_changed(1) && all.iter().all(is_unused));
+        let (has_original_changed, may_revert) =
+            (has_changed(0) || all.iter().any(|parted| parted.is_file), !has_changed(1) && all.iter().all(is_unused));
         for Parted { service, current, original, directory, .. } in all {
             self.compared.insert(original.volume.clone());
             let (Revert { volume, copy, .. }, node) = (&original, node_name(self.search.before, &original.node));

@@ -12,7 +12,9 @@ impl<'a> Decision<'a> {
     /// Gives a single replica the anonymous volumes of its container under Docker Compose, and returns them.
     pub(super) fn adopt_anonymous_volumes(&mut self, service: &mut Service) -> Vec<VolumeMount> {
         let (mut nodes, mut excluded, mut found) = (BTreeSet::new(), Vec::new(), model::AnonymousVolumes::new());
-        for (node, container) in self.containers().filter(|(_, container)| is_of(service, container)) {
+        for (node, container) in
+            self.containers().filter(|(_, container)| is_of(service, container) && !container.is_removed)
+        {
             for mount in
                 container.mounts.iter().filter(|mount| service.spec.task.allows_anonymous_volume(&mount.target))
             {

@@ -44,7 +44,7 @@ fn lost_mounts(case: &Comparison<'_>) -> Vec<Difference> {
             None => "nothing".to_owned(),
         };
         let change = match source {
-            _ if is_anonymous(source) => "remove the mount at that path".to_owned(),
+            _ if is_anonymous(source) && !case.container.is_removed => "remove the mount at that path".to_owned(),
             path if path.starts_with('/') => format!("mount `{path}:{target}{}`", if *read_only { ":ro" } else { "" }),
             name => format!("mount a volume with `name: {name}` at that path"),
         };
@@ -125,17 +125,19 @@ impl Comparison<'_> {
 
     /// Returns true if the service gets the data of the container's mount at the same path.
     fn keeps(&self, had: &ForeignMount) -> bool {
-        let is_bind = had.kind == MountKind::Bind;
+        // As under Compose, the anonymous volumes of a removed container are not attached again.
+        let (is_bind, is_adopted) =
+            (had.kind == MountKind::Bind, is_anonymous(&had.source) && !self.container.is_removed);
         let Some(planned) = self.planned_at(&had.target) else {
             // Compose binds the files of secrets and configs, and the client has compared a sent source with the node's.
             let is_file = self.spec.dependency_files().any(|file| Path::new(&file.path) == Path::new(&had.target));
-            return if is_file { is_bind } else { is_anonymous(&had.source) };
+            return if is_file { is_bind } else { is_adopted };
         };
         let identity = |source: &str| self.found_at(source).and_then(|found| found.identity.as_ref());
         let is_volume = planned.kind == MountKind::Volume;
         Path::new(&planned.source) == Path::new(&had.source)
             || identity(&planned.source).is_some_and(|own| Some(own) == identity(&had.source))
-            || is_volume && planned.source.is_empty() && is_anonymous(&had.source)
+            || is_volume && planned.source.is_empty() && is_adopted
             // The client looks for a relative source wherever the container binds it.
             || is_volume && is_bind && planned.volume_labels.contains_key(labels::RELATIVE_MOUNT)
     }
@@ -186,6 +188,11 @@ impl<'a> Decision<'a> {
         let Some(spec) = service.spec.task.container().filter(|_| !container.is_taken_over) else { return };
         let case = Comparison { spec, container, found: &self.findings[node] };
         let (name, host) = (&container.name, node_name(self.search.before, node));
+        let is_kept = |mount: &ForeignMount| is_anonymous(&mount.source) && case.has_data(mount) && case.keeps(mount);
+        let alternative = match container.mounts.iter().any(is_kept) {
+            true => "make the change in a later deployment".to_owned(),
+            false => format!("run `docker rm {name}` on that node"),
+        };
         for Difference { text, remedy } in RULES.iter().flat_map(|rule| rule(&case)) {
             // Removing the container is how a user says that a difference is wanted.
             if container.is_removed {
@@ -196,8 +203,8 @@ impl<'a> Decision<'a> {
                 );
             } else {
                 let message = format!(
-                    "Compose's container {name} on node {host} {text}: {remedy}; if you want the difference, run `docker \
-                     rm {name}` on that node"
+                    "Compose's container {name} on node {host} {text}: {remedy}; if you want the difference, \
+                     {alternative}"
                 );
                 self.report(service, self.refuses_hazards(), message);
             }

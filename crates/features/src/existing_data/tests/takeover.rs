@@ -71,7 +71,7 @@ fn each_mount_with_data_continues_or_is_named() {
         }
         case.assert_refused(refusal);
         case.predecessor().is_removed = true;
-        case.assert_warned(refusal);
+        case.assert_warned("Compose's removed container");
         case.predecessor().is_taken_over = true;
         case.assert_accepted();
         (case.predecessor().is_removed, case.predecessor().is_taken_over) = (false, false);
@@ -155,6 +155,34 @@ fn only_copy_that_has_changed_since_the_move_continues() {
         case.predecessor().is_taken_over = true;
         assert_eq!((case.decide().refusals, case.decide().reverts), (Vec::new(), Vec::new()));
     }
+}
+
+#[test]
+fn container_that_has_not_run_since_the_move_is_outdated() {
+    let mut case = Case::after("shop_data", "shop_data", "/data");
+    case.move_away();
+    let (store, mut tx) = (store::Store::new(), store::Transaction::new(Timestamp(1)));
+    tx.create(case.records[0].clone());
+    store.apply(1, &tx).unwrap();
+    for (started_at, is_outdated) in [(None, true), (Some(Timestamp(1)), true), (Some(Timestamp(3)), false)] {
+        let image = ForeignImage { id: "old".into(), ..ForeignImage::default() };
+        let containers = vec![ForeignContainer { started_at, image, ..container(true) }];
+        let mut found = DataFindings { containers, ..DataFindings::default() };
+        crate::existing_data::mark_outdated(&store.snapshot(), &id("a"), &mut found);
+        assert_eq!(
+            (found.containers[0].is_taken_over, found.containers[0].image.id.is_empty()),
+            (is_outdated, is_outdated)
+        );
+    }
+}
+
+#[test]
+fn anonymous_volume_of_a_removed_container_is_named_but_not_adopted() {
+    let anonymous = "f".repeat(64);
+    let mut case = Case::after("shop_rows", &anonymous, "/other");
+    case.predecessor().is_removed = true;
+    case.assert_warned(&format!("a volume with `name: {anonymous}`"));
+    assert!(case.decide().services[0].progress.data.kept_volumes.is_empty());
 }
 
 #[test]
