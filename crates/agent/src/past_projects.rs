@@ -31,7 +31,10 @@ pub(crate) async fn remember(context: &AgentContext, listed: &[ForeignSummary], 
     let known = read(context).await;
     let members = listed.iter().filter(|found| !found.is_one_off && found.project().is_some());
     let mut all = Vec::from_iter(members.map(|found| found.container.clone()));
-    all.iter_mut().for_each(|container| inherit_takeover(container, &known));
+    for container in &mut all {
+        container.variables.clear();
+        inherit_takeover(container, &known);
+    }
     let names: std::collections::BTreeSet<String> = all.iter().map(|container| container.name.clone()).collect();
     all.extend(known.iter().filter(|old| !names.contains(&old.name)).cloned());
     all.truncate(CONTAINERS_MAX);

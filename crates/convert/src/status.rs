@@ -66,8 +66,10 @@ fn problems(
     let mut conditions = alerts::problems(state, inputs, AlertSettings::of(state).delay, now);
     conditions.retain(|condition| {
         let (kind, subject) = (AlertKind::parse(&condition.key.kind), &condition.key.subject);
-        let is_of_health =
-            matches!(kind, Some(AlertKind::ServiceDegraded | AlertKind::RouteFailing | AlertKind::JobFailed));
+        let is_of_health = matches!(
+            kind,
+            Some(AlertKind::ServiceDegraded | AlertKind::RouteFailing | AlertKind::JobFailed | AlertKind::SecondWriter)
+        );
         // A restored disk can hold the volumes of any stack.
         let is_relevant = is_whole_swarm || subjects.contains(subject) || kind == Some(AlertKind::StateMismatch);
         is_relevant && !(is_of_health && unhealthy.contains_key(subject))

@@ -41,6 +41,8 @@ pub struct ForeignSettings {
     pub started_at: Option<model::Timestamp>,
     /// Its host name.
     pub hostname: String,
+    /// See [`ForeignContainer::variables`].
+    pub variables: BTreeMap<String, String>,
     /// The name and the ID of its image.
     pub image: ForeignImage,
 }
@@ -138,8 +140,9 @@ impl ForeignSummary {
 
     /// Adds what only an inspection of the container tells.
     pub(crate) fn add_settings(&mut self, settings: &ForeignSettings) {
-        let ForeignSettings { started_at, hostname, image, .. } = settings.clone();
-        (self.container.started_at, self.container.hostname, self.container.image) = (started_at, hostname, image);
+        let (own, ForeignSettings { started_at, hostname, variables, image, .. }) =
+            (&mut self.container, settings.clone());
+        (own.started_at, own.hostname, own.variables, own.image) = (started_at, hostname, variables, image);
     }
 
     /// Returns the name of the container's Compose project.

@@ -3,6 +3,7 @@
 //! A container or data is *foreign* if the swarm did not create it.
 
 use crate::{MountKind, Timestamp, VolumeName};
+use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +76,8 @@ pub struct ForeignContainer {
     pub started_at: Option<Timestamp>,
     /// Its host name.
     pub hostname: String,
+    /// Its variables, from [`ForeignContainer::hash_variables`]. A node does not remember them.
+    pub variables: BTreeMap<String, String>,
     /// The image that it was created from. Empty once a task has continued with another one.
     pub image: ForeignImage,
     /// Whether the node only remembers the container, because a user or `docker compose down` has removed it.
@@ -145,6 +148,12 @@ impl ComposeMember {
 }
 
 impl ForeignContainer {
+    /// Returns a hash of the value of each `NAME=VALUE`, because many values are passwords.
+    pub fn hash_variables(env: &[String]) -> BTreeMap<String, String> {
+        let pairs = env.iter().filter_map(|variable| variable.split_once('='));
+        pairs.map(|(name, value)| (name.to_owned(), ::text::content_id(value.as_bytes()))).collect_map()
+    }
+
     /// Returns the command that stops the container on its node, together with its Compose project.
     pub fn stop_command(&self) -> String {
         match &self.compose {

@@ -162,6 +162,8 @@ async fn describe(api: &Api, applied: AppliedChanges, stack: Option<&str>) -> Re
             },
         ));
         for service in services_of(&after, &stack) {
+            let second_writer = diagnostics::alerts::second_writer::condition(&after, service);
+            warnings.extend(second_writer.map(|condition| condition.message(&after, now)));
             let old = before.service(&service.id);
             if old.is_none_or(|old| old.spec_version != service.spec_version) {
                 warnings.extend(warnings_about(&after, &service.id));

@@ -61,9 +61,11 @@ fn bind(source: &Source, host_path: &String, facts: &Facts) -> Option<String> {
             ));
         }
         let is_hidden = *host_path != source.absolute && source.is_local_file.is_some();
+        let remedy = if source.is_written() || !is_hidden { "" } else { "; to send yours instead, remove it there" };
         return (is_new || is_hidden).then(|| {
             format!(
-                "is not sent, and mounts {host_path} of {names}; change it there, and copy it before its services move"
+                "is not sent, and mounts {host_path} of {names}; change it there, and copy it before its services \
+                 move{remedy}"
             )
         });
     }

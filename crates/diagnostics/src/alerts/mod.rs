@@ -13,7 +13,7 @@ mod left_data;
 mod problems;
 pub(crate) mod routes;
 mod rules;
-pub(crate) mod second_writer;
+pub mod second_writer;
 pub(crate) mod services;
 mod status;
 mod tracker;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// Returns the condition of a service with such a task. It is due at once, because each write can corrupt the data.
-pub(crate) fn condition(snapshot: &Snapshot, service: &Service) -> Option<Condition> {
+pub fn condition(snapshot: &Snapshot, service: &Service) -> Option<Condition> {
     let running = snapshot.tasks_of_service(&service.id).filter(|task| task.status.state == TaskState::Running);
     let mut nodes =
         running.filter_map(|task| snapshot.node(task.node_id.as_ref()?)).filter(|node| !is_down(Some(node)));

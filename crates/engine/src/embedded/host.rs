@@ -132,6 +132,7 @@ impl Host for EmbeddedEngine {
                 host_ports: created.ports.iter().filter(|port| port.published_port != 0).cloned().collect(),
                 restarts_always: s.host.restarting_always.contains(id),
                 started_at: None,
+                variables: ForeignContainer::hash_variables(&created.spec.env),
                 hostname: created.spec.hostname.clone(),
                 image: ForeignImage { name: created.spec.image.clone(), ..ForeignImage::default() },
             }))

@@ -71,7 +71,7 @@ impl Search<'_> {
         });
         services.into_iter().for_each(|own| decision.decide_service(own));
         decision.check_silent_nodes();
-        decision.note_missing_services();
+        decision.check_missing_services();
         decision.check_taken_ports();
         decision.check_other_projects();
         decision.check_other_stacks();

@@ -143,6 +143,7 @@ impl Host for DockerEngine {
             host_ports: host.port_bindings.map(host_ports).unwrap_or_default(),
             restarts_always: host.restart_policy.is_some_and(|policy| policy.name == Some(Policy::ALWAYS)),
             started_at,
+            variables: model::ForeignContainer::hash_variables(&config.env.unwrap_or_default()),
             hostname: config.hostname.unwrap_or_default(),
             image: ForeignImage { name, id: image_id, ..ForeignImage::default() },
         }))

@@ -11,12 +11,12 @@
 //! | [`lost_neighbors`] | A running container of another project is on one of the container's networks |
 
 use super::{Decision, NAMES_MAX};
-use compact::Collect;
 use control::volume_location::node_name;
 use model::{
     ContainerSpec, DataFindings, Feature, ForeignContainer, ForeignMount, FoundData, Mount, MountKind, NodeId, Service,
-    TaskSpec,
+    TaskSpec, familiar_name,
 };
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// A service, and a container that it replaces.
@@ -58,9 +58,8 @@ fn lost_mounts(case: &Comparison<'_>) -> Vec<Difference> {
 
 fn other_hostname(case: &Comparison<'_>) -> Vec<Difference> {
     let (had, planned) = (&case.container.hostname, &case.spec.hostname);
-    let writes = case.container.mounts.iter().any(|mount| !mount.read_only && case.has_data(mount));
     let differs = !had.is_empty() && !planned.is_empty() && had != planned;
-    Vec::from_iter((writes && differs).then(|| Difference {
+    Vec::from_iter((differs && case.writes_data()).then(|| Difference {
         text: format!(
             "has the host name {had} instead of {planned}, and programs such as RabbitMQ find their data by it"
         ),
@@ -117,6 +116,10 @@ impl Comparison<'_> {
     fn has_data(&self, mount: &ForeignMount) -> bool {
         let is_system = mount.kind == MountKind::Bind && is_system_path(&mount.source);
         !is_system && self.found_at(&mount.source).is_some_and(|found| found.has_data)
+    }
+
+    fn writes_data(&self) -> bool {
+        self.container.mounts.iter().any(|mount| !mount.read_only && self.has_data(mount))
     }
 
     fn planned_at(&self, target: &str) -> Option<&Mount> {
@@ -188,6 +191,7 @@ impl<'a> Decision<'a> {
         let Some(spec) = service.spec.task.container().filter(|_| !container.is_taken_over) else { return };
         let case = Comparison { spec, container, found: &self.findings[node] };
         let (name, host) = (&container.name, node_name(self.search.before, node));
+        self.note_settings(service, &case);
         let is_kept = |mount: &ForeignMount| is_anonymous(&mount.source) && case.has_data(mount) && case.keeps(mount);
         let alternative = match container.mounts.iter().any(is_kept) {
             true => "make the change in a later deployment".to_owned(),
@@ -211,13 +215,62 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// Notes the services that Compose ran and the files lack, because an override file or a profile may have them.
-    pub(super) fn note_missing_services(&mut self) {
-        let is_planned = |container: &ForeignContainer| self.search.changed.iter().any(|own| is_of(own, container));
-        let left = self.containers().map(|(_, container)| container);
-        let left = left.filter(|container| !container.is_taken_over && !container.is_removed && !is_planned(container));
-        let names = left.filter_map(|container| Some(container.compose.as_ref()?.service.as_str())).collect_set();
-        if self.is_first_deployment() && !names.is_empty() {
+    /// Warns about the differences that cost no data by themselves, but show that the server had other settings.
+    fn note_settings(&mut self, service: &Service, case: &Comparison<'_>) {
+        let had = &case.container.variables;
+        let mut other = ForeignContainer::hash_variables(&case.spec.env);
+        other.retain(|name, planned| had.get(name).is_some_and(|value| value != planned));
+        if !other.is_empty() {
+            let message = format!(
+                "Compose's container {} had other values for {}; deploy with the server's `.env` and override file",
+                case.container.name,
+                Vec::from_iter(other.into_keys()).join(", ")
+            );
+            self.report(service, false, message);
+        }
+        let count = case.found.containers.iter().filter(|other| is_of(service, other) && !other.is_removed).count();
+        if service.spec.replicas().is_some_and(|replicas| (1..count as u64).contains(&replicas)) {
+            self.report(
+                service,
+                false,
+                format!("Compose has {count} containers for it; to keep them, set `scale: {count}`"),
+            );
+        }
+    }
+
+    /// Reports the services that Compose ran and the files lack. An override file or a profile may have them, or the user
+    /// has renamed one, which would then continue nothing.
+    pub(super) fn check_missing_services(&mut self) {
+        if !self.is_first_deployment() {
+            return;
+        }
+        let search = self.search;
+        let is_planned = |container: &ForeignContainer| search.changed.iter().any(|own| is_of(own, container));
+        let mut names = BTreeSet::new();
+        for (node, container) in self.containers().filter(|(_, found)| !found.is_taken_over && !found.is_removed) {
+            let Some(member) = container.compose.as_ref().filter(|_| !is_planned(container)) else { continue };
+            let is_renamed = |own: &&&Service| {
+                own.spec.task.container().is_some_and(|spec| {
+                    let case = Comparison { spec, container, found: &self.findings[node] };
+                    let tag = |image: &str| familiar_name(image.split('@').next().unwrap_or_default());
+                    tag(&spec.image) == tag(&container.image.name) && case.writes_data()
+                }) && !own.spec.mode.is_job()
+                    && self.predecessors(own).is_empty()
+            };
+            let Some(renamed) = search.changed.iter().find(is_renamed) else {
+                names.insert(member.service.as_str());
+                continue;
+            };
+            let message = format!(
+                "Compose has no container for it, but container {0} on node {1} has its image and data: if you have \
+                 renamed the service, deploy it as `{2}` first; otherwise run `docker rm {0}` on that node",
+                container.name,
+                node_name(search.before, node),
+                member.service
+            );
+            self.report(renamed, self.refuses_hazards(), message);
+        }
+        if !names.is_empty() {
             self.result.warnings.push(format!(
                 "Compose also has containers of these services, which this deployment lacks: {}; to include them, add the \
                  server's override file with -c, or enable their profiles",

@@ -58,7 +58,7 @@ fn each_mount_with_data_continues_or_is_named() {
         ("shop_rows", &anonymous, "/other", ""),
         ("shop_rows", "/var/run/docker.sock", "/var/run/docker.sock", ""),
         ("shop_rows", "/etc/localtime", "/etc/localtime", ""),
-        ("/home/me/rows", "/srv/rows", "/data", "would mount /home/me/rows: mount `/srv/rows:/data`"),
+        ("/laptop/rows", "/srv/rows", "/data", "would mount /laptop/rows: mount `/srv/rows:/data`"),
         ("shop_rows", "/disk2/rows", "/data", "would mount volume shop_rows: mount `/disk2/rows:/data`"),
         ("shop_rows", "legacy", "/data", "a volume with `name: legacy`"),
         ("shop_rows", "/srv/media", "/media", "would mount nothing"),
@@ -134,6 +134,27 @@ fn service_that_only_compose_has_is_named() {
     other.compose.as_mut().unwrap().service = "cron".into();
     case.on("a").containers.push(other);
     case.assert_warned("this deployment lacks: cron");
+}
+
+#[test]
+fn renamed_service_with_data_is_refused() {
+    let mut case = Case::after("shop_rows", "shop_rows", "/data");
+    case.predecessor().compose.as_mut().unwrap().service = "postgres".into();
+    case.predecessor().image.name = case.spec().image.clone();
+    case.assert_refused("deploy it as `postgres` first");
+}
+
+#[test]
+fn other_variables_and_fewer_replicas_are_named() {
+    let mut case = Case::after("shop_rows", "shop_rows", "/data");
+    case.predecessor().variables = ForeignContainer::hash_variables(&["DB=prod".into(), "PATH=/bin".into()]);
+    case.spec().env = vec!["DB=prod".into(), "NEW=1".into()];
+    case.assert_accepted();
+    case.spec().env[0] = "DB=dev".into();
+    case.assert_warned("had other values for DB;");
+    let second = case.predecessor().clone();
+    case.on("a").containers.push(second);
+    case.assert_warned("set `scale: 2`");
 }
 
 #[test]
