@@ -2,6 +2,10 @@
 //!
 //! The engine's own checks continue unchanged, and they alone can make a container unhealthy. A start period would also
 //! hide their failures, and Docker Engine 24 and earlier have no start interval.
+//!
+//! Unless the user has set a start interval, the early checks begin once the container listens on its network. Before
+//! that, a check can pass on the temporary server with which a database initializes its files, or create a file that the
+//! program was about to write, such as RabbitMQ's cookie.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -13,8 +17,7 @@ use tokio::time::{Instant, sleep};
 
 /// The bounds for the pause between two checks, which grows with the container's age.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-/// This is the engine's default start interval. A container that does not listen is not checked any earlier, because a
-/// check can disturb a program that is still creating its files.
+/// This is the engine's default start interval.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// The state of a container's early checks.
@@ -37,11 +40,11 @@ fn pause(check: &HealthCheck, age: Duration) -> Option<Duration> {
 
 /// Returns once a check has passed.
 async fn check_until_passed(engine: &dyn Engine, container: &ContainerState, check: &HealthCheck, since: Instant) {
-    let mut has_listened = false;
+    let mut is_due = check.start_interval.is_some();
     while let Some(pause) = pause(check, since.elapsed()) {
         sleep(pause).await;
-        if !has_listened && check.start_interval.is_none() && since.elapsed() < MAX_PAUSE {
-            has_listened = engine.sockets(container).await.is_some_and(|sockets| sockets.listens);
+        if !is_due {
+            is_due = engine.listeners(container).await.is_some_and(|found| !found.ports.is_empty());
             continue;
         }
         match run_check(engine, &container.id, check).await {
