@@ -68,10 +68,13 @@ async fn note_successor(engine: &dyn Engine, container: &mut ForeignContainer, r
     }
 }
 
-/// Returns the containers of a project.
-pub(crate) async fn containers(context: &AgentContext, project: &str) -> Result<Vec<ForeignContainer>, EngineError> {
-    let (engine, remembered) = (&*context.engine, read(context).await);
-    compose_project::containers(engine, project, &engine.foreign_containers().await?, &remembered).await
+/// Returns the containers of a project, from `listed` and from the record.
+pub(crate) async fn containers(
+    context: &AgentContext,
+    project: &str,
+    listed: &[ForeignSummary],
+) -> Result<Vec<ForeignContainer>, EngineError> {
+    compose_project::containers(&*context.engine, project, listed, &read(context).await).await
 }
 
 /// Answers a query.

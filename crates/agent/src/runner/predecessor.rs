@@ -152,10 +152,13 @@ impl Runner {
             let mut members = found.compose.iter();
             members.any(|member| model::compose_service_name(project, &member.service) == task.service_name.as_str())
         };
-        let mut replicas = past_projects::containers(&self.context, project).await?.into_iter().filter(is_of_service);
-        let found = replicas.nth(usize::try_from(task.slot.saturating_sub(1)).unwrap_or(usize::MAX));
+        let listed = self.context.engine.foreign_containers().await?;
+        let all = past_projects::containers(&self.context, project, &listed).await?;
+        let found =
+            all.into_iter().filter(is_of_service).nth(task.slot.saturating_sub(1).try_into().unwrap_or(usize::MAX));
         // The companions of a container that was taken over are older than those that the tasks have left.
-        let name = found.filter(|found| !found.is_taken_over && !found.is_removed).map(|found| found.name);
-        Ok(name.map(|name| Predecessor { id: name.clone(), name, scope: CopyScope::Companions }))
+        let Some(name) = found.filter(|found| !found.is_taken_over).map(|found| found.name) else { return Ok(None) };
+        let present = listed.into_iter().find(|found| found.container.name == name);
+        Ok(present.map(|found| Predecessor { id: found.id, name, scope: CopyScope::Companions }))
     }
 }
