@@ -8,9 +8,9 @@ use super::host_network::sandbox_path;
 use engine::{ContainerPhase, ContainerState};
 use invariants::{NetworkView, Violation, check_network_view, is_on_every_node};
 use ipnet::IpNet;
-use model::{Attachment, NetworkId, NodeId, Task, TaskId, TaskState, Vni};
+use model::{Attachment, NetworkId, NetworkTarget, NodeId, Task, TaskId, TaskState, Vni};
 use network::DesiredNetworks;
-use network::balance::{Mesh, vip_rules};
+use network::balance::{HostAddress, Mesh, vip_rules};
 use network::ingress::IngressRoute;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,6 +19,19 @@ use store::{Object, Snapshot};
 
 /// The label that links an engine network to its swarm network.
 const NETWORK_LABEL: &str = "com.swarmlite.network";
+
+/// Returns the address of a Compose service's host name, which is the one on its first network.
+fn host_address(task: &Task, is_overlay: impl Fn(&NetworkId) -> bool) -> Option<HostAddress> {
+    let NetworkTarget::Swarm(first) = &task.spec.networks.first().filter(|_| task.data().is_compose)?.network else {
+        return None;
+    };
+    let ipv4 = |at: &Attachment| {
+        at.addresses.iter().find_map(|net| if let IpNet::V4(net) = net { Some(net.addr()) } else { None })
+    };
+    let overlays = || task.attachments.iter().filter(|at| is_overlay(&at.network));
+    let others = overlays().filter(|at| at.network != *first).filter_map(ipv4).collect();
+    Some(HostAddress { address: overlays().find(|at| at.network == *first).and_then(ipv4)?, others })
+}
 
 /// The history of network membership, used to check the hosts.
 #[derive(Default)]
@@ -150,7 +163,8 @@ impl NetworkChecker {
         }
         let sandboxes = host.network.fabric.sandboxes();
         for (container, task) in &tasks {
-            let expected = vip_rules(&received, task.attachments.iter().map(|at| &at.network).filter(is_overlay));
+            let mut expected = vip_rules(&received, task.attachments.iter().map(|at| &at.network).filter(is_overlay));
+            expected.set_host_address(host_address(task, |id| is_overlay(&id)));
             if sandboxes.get(&sandbox_path(&container.id)) != Some(&expected) {
                 report(format!("has the wrong load-balancing rules in {}", container.name));
             }

@@ -3,6 +3,7 @@
 //! Under Compose, that address receives all traffic. A task has it on its first network, but its published ports and
 //! routes arrive at its address on the ingress network or on `docker_gwbridge`.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
@@ -12,7 +13,7 @@ pub struct HostAddress {
     /// The address of the host name.
     pub address: Ipv4Addr,
     /// The addresses on other overlay networks. As under Compose, their traffic is not forwarded.
-    pub others: Vec<Ipv4Addr>,
+    pub others: BTreeSet<Ipv4Addr>,
 }
 
 /// Writes a script that replaces the table with these rules.

@@ -114,7 +114,7 @@ fn rule_manager<R: Rules>(namespace: impl Into<PathBuf>) -> SharedRuleManager<R>
 async fn has_socket_lookups() -> bool {
     let Ok(empty) = namespace::anonymous().await else { return true };
     let mut rules = VipRules::default();
-    rules.set_host_address(Some(HostAddress { address: UNASSIGNED_V4, others: Vec::new() }));
+    rules.set_host_address(Some(HostAddress { address: UNASSIGNED_V4, others: [].into() }));
     let loaded = Namespace::at(format!("/proc/self/fd/{}", empty.as_raw_fd())).nft(&rules.full_script()).await;
     let Err(error @ (NamespaceError::RulesRejected { .. } | NamespaceError::NftablesUnsupported(_))) = loaded else {
         return true;
