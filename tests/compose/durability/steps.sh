@@ -61,14 +61,19 @@ update() {
     rm "$WORK/unmounted"
 }
 
-# The restored file is in another volume, so its write-ahead log can only come from the backup.
-restore() {
+backup() {
     mkdir "$WORK/backups"
     echo RESTIC_PASSWORD=test-password | swarmlite secret create backup -
     swarmlite swarm update --policy "backup-repository=$WORK/backups" --policy backup-secret=backup
     swarmlite volume backup --quiet shop_app.db
-    eventually request --request POST "$SITE/mounted/after-the-backup"
+    cp "$WORK/mounted" "$WORK/backed-up"
+}
+
+# The restore replaces the volume and its containers, so the write-ahead log can only come from the backup.
+restore() {
     swarmlite volume restore --force --quiet shop_app.db
+    cp "$WORK/backed-up" "$WORK/mounted"
+    rm "$WORK/unmounted"
 }
 
 runs_no_task() { [ -z "$(docker ps --all --quiet --filter label=com.docker.stack.namespace=shop)" ]; }

@@ -9,7 +9,8 @@ use swarmlite_tests::{Cluster, Outcome};
 const PACKAGES: &str = "rabbitmq-server python3";
 /// The one step that is not a function of `steps.sh`.
 const POWER_CUT: &str = "power_cut";
-const STEPS: [&str; 7] = ["takeover", "crash", POWER_CUT, "update", "remove", "restore", "crash_without_history"];
+const STEPS: [&str; 8] =
+    ["takeover", "crash", POWER_CUT, "update", "remove", "backup", "restore", "crash_without_history"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires root, Docker, mmdebstrap and restic"]
