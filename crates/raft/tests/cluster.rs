@@ -511,11 +511,11 @@ async fn watched_view_tracks_the_member() {
 async fn damaged_snapshot_is_reported_as_damage() {
     let config = RaftConfig { snapshot_every: 20, keep_behind_snapshot: 5, ..RaftConfig::default() };
     let mut cluster = Cluster::new(1, config.clone()).await;
-    for i in 0..60 {
+    // These commands trigger exactly one snapshot, so no other is written during the test.
+    for i in 0..30 {
         cluster.write(format!("{i}")).await;
     }
-    // Waits for the last snapshot that these commands trigger, so that no other is written during the test.
-    let compacted = |v: &swarmlite_raft::RaftView| v.snapshot.is_some_and(|s| s > 55);
+    let compacted = |v: &swarmlite_raft::RaftView| v.snapshot.is_some();
     cluster.node(0).raft.wait_view("a snapshot", LIMIT, compacted).await.unwrap();
     cluster.node(0).raft.shutdown(LIMIT).await;
     cluster.kill(0);
