@@ -40,6 +40,7 @@ const DEPLOY: &[Rule] = &[
     ("node-path", new::node_path),
     ("node-data", new::node_data),
     ("missing-file", new::missing_file),
+    ("no-sign-of-data", new::no_sign_of_data),
     ("no-git", new::no_git),
     ("data", new::data),
 ];

@@ -4,7 +4,7 @@
 //! are also sent, which lets their services run on any node. If that is wrong, the program's first write fails instead
 //! of being lost, and `:rw` corrects it.
 
-use super::evidence::Evidence;
+use super::evidence::{Evidence, Guess};
 use super::results::{check_untracked, send, unclear, volume};
 use super::{Outcome, Plan, Refusal};
 
@@ -51,6 +51,13 @@ pub(super) fn node_data(source: &Evidence) -> Option<Outcome> {
 pub(super) fn missing_file(source: &Evidence) -> Option<Outcome> {
     let is_expected = source.line.is_at_system_path || source.running.is_sent;
     (source.local.is_file && !source.local.exists && is_expected).then(|| unclear("does not exist"))
+}
+
+/// Git says nothing about a directory that it neither tracks nor ignores, and an image or a font is no text file. Users
+/// rely on `stack deploy` and earlier releases sending those that have no sign of data.
+pub(super) fn no_sign_of_data(source: &Evidence) -> Option<Outcome> {
+    let is_open = source.local.is_file || !source.git.is_tracked && !source.git.is_ignored;
+    send_if(source, is_open && source.local.guess == Guess::Configuration && !source.local.has_key)
 }
 
 pub(super) fn no_git(source: &Evidence) -> Option<Outcome> {
