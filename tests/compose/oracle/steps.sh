@@ -80,6 +80,17 @@ END
     [ -z "$(swarmlite service ls --quiet --filter name=refused)" ] || fail "a file with $1 has created services"
 }
 
+# crash SIDE PROJECT: kills the main processes. After `docker kill`, the engine would not restart a container.
+crash() {
+    local engines=$DOCKER_HOST label=com.docker.compose.project engine
+    if [ "$1" = swarm ]; then engines=$ENGINES label=com.docker.stack.namespace; fi
+    for engine in $engines; do
+        export DOCKER_HOST=$engine
+        docker ps --quiet --filter "label=$label=$2" | xargs -r docker inspect --format '{{.State.Pid}}' |
+            xargs -r docker run --rm --privileged --pid host --network none localhost/probe:1 kill -9
+    done
+}
+
 # observe SIDE PROJECT PHASE: prints a line `SERVICE/FACT VALUE` for each fact of each running container.
 observe() {
     local engines=$DOCKER_HOST project=com.docker.compose.project service=com.docker.compose.service

@@ -13,8 +13,11 @@ use swarmlite_tests::{Cluster, Outcome, laptop};
 
 /// Selects projects by name, separated by commas. By default, all of them run.
 const ENV_PROJECTS: &str = "SWARMLITE_TEST_PROJECTS";
-/// `repeat` deploys the same commit again, and `restart` cuts the power of all hosts.
-const PHASES: [&str; 4] = ["start", "repeat", "update", "restart"];
+/// `repeat` deploys the same commit again, `crash` kills the containers of [`CRASHING`], and `restart` cuts the power of
+/// all hosts.
+const PHASES: [&str; 5] = ["start", "repeat", "update", "crash", "restart"];
+/// The projects that observe their files outside mounts and their host names.
+const CRASHING: [&str; 2] = ["names", "process"];
 /// How long the expected facts must stay the same. It exceeds the restart delay, so that an extra run is noticed.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// How long other facts must stay the same before they count as the result.
@@ -83,6 +86,12 @@ impl Comparison {
         }
         let (cluster, steps) = (&*cluster, &self.steps);
         let deployments = self.projects.iter().map(|project| async move {
+            if phase == "crash" {
+                for side in ["compose", "swarm"].into_iter().filter(|_| CRASHING.contains(&project.as_str())) {
+                    steps.run(cluster, &["crash", side, project]).await?;
+                }
+                return Ok(None);
+            }
             if phase != "repeat" {
                 steps.run(cluster, &[if phase == "start" { "create" } else { "release" }, project]).await?;
             }
