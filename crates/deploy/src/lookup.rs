@@ -1,8 +1,8 @@
 //! Finds objects, in the state that the context holds or else with a request.
 
 use crate::context::Context;
-use docker_api::client::{ClientError, escape, filters_query};
-use docker_api::{Network, SecretOrConfig, Service, Task};
+use docker_api::client::{ClientError, decode, escape, filters_query};
+use docker_api::{HostPaths, HostPathsRequest, Network, SecretOrConfig, Service, Task};
 use serde::de::DeserializeOwned;
 use stack::STACK_LABEL;
 
@@ -93,4 +93,14 @@ async fn find<T: DeserializeOwned>(
         Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Looks for absolute paths on the nodes, and for the containers of a Compose project unless `project` is empty.
+pub(crate) async fn find_host_paths(
+    ctx: &dyn Context,
+    paths: Vec<String>,
+    project: String,
+) -> Result<HostPaths, ClientError> {
+    const PATH: &str = "/swarmlite/host-paths";
+    decode(&format!("POST {PATH}"), &ctx.client().post(PATH, &[], &HostPathsRequest { paths, project }).await?)
 }

@@ -7,16 +7,14 @@ use crate::context::Context;
 use crate::copy::{CopyFlags, find_copy};
 use crate::error::CommandError;
 use crate::grant::is_limited;
-use crate::lookup::{in_stack, stack_configs, stack_services};
+use crate::lookup::{find_host_paths, in_stack, stack_configs, stack_services};
 use compact::Collect;
-use docker_api::client::{ClientError, decode, escape};
-use docker_api::{HostPaths, HostPathsRequest, ProjectContainer, Service, SwarmVolume};
+use docker_api::client::{ClientError, escape};
+use docker_api::{HostPaths, ProjectContainer, Service, SwarmVolume};
 use model::compose_service_name;
 use stack::{Dialect, ProjectDirectory};
 use std::collections::BTreeSet;
 use std::path::Path;
-
-const PATH: &str = "/swarmlite/host-paths";
 
 /// Reads the running stack, and the original of a copy.
 pub(super) async fn facts(
@@ -131,8 +129,7 @@ fn is_open(source: &Source, facts: &Facts) -> bool {
 
 async fn request(ctx: &dyn Context, facts: &Facts, paths: &BTreeSet<String>) -> Result<HostPaths, ClientError> {
     let project = if facts.is_compose { facts.stack.clone() } else { String::new() };
-    let request = HostPathsRequest { paths: paths.iter().cloned().collect(), project };
-    decode(&format!("POST {PATH}"), &ctx.client().post(PATH, &[], &request).await?)
+    find_host_paths(ctx, paths.iter().cloned().collect(), project).await
 }
 
 /// Returns where a node may have a source: where the stack or else Compose binds it, or in Compose's directory, or at

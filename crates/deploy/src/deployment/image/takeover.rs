@@ -19,16 +19,15 @@ use super::pull_policy::tagged;
 use super::{image_of, tag_of};
 use crate::deployment::Deployment;
 use crate::error::CommandError;
+use crate::lookup::find_host_paths;
 use crate::{grant, resolve};
 use compact::Collect;
-use docker_api::client::{ClientError, decode};
-use docker_api::{HostPaths, HostPathsRequest, ProjectContainer, ProjectImage, ResolvedImage, ServiceSpec};
+use docker_api::client::ClientError;
+use docker_api::{ProjectContainer, ProjectImage, ResolvedImage, ServiceSpec};
 use labels::TAKEOVER_IMAGE;
 use model::familiar_name;
 use stack::{PullPolicy, Stack, StackService};
 use std::collections::BTreeMap;
-
-const PATH: &str = "/swarmlite/host-paths";
 
 /// The images with digests that replace tags, by the tags' familiar names.
 type Holds = BTreeMap<String, String>;
@@ -222,10 +221,9 @@ impl Deployment<'_> {
         if self.ctx.state().is_none() || grant::is_limited(self.ctx).await {
             return Ok(Vec::new());
         }
-        let request = HostPathsRequest { paths: Vec::new(), project: self.stack.to_owned() };
-        let found = match self.ctx.client().post(PATH, &[], &request).await {
+        let found = match find_host_paths(self.ctx, Vec::new(), self.stack.to_owned()).await {
             Err(ClientError::Daemon { status: 404 | 501, .. }) => return Ok(Vec::new()),
-            response => decode::<HostPaths>(&format!("POST {PATH}"), &response?)?,
+            found => found?,
         };
         if let Some(node) = found.unsearched_with_project.first().filter(|_| found.containers.is_empty()) {
             self.ctx
