@@ -29,6 +29,12 @@ const COPY_TIMEOUT: Duration = Duration::from_mins(10);
 /// A copy above this size must leave as much space free as it takes, because the task history keeps several copies.
 const SMALL_COPY_BYTES: u64 = 16 << 20;
 
+/// Returns true if a container has not started, and its root file system is writable.
+fn accepts_files(container: &ContainerInspectResponse) -> bool {
+    let is_read_only = container.host_config.as_ref().is_some_and(|host| host.readonly_rootfs == Some(true));
+    observe::state(container.clone()).phase == ContainerPhase::Created && !is_read_only
+}
+
 async fn within_limit(copy: impl Future<Output = Result<(), EngineError>>) -> Result<(), EngineError> {
     let timed_out = EngineError::Timeout { call: "copy the files", after: COPY_TIMEOUT };
     tokio::time::timeout(COPY_TIMEOUT, copy).await.unwrap_or(Err(timed_out))
@@ -45,8 +51,7 @@ impl DockerEngine {
     async fn copy_without_timeout(&self, from: &str, to: &str, scope: CopyScope) -> Result<(), EngineError> {
         let (old, new) = (self.inspect_fully(from, false).await?, self.inspect_fully(to, false).await?);
         let (old_state, new_state) = (observe::state(old.clone()), observe::state(new.clone()));
-        let is_read_only = new.host_config.as_ref().is_some_and(|host| host.readonly_rootfs == Some(true));
-        if old_state.phase != ContainerPhase::Exited || new_state.phase != ContainerPhase::Created || is_read_only {
+        if old_state.phase != ContainerPhase::Exited || !accepts_files(&new) {
             return Ok(());
         }
         let scope = if old.image == new.image { scope } else { CopyScope::Companions };

@@ -6,7 +6,7 @@
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
 
 use super::transfer::Sink;
-use super::within_limit;
+use super::{accepts_files, within_limit};
 use crate::changed_files::{MountedPaths, select};
 use crate::docker::archive::{BACKLOG, CHUNK_BYTES, ChunkWriter};
 use crate::docker::{DockerEngine, observe, thread};
@@ -117,8 +117,7 @@ impl DockerEngine {
     pub(in crate::docker) async fn load_from_volumes(&self, id: &str) -> Result<(), EngineError> {
         within_limit(async {
             let container = self.inspect_fully(id, false).await?;
-            let is_read_only = container.host_config.as_ref().is_some_and(|host| host.readonly_rootfs == Some(true));
-            if observe::state(container.clone()).phase != ContainerPhase::Created || is_read_only {
+            if !accepts_files(&container) {
                 return Ok(());
             }
             for (_, file) in self.files_in_volumes(&container).await? {

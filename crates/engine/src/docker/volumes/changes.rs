@@ -63,8 +63,12 @@ fn is_changed(path: &Path, found: &fs::Metadata, since: SystemTime, has_other_na
     if !found.is_file() || path.extension().is_some_and(|ending| ending == "pid" || ending == "lock") {
         return Ok(false);
     }
-    let status_time = Duration::new(found.ctime().try_into().unwrap_or(0), found.ctime_nsec().try_into().unwrap_or(0));
-    Ok(found.modified()? >= since || has_other_names && UNIX_EPOCH + status_time >= since)
+    Ok(found.modified()? >= since || has_other_names && UNIX_EPOCH + status_time(found) >= since)
+}
+
+/// Returns the time of a file's last status change, since 1970.
+pub(super) fn status_time(file: &fs::Metadata) -> Duration {
+    Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Creates the directory with which a volume takes over a single file (see [`crate::linked_file`]).
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
 
+use super::changes::status_time;
 use crate::linked_file::directory_of;
 use model::FILE_SUBPATH;
 use model::VolumeFailure;
@@ -67,10 +68,6 @@ fn link_into(file: &Path, directory: &Path) -> io::Result<()> {
 fn hard_link(file: &Path, directory: &Path) -> io::Result<()> {
     replace(&directory.join(CHANGED_NAME), &status_time(&file.metadata()?).as_nanos().to_string())?;
     fs::hard_link(file, directory.join(FILE_SUBPATH))
-}
-
-fn status_time(file: &fs::Metadata) -> Duration {
-    Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0))
 }
 
 /// Returns the time of a file's last status change. Its link into `directory` does not count, because a takeover would
