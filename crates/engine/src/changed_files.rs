@@ -7,7 +7,7 @@ use compact::Collect;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The paths that the engine provides anew for each container.
+/// The paths that the engine creates for each container.
 const ENGINE_PATHS: [&str; 7] =
     ["/dev", "/proc", "/sys", "/.dockerenv", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 

@@ -82,7 +82,7 @@ fn watched<'a>(snapshot: &'a Snapshot, service: &'a Service) -> Vec<(&'a str, Op
     paths.into_iter().filter_map(watch).collect()
 }
 
-/// Returns what a node must have at the path, given what the suitable nodes have there.
+/// Returns the content that a node needs at the path, based on the findings of the suitable nodes.
 pub(crate) fn content(spec: &TaskSpec, path: &str, found: &[&FoundData], is_shared: bool) -> PathContent {
     let (has_files, is_read_only) = (found.iter().any(|one| one.has_data), is_read_only(spec, path));
     let is_remote = !is_read_only && found.iter().filter(|one| one.has_data == has_files).all(|one| one.is_shared);

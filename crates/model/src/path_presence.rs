@@ -12,7 +12,7 @@ const LISTED_NODES_MAX: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PathPresence {
-    /// What a node must have at the path.
+    /// The content that a node needs at the path.
     pub content: PathContent,
     /// If set, all nodes that had joined by this time have the path. A path such as `/etc/localtime` would otherwise
     /// need the IDs of thousands of nodes in each service.
@@ -21,7 +21,7 @@ pub struct PathPresence {
     exceptions: BTreeSet<NodeId>,
 }
 
-/// What a node must have at a path, beyond the path itself.
+/// The requirements for the content of a host path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PathContent {

@@ -1,8 +1,8 @@
 //! The rules of `deploy` for a source that the running stack does not settle.
 //!
-//! What the application can write is data. Most Compose files omit `:ro`, so text files and configuration directories
-//! are also sent, which lets their services run on any node. If that is wrong, the program's first write fails instead
-//! of being lost, and `:rw` corrects it.
+//! A source that the application can write is data. Most Compose files omit `:ro`, so text files and configuration
+//! directories are also sent, which lets their services run on any node. If that is wrong, the program's first write
+//! fails instead of being lost, and `:rw` corrects it.
 
 use super::evidence::{Evidence, Guess};
 use super::results::{check_untracked, send, unclear, volume};

@@ -32,7 +32,7 @@ struct Run {
     finished: SystemTime,
 }
 
-/// What the host shows of a mount of the stopped container.
+/// The source of a mount of the stopped container, as found on the host.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
     /// A single file, and whether the successor mounts it as it was left.
