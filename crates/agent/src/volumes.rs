@@ -118,8 +118,9 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
         | R::FindData(_)
         | R::Pull { .. }
         | R::RunCommand { .. }
+        | R::ProbeRepository { .. }
         | R::ListOfStack { .. } => Vec::new(),
-        R::Inspect { volumes, .. } => volumes.iter().collect(),
+        R::Inspect { volumes, .. } | R::BackUpFrozen { volumes, .. } => volumes.iter().collect(),
         R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
         R::Activate { volume, staging } => vec![volume, &staging.name],
         R::Receive { staging, .. } | R::Restore { staging, .. } => vec![&staging.name],
@@ -218,6 +219,13 @@ async fn execute(
             let new = NewBackup { volume, swarm, time, pass, create_repository };
             engine.volume_back_up(access, &new, work).await.map(VolumeResponse::BackedUp)
         }
+        VolumeRequest::BackUpFrozen { .. } => {
+            Err(VolumeFailure::permanent("the node does not support the backup method freeze; upgrade the node"))
+        }
+        VolumeRequest::ProbeRepository { repository, create } => {
+            let access = RepositoryAccess { repository: &repository, cache_dir };
+            engine.probe_repository(access, create).await.map(VolumeResponse::Repository)
+        }
         VolumeRequest::ListBackups { volume, repository } => {
             let access = RepositoryAccess { repository: &repository, cache_dir };
             engine.volume_backups(access, &volume).await.map(VolumeResponse::Backups)
@@ -228,12 +236,12 @@ async fn execute(
             engine.volume_restore(access, &backup, &staging.name, work).await?;
             Ok(VolumeResponse::Transferred { bytes: backup.bytes.unwrap_or(work.done_bytes()) })
         }
-        VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify } => {
+        VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify, spared } => {
             let access = RepositoryAccess { repository: &repository, cache_dir };
             if verify {
                 engine.volume_verify_backup(access, &volume, &swarm).await?;
             }
-            engine.volume_expire_backups(access, &volume, &swarm, retention).await.map(done)
+            engine.volume_expire_backups(access, &volume, &swarm, retention, &spared).await.map(done)
         }
     }
 }

@@ -245,9 +245,19 @@ async fn backup_is_restored_on_another_node() {
     let Ok(VolumeResponse::BackedUp(latest)) = call(&source, backup(BackupPass::Stopped, 3)).await else { panic!() };
     let retention = BackupRetention { last: 1, ..BackupRetention::default() };
     let (volume, swarm) = (name("data"), testing::id(1));
-    call(&source, VolumeRequest::ExpireBackups { volume, repository: repository(), swarm, retention, verify: true })
-        .await
-        .unwrap();
+    call(
+        &source,
+        VolumeRequest::ExpireBackups {
+            volume,
+            repository: repository(),
+            swarm,
+            retention,
+            verify: true,
+            spared: vec![],
+        },
+    )
+    .await
+    .unwrap();
     assert_eq!(storage.backups("/backups").len(), 1);
 
     let list = VolumeRequest::ListBackups { volume: name("data"), repository: repository() };

@@ -109,7 +109,7 @@ fn usage(bytes: u64, free_bytes: u64) -> VolumeResponse {
 /// Returns a backup that was taken two hours ago.
 fn backup() -> BackupInfo {
     let time = Timestamp(NOW.0 - 7_200_000_000_000);
-    BackupInfo { id: "f00d".into(), time, swarm: "other".into(), bytes: Some(5), files: 0 }
+    BackupInfo { id: "f00d".into(), time, swarm: "other".into(), bytes: Some(5), files: 0, is_on_own_disk: false }
 }
 
 #[track_caller]

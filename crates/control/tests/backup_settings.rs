@@ -11,7 +11,7 @@ fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 #[test]
 fn service_labels_are_parsed() {
     let default = ServiceBackup::from_labels(&labels(&[("team", "core")])).unwrap();
-    assert_eq!((default.schedule, default.retention, default.live), (None, DEFAULT_RETENTION, false));
+    assert_eq!((default.schedule, default.retention, default.method), (None, DEFAULT_RETENTION, MethodChoice::Default));
     let settings = ServiceBackup::from_labels(&labels(&[
         (SCHEDULE_LABEL, "0 3 * * *"),
         (TIMEZONE_LABEL, "Europe/Zurich"),

@@ -48,7 +48,14 @@ async fn lost_volume_with_a_backup_keeps_its_task_waiting() {
     let swarm = Swarm::start().await;
     let home = swarm.create("db", &["rows"], &[]).await;
     let mut volume = Volume::clone(&swarm.volume("rows"));
-    let backup = BackupInfo { id: "1".into(), time: swarm.now(), swarm: String::new(), bytes: None, files: 0 };
+    let backup = BackupInfo {
+        id: "1".into(),
+        time: swarm.now(),
+        swarm: String::new(),
+        bytes: None,
+        files: 0,
+        is_on_own_disk: false,
+    };
     volume.backup.last_success = Some(backup);
     swarm.update(volume).await;
     recreate_elsewhere(&swarm, &home).await;

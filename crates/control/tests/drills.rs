@@ -93,6 +93,7 @@ fn backup(bytes: u64) -> CopiedData {
         swarm: "s".into(),
         bytes: Some(bytes),
         files: 0,
+        is_on_own_disk: false,
     }))
 }
 

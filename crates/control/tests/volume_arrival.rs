@@ -140,7 +140,14 @@ async fn tasks_on_a_lost_node_do_not_block_a_restore() {
 async fn listed_time_restores_the_backup_of_another_swarm() {
     let swarm = database(&[]).await;
     swarm.finish(&back_up(&swarm).await).await;
-    let listed = BackupInfo { id: "listed".into(), time: swarm.now(), swarm: "other".into(), bytes: None, files: 0 };
+    let listed = BackupInfo {
+        id: "listed".into(),
+        time: swarm.now(),
+        swarm: "other".into(),
+        bytes: None,
+        files: 0,
+        is_on_own_disk: false,
+    };
     swarm.state().backups.push((name("rows"), listed.clone(), 1000));
     let id = swarm.begin(|s, id, now| start_restore(s, &name("rows"), Some(listed.time), None, id, now)).await;
     assert_eq!(swarm.finish(&id).await, Succeeded);

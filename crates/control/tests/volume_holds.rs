@@ -97,7 +97,14 @@ fn change_status(world: &mut World, change: impl FnOnce(&mut BackupStatus)) {
 }
 
 fn record_backup(world: &mut World) {
-    let backup = BackupInfo { id: "1".into(), time: world.now, swarm: String::new(), bytes: None, files: 0 };
+    let backup = BackupInfo {
+        id: "1".into(),
+        time: world.now,
+        swarm: String::new(),
+        bytes: None,
+        files: 0,
+        is_on_own_disk: false,
+    };
     change_status(world, |status| (status.last_success, status.repository) = (Some(backup), "/backups".into()));
 }
 

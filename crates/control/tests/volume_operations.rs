@@ -188,7 +188,14 @@ async fn restore_in_place_keeps_the_replaced_data_and_cannot_be_canceled_while_a
 #[tokio::test(start_paused = true)]
 async fn service_follows_a_volume_that_was_restored_on_a_rebuilt_swarm() {
     let swarm = Swarm::start().await;
-    let backup = BackupInfo { id: "1".into(), time: Timestamp(1), swarm: "earlier".into(), bytes: None, files: 0 };
+    let backup = BackupInfo {
+        id: "1".into(),
+        time: Timestamp(1),
+        swarm: "earlier".into(),
+        bytes: None,
+        files: 0,
+        is_on_own_disk: false,
+    };
     swarm.state().backups.push((name("rows"), backup, 1000));
     assert_eq!(swarm.finish(&restore(&swarm, Some(node("c"))).await).await, Succeeded);
     assert_eq!(swarm.create("db", &["rows"], &[]).await, node("c"));

@@ -327,6 +327,8 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::Backup { pass: BackupPass::Preliminary, .. } => "backup-preliminary",
         VolumeRequest::Backup { pass: BackupPass::Live, .. } => "backup-live",
         VolumeRequest::Backup { pass: BackupPass::Stopped, .. } => "backup-stopped",
+        VolumeRequest::BackUpFrozen { .. } => "backup-frozen",
+        VolumeRequest::ProbeRepository { .. } => "probe",
         VolumeRequest::ListBackups { .. } => "list",
         VolumeRequest::Restore { .. } => "restore",
         VolumeRequest::ExpireBackups { verify: true, .. } => "verify-and-expire",
@@ -412,6 +414,7 @@ impl VolumeExecutor for Hosts {
                     swarm: swarm.to_string(),
                     bytes: state.backup_bytes,
                     files: state.usage.files,
+                    is_on_own_disk: false,
                 };
                 if pass != BackupPass::Preliminary {
                     state.backups.push((volume.clone(), info.clone(), state.data[&key(&volume)]));
@@ -446,7 +449,7 @@ impl VolumeExecutor for Hosts {
         create_repository: bool,
     ) -> Result<BackupInfo, VolumeFailure> {
         self.begin(if create_repository { "create-and-back-up-state" } else { "back-up-state" }).await?;
-        Ok(BackupInfo { id: "state".into(), time, swarm: String::new(), bytes: None, files: 0 })
+        Ok(BackupInfo { id: "state".into(), time, swarm: String::new(), bytes: None, files: 0, is_on_own_disk: false })
     }
 
     async fn expire_state_backups(&self, _: &BackupRepository, _: BackupRetention) -> Result<(), VolumeFailure> {

@@ -14,7 +14,14 @@ use tokio::time::sleep;
 /// Adds a backup of this swarm whose data is the number `data`.
 fn add_backup(swarm: &Swarm, volume: &str, id: &str, time: u64, data: u64) {
     let cluster = swarm.snapshot().cluster().unwrap().id.to_string();
-    let backup = BackupInfo { id: id.into(), time: Timestamp(time), swarm: cluster, bytes: Some(1), files: 0 };
+    let backup = BackupInfo {
+        id: id.into(),
+        time: Timestamp(time),
+        swarm: cluster,
+        bytes: Some(1),
+        files: 0,
+        is_on_own_disk: false,
+    };
     swarm.state().backups.push((name(volume), backup, data));
 }
 

@@ -2,7 +2,8 @@
 //! that they never block an unrelated update.
 
 use control::backup_settings::{
-    CHECK_LABEL, Credentials, SERVICE_LABELS, STATE_SCHEDULE_LABEL, SWARM_LABELS, SwarmBackup,
+    CHECK_LABEL, Credentials, SERVICE_LABELS, STATE_SCHEDULE_LABEL, SWARM_LABELS, ServiceBackup, SwarmBackup,
+    VOLUMES_LABEL,
 };
 use docker_api::Failure;
 use docker_api::errors::Code;
@@ -18,6 +19,8 @@ pub(super) fn check_service_settings(state: &Snapshot, name: &ServiceName, label
     let before = state.service_named(name).map(|service| &service.spec.labels);
     let drill_label = control::backup_settings::DRILL_LABELS.into_iter().find(|label| is_new(before, labels, label));
     check_managers(state, Feature::BackupChecks, drill_label.map(str::to_owned))?;
+    let newer = ServiceBackup::label_with_newer_value(labels).filter(|label| is_new(before, labels, label));
+    check_managers(state, Feature::DefaultBackups, newer.map(|label| format!("{label}={}", labels[label].trim())))?;
     check_managers(state, Feature::Backups, new_setting(before, labels, &SERVICE_LABELS, OnNodeLoss::LABEL))
 }
 
@@ -29,7 +32,9 @@ pub(super) fn check_service_settings(state: &Snapshot, name: &ServiceName, label
 pub fn check_swarm_settings(state: &Snapshot, cluster: &Cluster, transaction: &mut Transaction) -> Result<(), Failure> {
     let (before, labels) = (state.cluster().map(|cluster| &cluster.spec.labels), &cluster.spec.labels);
     check_managers(state, Feature::Backups, new_setting(before, labels, &SWARM_LABELS, OnNodeLoss::POLICY_LABEL))?;
-    check_managers(state, Feature::BackupChecks, is_new(before, labels, CHECK_LABEL).then(|| CHECK_LABEL.to_owned()))?;
+    for (feature, label) in [(Feature::BackupChecks, CHECK_LABEL), (Feature::DefaultBackups, VOLUMES_LABEL)] {
+        check_managers(state, feature, is_new(before, labels, label).then(|| label.to_owned()))?;
+    }
     let Some(settings) = SwarmBackup::from_labels(labels).map_err(Failure::invalid)? else { return Ok(()) };
     if !SWARM_LABELS.iter().any(|label| is_new(before, labels, label)) {
         return Ok(());

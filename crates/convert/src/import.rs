@@ -114,6 +114,8 @@ impl Rehearsal {
             stack_copies: Default::default(),
             expired_copies: Vec::new(),
             repository_check: Default::default(),
+            backup_history: Default::default(),
+            is_rehearsal: false,
             encryption: Default::default(),
             encryption_since: Default::default(),
             route_dns: Default::default(),

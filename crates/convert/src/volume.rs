@@ -3,7 +3,7 @@
 
 use super::time;
 use compact::{Collect, Sort};
-use control::backup_settings::ServiceBackup;
+use control::backup_settings::{ServiceBackup, VOLUMES_LABEL, schedules_of};
 use docker_api::{
     BackupSummary, DrillSummary, FailedAttempt, PassedDrill, RemovedCopy, SwarmVolume, VolumeBackup, VolumeNode,
 };
@@ -91,9 +91,10 @@ pub fn newest_first<'a>(operations: impl Iterator<Item = &'a Arc<VolumeOperation
 
 fn backup_summary(state: &Snapshot, volume: &Volume, services: &[&Arc<Service>], now: Timestamp) -> BackupSummary {
     let health = backup_health::of_volume(state, volume, now);
-    let scheduled = services.iter().find_map(|service| {
-        Some((ServiceBackup::requested_schedule(&service.spec)?, ServiceBackup::of(&service.spec)?.schedule?))
-    });
+    let own = services.iter().find_map(|service| ServiceBackup::requested_schedule(&service.spec));
+    let text = own.or_else(|| Some(state.cluster()?.spec.labels.get(VOLUMES_LABEL)?.trim()));
+    let schedules = schedules_of(state, &Vec::from_iter(services.iter().map(|service| service.as_ref())));
+    let scheduled = text.zip(schedules.first());
     BackupSummary {
         health: health.as_str().into(),
         schedule: scheduled.as_ref().map(|(text, _)| *text).unwrap_or_default().to_owned(),
@@ -132,7 +133,13 @@ pub fn drill_summary(state: &Snapshot, volume: &Volume, now: Timestamp) -> Drill
 
 /// Converts a backup.
 pub fn volume_backup(backup: &BackupInfo) -> VolumeBackup {
-    VolumeBackup { id: backup.id.clone(), time: time(backup.time), swarm_id: backup.swarm.clone(), size: backup.bytes }
+    VolumeBackup {
+        id: backup.id.clone(),
+        time: time(backup.time),
+        swarm_id: backup.swarm.clone(),
+        size: backup.bytes,
+        foreign: false,
+    }
 }
 
 /// Converts an operation. `DoneBytes` is left empty, because only the node that copies the data knows the progress.
@@ -192,6 +199,7 @@ fn method(operation: &VolumeOperation) -> &'static str {
         OperationKind::Backup(BackupMethod::Stop) => "stop",
         OperationKind::Backup(BackupMethod::Command { .. }) => "command",
         OperationKind::Backup(BackupMethod::Live) => "live",
+        OperationKind::Backup(BackupMethod::Freeze) => "freeze",
         _ => match operation.details.restore_from {
             RestoreFrom::Backup => "",
             RestoreFrom::StaleCopies(_) => "stale-copy",

@@ -160,8 +160,10 @@ bodies! {
         "ID" id: String;
         /// The time at which the backup was taken.
         "Time" time: GoTime;
-        /// The ID of the swarm that took the backup.
+        /// The ID of the swarm that took the backup, or that of its backup history if the swarm was restored.
         "SwarmID" swarm_id: String;
+        /// In a list of backups, whether this one is neither the swarm's own nor inherited from its original.
+        "Foreign" foreign: bool, "omit";
         /// The size of the data in bytes, or `null` if it is unknown.
         "Size" size: Option<u64>;
     }
@@ -172,7 +174,7 @@ bodies! {
         "ID" id: String;
         /// `move`, `backup`, `restore`, `remove`, `state-backup` or `repository-check`.
         "Kind" kind: String;
-        /// The backup method, if the operation is a backup: `stop`, `command` or `live`. For a restore
+        /// The backup method, if the operation is a backup: `freeze`, `stop`, `command` or `live`. For a restore
         /// that uses no backup: `stale-copy` or `empty`.
         "Method" method: String, "omit";
         /// `user`, `drain`, `schedule`, `node-loss` or `return`.

@@ -201,15 +201,23 @@ pub trait Volumes: Send + Sync + 'static {
         swarm: &ClusterId,
     ) -> Result<(), VolumeFailure>;
 
-    /// Deletes a volume's backups, except those that `retention` keeps. [`BackupPass::Preliminary`] backups are always
-    /// deleted. Only backups that `swarm` created are affected.
+    /// Deletes a volume's backups, except those that `retention` keeps and those with a time in `spared`.
+    /// [`BackupPass::Preliminary`] backups are always deleted. Only backups that `swarm` created are affected.
     async fn volume_expire_backups(
         &self,
         access: RepositoryAccess<'_>,
         name: &VolumeName,
         swarm: &ClusterId,
         retention: BackupRetention,
+        spared: &[model::Timestamp],
     ) -> Result<(), VolumeFailure>;
+
+    /// Opens the repository for writing. With `create`, creates it if it does not exist.
+    async fn probe_repository(
+        &self,
+        access: RepositoryAccess<'_>,
+        create: bool,
+    ) -> Result<model::RepositoryProbe, VolumeFailure>;
 }
 
 /// Accepts only the characters that Docker allows in a local volume's name, because names become parts of URLs, paths

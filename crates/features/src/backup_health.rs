@@ -1,6 +1,6 @@
 //! Tells whether the backups of a volume, or of the swarm's state, are succeeding on schedule.
 
-use control::backup_settings::{BackupSchedule, REPOSITORY_REMEDY, ServiceBackup, SwarmBackup, secret_version};
+use control::backup_settings::{BackupSchedule, REPOSITORY_REMEDY, SwarmBackup, schedules_of, secret_version};
 use model::{BackupStatus, Timestamp, Volume};
 use std::time::Duration;
 use store::Snapshot;
@@ -55,7 +55,7 @@ pub fn schedules(snapshot: &Snapshot, volume: &Volume) -> Vec<BackupSchedule> {
         let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
         mounts.any(|mount| mount.per_slot || mount.name == volume.id)
     });
-    services.filter_map(|service| ServiceBackup::of(&service.spec)?.schedule).collect()
+    schedules_of(snapshot, &Vec::from_iter(services.map(AsRef::as_ref)))
 }
 
 /// Returns the health of the backups of the swarm's state.

@@ -149,8 +149,8 @@ declare! {
         BACKUP_SCHEDULE = "swarmlite.backup.schedule" {
             objects: &[Service], value: Schedule, flag: Flag::None,
             set_by: Writer, in_copy: RemovedWithBackups, in_bundle: Shown,
-            description: "The cron [schedule of the backups](../guides/backups.md#schedule-backups)",
-            default: "None",
+            description: "The cron [schedule of the backups](../guides/backups.md#schedule-backups), or `off`",
+            default: "The policy `backup-volumes`",
         }
         BACKUP_TIMEZONE = "swarmlite.backup.timezone" {
             objects: &[Service], value: TimeZone, flag: Flag::None,
@@ -165,10 +165,11 @@ declare! {
             default: "`last=3,daily=7,weekly=4,monthly=6`",
         }
         BACKUP_METHOD = "swarmlite.backup.method" {
-            objects: &[Service], value: Choice(&["stop", "command", "live"]), flag: Flag::None,
+            objects: &[Service], value: Choice(&["freeze", "stop", "command", "live"]), flag: Flag::None,
             set_by: Writer, in_copy: RemovedWithBackups, in_bundle: Shown,
             description: "the [backup method](volumes.md#backup-methods)",
-            default: "`command` if `swarmlite.backup.command` is set, otherwise `stop`",
+            default: "`command` if `swarmlite.backup.command` is set, `freeze` with the policy `backup-volumes`, \
+                otherwise `stop`",
         }
         BACKUP_COMMAND = "swarmlite.backup.command" {
             objects: &[Service], value: Text, flag: Flag::None,

@@ -90,6 +90,13 @@ declare! {
                 state](../guides/backups.md#back-up-the-swarms-state)",
             default: "None",
         }
+        POLICY_BACKUP_VOLUMES = "swarmlite.policy.backup-volumes" {
+            objects: &[Swarm], value: Schedule, flag: Flag::Policy,
+            set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
+            description: "The default cron schedule, in UTC, for [backups of all pinned \
+                volumes](volumes.md#schedules-and-retention). It also makes `freeze` the default method",
+            default: "None",
+        }
         POLICY_BACKUP_KEEP = "swarmlite.policy.backup-keep" {
             objects: &[Swarm], value: Options, flag: Flag::Policy,
             set_by: Admin, in_copy: NotInStack, in_bundle: Shown,

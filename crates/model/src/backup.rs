@@ -1,6 +1,6 @@
 //! Backups of volumes and of the swarm's state: the repository, the settings and the recorded results.
 
-use crate::Timestamp;
+use crate::{ClusterId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,6 +37,9 @@ pub enum BackupMethod {
     },
     /// Copies the volume while the tasks run.
     Live,
+    /// Freezes the tasks for the last pass of a copy, which then has the files that a power cut would leave. Needs
+    /// [`crate::Feature::FrozenBackups`].
+    Freeze,
 }
 
 /// The number of backups to keep for each period, as in `restic forget`. If all are 0, every backup is kept.
@@ -57,19 +60,44 @@ pub struct BackupRetention {
 }
 
 /// One backup in the repository. restic calls it a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupInfo {
     /// restic's snapshot ID.
     pub id: String,
     /// The time at which the backup was taken.
     pub time: Timestamp,
-    /// The ID of the swarm that took the backup.
+    /// The [`crate::Cluster::history_id`] of the swarm that took the backup.
     pub swarm: String,
     /// The size of the data in bytes, if it is known.
     pub bytes: Option<u64>,
     /// The number of files, directories and links, or 0 if it is unknown.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub files: u64,
+    /// Whether the repository is a directory on a disk of the node that took the backup. A list of backups omits this.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_on_own_disk: bool,
+}
+
+/// The identity under which a swarm writes backups.
+///
+/// A restored swarm keeps the ID of its original, which may still run. Each history has one writer, so the restored
+/// swarm starts its own. It reads the earlier backups of its ancestors, but never deletes them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupHistory {
+    /// The ID of this history, or `None` if it is the swarm's ID.
+    pub id: Option<ClusterId>,
+    /// The histories that this one continues, oldest first, each with the time of the fork.
+    pub ancestors: Vec<(ClusterId, Timestamp)>,
+}
+
+/// What a node has found out by opening the repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryProbe {
+    /// A value that is equal on all nodes that have opened the same repository.
+    pub id: String,
+    /// Whether the repository is a directory on one of the node's own disks.
+    pub is_on_own_disk: bool,
 }
 
 /// The results of the backups of one volume, or of the swarm's state.
@@ -120,6 +148,24 @@ pub struct RepositoryDamage {
 }
 
 impl crate::Cluster {
+    /// Returns the ID with which this swarm labels its backups.
+    pub fn history_id(&self) -> &ClusterId {
+        self.backup_history.id.as_ref().unwrap_or(&self.id)
+    }
+
+    /// Returns true if this swarm took the backup, or an ancestor did before the fork.
+    pub fn has_in_history(&self, backup: &BackupInfo) -> bool {
+        let is_inherited = |(id, until): &(ClusterId, Timestamp)| id.as_str() == backup.swarm && backup.time <= *until;
+        backup.swarm == self.history_id().as_str() || self.backup_history.ancestors.iter().any(is_inherited)
+    }
+
+    /// Starts the history `id`, which continues the present one as it is at `now`.
+    pub fn fork_history(&mut self, id: ClusterId, now: Timestamp) {
+        let parent = self.history_id().clone();
+        self.backup_history.ancestors.push((parent, now));
+        self.backup_history.id = Some(id);
+    }
+
     /// Returns the last damage of the repository at `location`.
     pub fn backup_damage_in(&self, location: &str) -> Option<&RepositoryDamage> {
         self.backup_damage.as_ref().filter(|damage| damage.repository == location)
@@ -146,6 +192,11 @@ impl fmt::Debug for BackupRepository {
 // === impl BackupStatus ===
 
 impl BackupStatus {
+    /// Returns true if the last backup is on a disk of the node that took it, and so would be lost with that node.
+    pub fn is_on_own_disk(&self) -> bool {
+        self.last_success.as_ref().is_some_and(|backup| backup.is_on_own_disk)
+    }
+
     /// Returns true if no backup was ever scheduled or attempted.
     pub fn is_empty(&self) -> bool {
         *self == BackupStatus::default()

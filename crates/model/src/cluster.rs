@@ -52,6 +52,12 @@ pub struct Cluster {
     /// The results of backing up the swarm's state to the backup repository.
     #[serde(default, skip_serializing_if = "crate::BackupStatus::is_empty")]
     pub state_backup: crate::BackupStatus,
+    /// The identity under which the swarm writes backups.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub backup_history: crate::BackupHistory,
+    /// Whether `recover --rehearsal` created the swarm beside its original, which it must not disturb.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rehearsal: bool,
     /// The last report that a backup repository has lost data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_damage: Option<crate::RepositoryDamage>,

@@ -118,6 +118,11 @@ features! {
     StableHostnames: 7, ManagersAndTaskNode, "keeping the host name of a replica";
     SecondWriters: 7, Managers, "alerts about a second writer";
     Takeovers: 7, Managers, "comparing a takeover with the containers of Compose";
+    BackupHistories: 7, Managers, "the separate backups of a restored swarm";
+    DefaultBackups: 7, ManagersAndTaskNode, "backups of all volumes by default";
+    FrozenBackups: 7, ManagersAndTaskNode, "the backup method freeze";
+    LostWrites: 7, Managers, "tracking the writes that a volume has lost";
+    SparedBackups: 7, ManagersAndTaskNode, "keeping the backups that a rollback needs";
 }
 
 /// The error for a request that needs a feature that a node lacks.

@@ -103,7 +103,10 @@ pub use address_pool::distant_pool;
 pub use alert::{Alert, AlertKey, AlertState, DeliveryFailure};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
 pub use audit::{AuditEntry, AuditSection, PackedAuditEntry};
-pub use backup::{BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus, RepositoryDamage};
+pub use backup::{
+    BackupHistory, BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus, RepositoryDamage,
+    RepositoryProbe,
+};
 pub use backup_command::{BackupCommandCause, BackupCommandFailure};
 pub use bug_switch::BugSwitch;
 pub use canary::{CanaryDeployment, CanaryPhase};
@@ -209,7 +212,7 @@ pub use template_context::TemplateContext;
 pub use update_details::UpdateDetails;
 pub use url_path::{normal_path, percent_decode};
 pub use usage::{HostPort, NodeUsage, SlotUsage};
-pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, ReplacedCopy, Volume, VolumeCopy, VolumeName};
+pub use volume::{FirstData, InvalidVolumeName, LocalMount, OnNodeLoss, ReplacedCopy, Volume, VolumeCopy, VolumeName};
 pub use volume_operation::{
     OperationDetails, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume, RestoreFrom,
     StagingVolume, VolumeOperation,

@@ -43,6 +43,9 @@ pub struct VersionOutcome {
     /// Those of the kept services whose earlier image was tried, and did not work on their data.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub needs_newer: BTreeSet<ServiceName>,
+    /// The backups that `deploy --backup` took before this version. Retention spares them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: BTreeMap<crate::VolumeName, crate::BackupInfo>,
 }
 
 /// The state of a deployment.

@@ -43,6 +43,8 @@ pub fn cluster() -> Cluster {
         stack_copies: Default::default(),
         expired_copies: Vec::new(),
         repository_check: Default::default(),
+        backup_history: Default::default(),
+        is_rehearsal: false,
         encryption: Default::default(),
         encryption_since: Default::default(),
         route_dns: Default::default(),

@@ -56,6 +56,21 @@ pub struct Volume {
     /// When an operation took the services off their adopted copy, on which Docker Compose can still run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parted_at: Option<Timestamp>,
+    /// Whether the volume's data goes back to a backup.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub first_data: FirstData,
+}
+
+/// The data with which a volume began in this swarm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum FirstData {
+    /// The volume has been neither backed up nor restored, or an earlier release did that.
+    #[default]
+    Unknown,
+    /// The volume was backed up, but never restored.
+    New,
+    /// The volume was restored from a backup.
+    Restored,
 }
 
 /// The data that a volume held on a node before a move or a restore replaced it. The node keeps this data under another
@@ -159,6 +174,7 @@ impl Volume {
             anonymous: None,
             adopted_on: None,
             parted_at: None,
+            first_data: FirstData::Unknown,
         }
     }
 

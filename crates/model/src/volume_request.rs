@@ -161,6 +161,28 @@ pub enum VolumeRequest {
         /// Whether to create the repository if it does not exist.
         create_repository: bool,
     },
+    /// Backs up linked volumes as they were at one moment, for which their writers are frozen briefly. Returns
+    /// [`VolumeResponse::Backups`], in the order of `volumes`. Needs [`crate::Feature::FrozenBackups`].
+    BackUpFrozen {
+        /// The volumes.
+        volumes: Vec<VolumeName>,
+        /// The repository.
+        repository: BackupRepository,
+        /// The swarm that the backups are labeled with.
+        swarm: ClusterId,
+        /// The time that the backups are labeled with.
+        time: Timestamp,
+        /// Whether to create the repository if it does not exist.
+        create_repository: bool,
+    },
+    /// Opens the repository, and writes a lock to it. Returns [`VolumeResponse::Repository`]. Needs
+    /// [`crate::Feature::DefaultBackups`].
+    ProbeRepository {
+        /// The repository.
+        repository: BackupRepository,
+        /// Whether to create the repository if it does not exist.
+        create: bool,
+    },
     /// Lists the restorable backups of a volume, oldest first. The list includes backups that other swarms made.
     /// Returns [`VolumeResponse::Backups`].
     ListBackups {
@@ -194,6 +216,9 @@ pub enum VolumeRequest {
         /// do so.
         #[serde(default)]
         verify: bool,
+        /// The times of the backups that stay in any case. Needs [`crate::Feature::SparedBackups`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        spared: Vec<Timestamp>,
     },
     /// Lists the volumes that have a stack's label. Returns [`VolumeResponse::OfStack`]. Needs
     /// [`crate::Feature::StackVolumes`].
@@ -303,6 +328,8 @@ pub enum VolumeResponse {
     BackedUp(BackupInfo),
     /// A volume's backups, oldest first.
     Backups(Vec<BackupInfo>),
+    /// The result of [`VolumeRequest::ProbeRepository`].
+    Repository(crate::RepositoryProbe),
     /// The volumes of a stack, and whether each is *plain*: of the `local` driver, without options.
     OfStack(BTreeMap<VolumeName, bool>),
 }

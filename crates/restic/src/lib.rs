@@ -1,7 +1,8 @@
 //! Backups and restores with the host's `restic` program, version 0.14 or later.
 //!
 //! **Owns** the layout of the snapshots, restic's command lines and environment, and the translation of its errors. A
-//! volume's content is at the root of its snapshot. The snapshot's host name is the swarm's ID. Its tags are
+//! volume's content is at the root of its snapshot. The snapshot's host name is the ID of the swarm's backup history.
+//! Its tags are
 //! `swarmlite` and one of `volume=NAME`, `swarm-state` and `swarm-images`.
 //!
 //! **Must never** put a credential on a command line or a disk, list an incomplete snapshot as restorable, or run
@@ -13,7 +14,9 @@ mod backend;
 mod cache;
 mod directory;
 mod error;
+mod expiry;
 mod output;
+mod probe;
 mod process;
 mod reserve;
 mod sandbox;
@@ -24,11 +27,9 @@ use backend::MemoryFile;
 use compact::Collect;
 use directory::Root;
 use error::{Cause, Error};
-use model::{
-    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, Timestamp, VolumeFailure, VolumeName,
-};
+use model::{BackupInfo, BackupPass, BackupRepository, ClusterId, Timestamp, VolumeFailure, VolumeName};
 use process::{Session, Settings};
-use snapshot::{APPARENT_BYTES, BYTES, CONFIRMS, EMPTY, FILES, PRELIMINARY, SYNCED, Snapshot};
+use snapshot::{APPARENT_BYTES, BYTES, CONFIRMS, EMPTY, FILES, PRELIMINARY, SYNCED, Snapshot, VOLUME};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,9 +46,6 @@ const EMPTY_FILE: &str = ".swarmlite-empty";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between attempts to take the lock.
 const LOCK_INTERVAL: Duration = Duration::from_millis(500);
-/// The idle timeout for deletions. It is long, because a deletion transfers almost no data even while it makes
-/// progress.
-const DELETE_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// The maximum number of snapshot IDs on one command line.
 const IDS_MAX: usize = 500;
 /// The maximum size of the tags that describe a volume's root directory.
@@ -219,31 +217,6 @@ impl Restic {
         })
     }
 
-    /// Applies `retention` to the backups of `subject` that `swarm` took. Preliminary backups are always deleted.
-    /// Afterward, this deletes the data that no backup uses, including partial uploads. Fails without applying
-    /// `retention` if a file that any backup needs is missing from the repository or has the wrong size.
-    ///
-    /// Backups of [`Subject::Images`] expire together with those of [`Subject::SwarmState`].
-    pub async fn expire(
-        &self,
-        repository: &BackupRepository,
-        subject: &Subject,
-        swarm: &ClusterId,
-        retention: BackupRetention,
-    ) -> Result<(), VolumeFailure> {
-        let result = async {
-            let session = self.session(repository)?;
-            match (expire(&session, subject, swarm, retention).await, session.repository_dir()) {
-                (Err(error), Some(dir)) if error.cause == Cause::RepositoryFull => {
-                    on_directory("free the reserved space in", dir, reserve::release).await?;
-                    expire(&session, subject, swarm, retention).await
-                }
-                (result, _) => result,
-            }
-        };
-        result.await.map_err(|error| error.into_failure(repository))
-    }
-
     /// Downloads and decrypts the latest backup of `subject` that `swarm` took, and discards the data.
     pub async fn verify(
         &self,
@@ -271,7 +244,7 @@ impl Subject {
     /// Returns the `--tag` option for this subject. `restic backup` sets these tags, and other commands filter by them.
     fn tag_option(&self) -> String {
         match self {
-            Subject::Volume(name) => format!("--tag=swarmlite,volume={}", snapshot::escape(name.as_str().as_bytes())),
+            Subject::Volume(name) => format!("--tag=swarmlite,{VOLUME}{}", snapshot::escape(name.as_str().as_bytes())),
             Subject::SwarmState => "--tag=swarmlite,swarm-state".to_owned(),
             Subject::Images => "--tag=swarmlite,swarm-images".to_owned(),
         }
@@ -329,6 +302,7 @@ async fn backup(
             swarm: options.swarm.as_str().into(),
             bytes: Some(scan.bytes),
             files: scan.files,
+            is_on_own_disk: false,
         });
     }
     if options.pass == BackupPass::Stopped {
@@ -429,7 +403,7 @@ async fn try_clean_cache(session: &Session) -> Result<(), Error> {
 async fn saved_backup(session: &Session, subject: &Subject, id: &str) -> Result<BackupInfo, Error> {
     let saved = snapshots(session, subject).await?.into_iter().find(|s| s.is_complete && s.has_id(id));
     let incomplete = || Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again"));
-    Ok(saved.ok_or_else(incomplete)?.info(BYTES))
+    Ok(BackupInfo { is_on_own_disk: probe::is_on_own_disk(session).await, ..saved.ok_or_else(incomplete)?.info(BYTES) })
 }
 
 /// Restores without a lock, so that it works on a full or read-only repository and does not block backups.
@@ -472,109 +446,6 @@ async fn version(session: &Session) -> Result<Version, Error> {
 async fn read_back(session: &Session, id: &str) -> Result<(), Error> {
     let settings = Settings { discards_output: true, ..Settings::default() };
     session.run(&["dump", "--no-lock", "--no-cache", "--", id, "/"], settings).await.map(drop)
-}
-
-/// Returns the snapshots of a subject that `swarm` took, oldest first.
-async fn own_snapshots(session: &Session, subject: &Subject, swarm: &ClusterId) -> Result<Vec<Snapshot>, Error> {
-    let mut all = snapshots(session, subject).await?;
-    all.retain(|snapshot| snapshot.hostname == swarm.as_str());
-    Ok(all)
-}
-
-/// Completes or deletes the preliminary snapshots of a subject that `swarm` took, and returns the remaining snapshots.
-async fn resolve_preliminary(
-    session: &Session,
-    subject: &Subject,
-    swarm: &ClusterId,
-    settings: Settings<'_>,
-) -> Result<Vec<Snapshot>, Error> {
-    let mut all = own_snapshots(session, subject, swarm).await?;
-
-    // The first pass removes the `PRELIMINARY` tag from the snapshots that a placeholder confirms as complete (see
-    // `CONFIRMS`). The second pass deletes all snapshots that still have the tag, which include the placeholders. Both
-    // passes must precede the retention policy, which could otherwise keep a preliminary snapshot instead of a complete
-    // one.
-    for is_complete in [true, false] {
-        let command: &[&str] = if is_complete { &["tag", "--remove", PRELIMINARY, "--"] } else { &["forget", "--"] };
-        let is_pending = |snapshot: &Snapshot| snapshot.has(PRELIMINARY) && snapshot.is_complete == is_complete;
-        let pending: Vec<&str> = all.iter().filter(|s| is_pending(s)).map(|s| s.id.as_str()).collect();
-        if pending.is_empty() {
-            continue;
-        }
-        for ids in pending.chunks(IDS_MAX) {
-            run_with_lock(session, &[command, ids].concat(), settings).await?;
-        }
-        // Verify the result, because `restic tag` and `restic forget` can fail for a snapshot and still exit with 0.
-        all = own_snapshots(session, subject, swarm).await?;
-        if all.iter().any(is_pending) {
-            let detail = "failed to clean up temporary snapshots; check that the repository allows deleting files";
-            return Err(Error::new(Cause::Other, detail));
-        }
-    }
-
-    Ok(all)
-}
-
-/// Deletes the backups of images that no backup of the state needs. Each of those needs the newest backup of images
-/// that is not later than itself. That is an earlier one if its own images could not be uploaded.
-async fn expire_images(session: &Session, swarm: &ClusterId, settings: Settings<'_>) -> Result<(), Error> {
-    let images = resolve_preliminary(session, &Subject::Images, swarm, settings).await?;
-    if images.len() <= 1 {
-        return Ok(());
-    }
-    let states = own_snapshots(session, &Subject::SwarmState, swarm).await?;
-    let times: BTreeSet<Timestamp> = states.iter().map(Snapshot::time).collect_set();
-    let is_needed = |pair: &[Snapshot]| times.range(pair[0].time()..).next().is_some_and(|at| *at < pair[1].time());
-    let unneeded: Vec<&str> =
-        images.windows(2).filter(|pair| !is_needed(pair)).map(|pair| pair[0].id.as_str()).collect();
-    let command: &[&str] = &["forget", "--"];
-    for ids in unneeded.chunks(IDS_MAX) {
-        run_with_lock(session, &[command, ids].concat(), settings).await?;
-    }
-    Ok(())
-}
-
-async fn expire(
-    session: &Session,
-    subject: &Subject,
-    swarm: &ClusterId,
-    retention: BackupRetention,
-) -> Result<(), Error> {
-    let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
-    clean_cache(session).await;
-    let all = resolve_preliminary(session, subject, swarm, settings).await?;
-
-    // Skip `forget` if there is only one snapshot, because every policy keeps the latest.
-    if retention != BackupRetention::default() && all.len() > 1 {
-        // If the latest backup has lost data, an earlier one may be the only one that can be restored.
-        run_with_lock(session, &["prune", "--dry-run"], settings).await?;
-        let BackupRetention { last, hourly, daily, weekly, monthly, yearly } = retention;
-        let periods = [
-            ("last", last),
-            ("hourly", hourly),
-            ("daily", daily),
-            ("weekly", weekly),
-            ("monthly", monthly),
-            ("yearly", yearly),
-        ];
-        let keep = periods.map(|(period, count)| format!("--keep-{period}={count}"));
-        let tags = subject.tag_option();
-        let mut args = vec!["forget", "--quiet", "--group-by=host", "--host", swarm.as_str(), &tags];
-        args.extend(keep.iter().map(String::as_str));
-        run_with_lock(session, &args, settings).await?;
-    }
-    if *subject == Subject::SwarmState {
-        expire_images(session, swarm, settings).await?;
-    }
-    // Prune even if no snapshot was deleted, because an upload or an earlier prune may have been interrupted.
-    match run_with_lock(session, &["prune", "--cleanup-cache"], settings).await {
-        // `prune` repacks files that are only partly used. This needs free space, because it writes the new files
-        // before it deletes the old ones. Retry without repacking.
-        Err(error) if error.cause == Cause::RepositoryFull => {
-            run_with_lock(session, &["prune", "--max-repack-size=0"], settings).await.map(drop)
-        }
-        pruned => pruned.map(drop),
-    }
 }
 
 /// Runs a command that locks the repository. If the repository is already locked, removes stale locks and waits for

@@ -17,6 +17,8 @@ pub(crate) const CONFIRMS: &str = "confirms=";
 /// Marks the snapshot of an empty volume. The snapshot contains a placeholder file, because restic requires at least
 /// one file.
 pub(crate) const EMPTY: &str = "empty";
+/// The prefix of the tag with the volume's escaped name.
+pub(crate) const VOLUME: &str = "volume=";
 /// The prefix of the tag with the size of the data, without the holes in sparse files.
 pub(crate) const BYTES: &str = "bytes=";
 /// The prefix of the tag with the size of the data, including the holes.
@@ -72,6 +74,10 @@ impl Snapshot {
         self.tags.iter().any(|other| other == tag)
     }
 
+    pub(crate) fn is_of_volume(&self) -> bool {
+        self.values(VOLUME).next().is_some()
+    }
+
     /// Returns the number in the tag that starts with `prefix`.
     pub(crate) fn number<T: std::str::FromStr>(&self, prefix: &str) -> Option<T> {
         self.values(prefix).next()?.parse().ok()
@@ -80,7 +86,14 @@ impl Snapshot {
     /// Returns the snapshot's description. The size is read from the tag that starts with `size_prefix`.
     pub(crate) fn info(&self, size_prefix: &str) -> BackupInfo {
         let (bytes, files) = (self.number(size_prefix), self.number(FILES).unwrap_or(0));
-        BackupInfo { id: self.id.clone(), time: self.time(), swarm: self.hostname.clone(), bytes, files }
+        BackupInfo {
+            id: self.id.clone(),
+            time: self.time(),
+            swarm: self.hostname.clone(),
+            bytes,
+            files,
+            is_on_own_disk: false,
+        }
     }
 
     /// Returns the metadata of the root directory, or `None` if the tags are missing or malformed.

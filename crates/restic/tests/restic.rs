@@ -208,7 +208,7 @@ async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
     assert_fails(f.restore(&preliminary).await, "was not found");
 
     let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention).await.unwrap();
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention, &[]).await.unwrap();
     assert_eq!(f.list().await.unwrap(), [foreign, last]);
     assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 3);
     assert_eq!(f.sh(&format!("restic dump --no-lock {} /swarm.bak", state.id)), "state");
@@ -254,7 +254,7 @@ async fn full_repository_is_reported_and_pruned() {
     // Simulate a partial upload with a data file (pack) that restic's index does not list.
     let pack = f.path("repository/data/00").join("0".repeat(64));
     fs::write(&pack, [0; 4096]).unwrap();
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await.unwrap();
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default(), &[]).await.unwrap();
     assert!(!pack.exists());
 }
 
@@ -276,7 +276,7 @@ async fn backup_succeeds_while_another_process_holds_a_lock() {
     // other process leaves a stale lock. `expire` removes that lock and the extra snapshot. It also updates the
     // backup's tags, which gives the backup a new ID. A restore with the old ID must still work.
     other.kill().await.unwrap();
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await.unwrap();
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default(), &[]).await.unwrap();
     assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 1);
     assert_eq!(fs::read(f.restore(&backup).await.unwrap().join("file")).unwrap(), b"a\n");
 }
@@ -293,7 +293,8 @@ async fn lock_of_another_users_process_is_kept() {
     // A lock's temporary file has a longer name.
     let is_lock = |file: std::io::Result<fs::DirEntry>| file.unwrap().file_name().len() == 64;
     wait_until("the repository is locked", || fs::read_dir(f.path("repository/locks")).unwrap().any(is_lock)).await;
-    let expired = f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default()).await;
+    let expired =
+        f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default(), &[]).await;
     assert_fails(expired, "is locked");
     assert_eq!(f.locks(), 1);
 }
@@ -440,7 +441,7 @@ async fn damage_is_reported_and_stops_the_deletion_of_backups() {
     f.sh(&format!("rm -r restored {pack}"));
     assert!(f.restore(&backup).await.unwrap_err().repository_damaged);
     let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    assert!(f.restic.expire(&f.repository, &subject, &swarm, retention).await.unwrap_err().repository_damaged);
+    assert!(f.restic.expire(&f.repository, &subject, &swarm, retention, &[]).await.unwrap_err().repository_damaged);
     assert_eq!(f.list().await.unwrap(), [intact, backup]);
 }
 
@@ -456,7 +457,7 @@ async fn repository_without_any_free_space_is_pruned() {
     let last = f.backup(options(2)).await.unwrap();
     f.sh("! cat /dev/zero >repository/filler");
     let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention).await.unwrap();
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention, &[]).await.unwrap();
     assert_eq!(f.list().await.unwrap(), [last]);
     f.backup(options(3)).await.unwrap();
 }
@@ -525,7 +526,7 @@ async fn images_are_kept_while_a_backup_of_the_state_needs_them() {
         }
     }
     let retention = BackupRetention { last: 2, ..BackupRetention::default() };
-    f.restic.expire(&f.repository, &Subject::SwarmState, &swarm("a"), retention).await.unwrap();
+    f.restic.expire(&f.repository, &Subject::SwarmState, &swarm("a"), retention, &[]).await.unwrap();
     let kept = f.restic.list(&f.repository, &Subject::Images).await.unwrap();
     assert!(kept.iter().map(|backup| &backup.id).eq(&images[1..]), "{kept:?}");
 

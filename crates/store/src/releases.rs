@@ -135,12 +135,32 @@ impl Snapshot {
             || self.services().any(|service| !service.progress.data.kept_volumes.is_empty())
     }
 
+    /// Returns true if an earlier release would delete the backups of another history or those that a rollback needs,
+    /// would take no default backups, or could not decode a backup's method.
+    fn has_protected_backups(&self) -> bool {
+        let is_frozen = model::OperationKind::Backup(model::BackupMethod::Freeze);
+        self.cluster().is_some_and(|cluster| {
+            cluster.backup_history.id.is_some()
+                || cluster.is_rehearsal
+                || cluster.spec.labels.contains_key(labels::POLICY_BACKUP_VOLUMES)
+        }) || self.volume_operations().any(|operation| operation.kind == is_frozen)
+            || self.deployment_backups().next().is_some()
+    }
+
+    /// Returns the backups that `deploy --backup` took for the recorded versions of all stacks.
+    pub fn deployment_backups(&self) -> impl Iterator<Item = (&model::VolumeName, &model::BackupInfo)> {
+        let rollouts = self.configs().filter_map(|config| config.rollouts.as_ref());
+        rollouts.flat_map(|rollouts| rollouts.versions.values()).flat_map(|version| &version.backups)
+    }
+
     /// Returns the features that a manager needs in order to hold this state without endangering data, newest first.
     pub fn protecting_features(&self) -> impl Iterator<Item = Feature> {
         let newer = self.needs_format_5().then_some(Feature::NewerProtectedFields);
         // Without this field, the old migration of a restored version would run.
         let skips_runs = self.services().any(|s| s.progress.is_run_skipped).then_some(Feature::Rollouts);
         let data = self.has_protected_data().then_some(Feature::DataSearch);
-        data.into_iter().chain(skips_runs).chain(newer).chain(self.needs_format_4().then_some(Feature::ProtectedFields))
+        let oldest = self.needs_format_4().then_some(Feature::ProtectedFields);
+        let backups = self.has_protected_backups().then_some(Feature::BackupHistories);
+        [backups, data, skips_runs, newer, oldest].into_iter().flatten()
     }
 }

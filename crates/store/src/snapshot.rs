@@ -152,6 +152,11 @@ impl Snapshot {
         self.interrupted.values()
     }
 
+    /// Returns true if `recover --rehearsal` created this swarm.
+    pub fn is_rehearsal(&self) -> bool {
+        self.cluster().is_some_and(|cluster| cluster.is_rehearsal)
+    }
+
     /// Returns true if the service belongs to a stack copy or a restore drill.
     pub fn is_of_stack_copy(&self, service: &Service) -> bool {
         self.cluster().is_some_and(|cluster| cluster.stack_copy_of(&service.spec).is_some())

@@ -40,7 +40,14 @@ async fn replace(team: &Team, object: impl Into<Object>) {
 
 async fn record_backup(team: &Team, name: &str) {
     let mut record = Volume::clone(team.world.store.local().volume(&name.parse().unwrap()).unwrap());
-    let backup = BackupInfo { id: "f00d".into(), time: Timestamp(1), swarm: String::new(), bytes: None, files: 0 };
+    let backup = BackupInfo {
+        id: "f00d".into(),
+        time: Timestamp(1),
+        swarm: String::new(),
+        bytes: None,
+        files: 0,
+        is_on_own_disk: false,
+    };
     record.backup.last_success = Some(backup);
     replace(team, record).await;
 }

@@ -22,10 +22,10 @@ use features::volume_operations::{
 };
 use futures::future::{Either, select};
 use model::{
-    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,
-    OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, RestoreFrom, ServiceName,
-    StagingVolume, TaskState, Timestamp, VolumeCall, VolumeCopy, VolumeFailure, VolumeName, VolumeOperation,
-    VolumeRequest, VolumeResponse, VolumeUsage,
+    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Feature, Mode,
+    NodeId, OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, RestoreFrom,
+    ServiceName, StagingVolume, TaskState, Timestamp, VolumeCall, VolumeCopy, VolumeFailure, VolumeName,
+    VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -348,7 +348,10 @@ impl Attempt<'_> {
         let retention = if keeps_all { keep_all } else { retention };
         for volume in self.operation.volumes.keys().cloned() {
             let (repository, swarm) = (self.repository()?, self.swarm()?);
-            let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify };
+            let spared = settings::spared_backups(self.snapshot, &volume);
+            let can_spare = self.snapshot.require_on(Feature::SparedBackups, [self.source()?]).is_ok();
+            let retention = if spared.is_empty() || can_spare { retention } else { keep_all };
+            let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify, spared };
             self.call(self.source()?, request).await?;
         }
         result.warning = warning;
@@ -522,7 +525,7 @@ impl Attempt<'_> {
     }
 
     fn swarm(&self) -> Outcome<ClusterId> {
-        self.snapshot.cluster().map(|cluster| cluster.id.clone()).ok_or_else(|| incomplete("swarm"))
+        self.snapshot.cluster().map(|cluster| cluster.history_id().clone()).ok_or_else(|| incomplete("swarm"))
     }
 
     fn source(&self) -> Outcome<&NodeId> {

@@ -48,6 +48,16 @@ pub fn credentials(snapshot: &Snapshot) -> Result<Credentials, String> {
     Credentials::read(snapshot, &settings)
 }
 
+/// Checks that the swarm may write to its repository, which includes taking a lock.
+///
+/// # Errors
+/// Fails with a message for the user in a rehearsal.
+pub fn require_writable(snapshot: &Snapshot) -> Result<(), String> {
+    let reason =
+        "this swarm is a rehearsal, which never writes to the backup repository; run the command on the live swarm";
+    if snapshot.is_rehearsal() { Err(reason.to_owned()) } else { Ok(()) }
+}
+
 /// Identifies the present content of the backup secret. Returns `None` if there is no such secret.
 pub fn secret_version(snapshot: &Snapshot) -> Option<model::PayloadId> {
     let Object::Secret(secret) = snapshot.named(Kind::Secret, &SwarmBackup::of(snapshot)?.secret)? else { return None };

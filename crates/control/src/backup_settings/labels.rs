@@ -12,7 +12,7 @@ pub const SCHEDULE_LABEL: &str = labels::BACKUP_SCHEDULE;
 pub const TIMEZONE_LABEL: &str = labels::BACKUP_TIMEZONE;
 /// The service label with the retention policy.
 pub const KEEP_LABEL: &str = labels::BACKUP_KEEP;
-/// The service label with the backup method: `stop`, `command` or `live`.
+/// The service label with the backup method: `freeze`, `stop`, `command` or `live`.
 pub const METHOD_LABEL: &str = labels::BACKUP_METHOD;
 /// The service label with the command that runs before each backup.
 pub const COMMAND_LABEL: &str = labels::BACKUP_COMMAND;
@@ -49,9 +49,13 @@ pub const STATE_SCHEDULE_LABEL: &str = labels::POLICY_BACKUP_SCHEDULE;
 pub const STATE_KEEP_LABEL: &str = labels::POLICY_BACKUP_KEEP;
 /// The swarm label with the cron schedule, in UTC, for checking the repository.
 pub const CHECK_LABEL: &str = labels::POLICY_BACKUP_CHECK;
+/// The swarm label with the cron schedule, in UTC, for the volumes of services without their own.
+pub const VOLUMES_LABEL: &str = labels::POLICY_BACKUP_VOLUMES;
 /// The labels that [`SwarmBackup::from_labels`] reads.
-pub const SWARM_LABELS: [&str; 5] =
-    [REPOSITORY_LABEL, SECRET_LABEL, STATE_SCHEDULE_LABEL, STATE_KEEP_LABEL, CHECK_LABEL];
+pub const SWARM_LABELS: [&str; 6] =
+    [REPOSITORY_LABEL, SECRET_LABEL, STATE_SCHEDULE_LABEL, STATE_KEEP_LABEL, CHECK_LABEL, VOLUMES_LABEL];
+/// The value of [`SCHEDULE_LABEL`] that opts out of the swarm's default schedule.
+const NO_SCHEDULE: &str = "off";
 
 /// The retention policy that applies if no label sets one.
 pub const DEFAULT_RETENTION: BackupRetention =
@@ -62,8 +66,7 @@ pub const RESTORE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
 /// The prefix of the service labels that configure backups.
 const SERVICE_PREFIX: &str = labels::BACKUP_PREFIX;
 /// The command that configures a repository, for messages.
-pub const REPOSITORY_REMEDY: &str =
-    "run `swarmlite swarm update --policy backup-repository=LOCATION --policy backup-secret=SECRET`";
+pub const REPOSITORY_REMEDY: &str = "run `swarmlite backup setup REPOSITORY`";
 
 /// The maximum length of a backup command. Each backup operation stores a copy of it.
 const COMMAND_BYTES_MAX: usize = 4096;
@@ -85,17 +88,31 @@ pub struct BackupSchedule {
     pub timezone: TimeZoneName,
 }
 
+/// The value of [`METHOD_LABEL`] for a service without a backup command. If services share a volume, the last of these
+/// that one of them has applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MethodChoice {
+    /// The swarm's default.
+    Default,
+    /// [`model::BackupMethod::Freeze`].
+    Freeze,
+    /// [`model::BackupMethod::Stop`].
+    Stop,
+    /// [`model::BackupMethod::Live`].
+    Live,
+}
+
 /// The backup settings of a service. They apply to all its pinned volumes (local volumes that tie a task to a node).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceBackup {
-    /// The schedule, or `None` if backups are taken only on request.
+    /// The service's own schedule. [`super::schedule_of`] returns the one in effect.
     pub schedule: Option<BackupSchedule>,
     /// The backups to keep.
     pub retention: BackupRetention,
     /// The command to run in the task's container before the volume is copied. The task keeps running.
     pub command: Option<String>,
-    /// Whether to copy the volume while the task runs, without a command.
-    pub live: bool,
+    /// The method, if there is no command.
+    pub method: MethodChoice,
     /// How long a node must be lost before the policy [`model::OnNodeLoss::Restore`] restores the volumes elsewhere.
     pub restore_after: Duration,
     /// The settings of restore drills.
@@ -122,6 +139,8 @@ pub struct SwarmBackup {
     pub secret: String,
     /// The schedule of the backups of the swarm's state.
     pub schedule: Option<BackupSchedule>,
+    /// The default schedule of the volumes' backups.
+    pub volumes: Option<BackupSchedule>,
     /// The schedule of the checks of the repository.
     pub check: Option<BackupSchedule>,
     /// The retention policy for the backups of the swarm's state.
@@ -162,7 +181,18 @@ impl ServiceBackup {
 
     /// Returns the schedule as the user wrote it, even an invalid one.
     pub fn requested_schedule(spec: &ServiceSpec) -> Option<&str> {
-        get(&spec.labels, SCHEDULE_LABEL)
+        own_schedule(&spec.labels)
+    }
+
+    /// Returns true if the service has opted out of the swarm's default schedule.
+    pub fn is_opted_out(spec: &ServiceSpec) -> bool {
+        get(&spec.labels, SCHEDULE_LABEL) == Some(NO_SCHEDULE)
+    }
+
+    /// Returns the label with a value that releases before 0.6.0 reject, if there is one.
+    pub fn label_with_newer_value(labels: &Labels) -> Option<&'static str> {
+        let newer = [(SCHEDULE_LABEL, NO_SCHEDULE), (METHOD_LABEL, "freeze")];
+        newer.into_iter().find(|(label, value)| get(labels, label) == Some(value)).map(|(label, _)| label)
     }
 
     /// Returns the restore delay as the user wrote it, or the default, for messages.
@@ -177,15 +207,18 @@ impl ServiceBackup {
     /// Fails with a message for the user if a backup label is unknown, invalid, or contradicts another one.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<ServiceBackup, String> {
         check_known(labels)?;
-        let schedule = get(labels, SCHEDULE_LABEL);
-        if schedule.is_none() && labels.contains_key(TIMEZONE_LABEL) && !labels.contains_key(VERIFY_LABEL) {
+        let schedule = own_schedule(labels);
+        if !labels.contains_key(SCHEDULE_LABEL)
+            && labels.contains_key(TIMEZONE_LABEL)
+            && !labels.contains_key(VERIFY_LABEL)
+        {
             return Err(format!(
                 "the service label {TIMEZONE_LABEL} requires a schedule: also set {SCHEDULE_LABEL}, or remove the time zone label"
             ));
         }
         let timezone = get(labels, TIMEZONE_LABEL).unwrap_or("UTC");
         let schedule = schedule.map(|text| parse_schedule("service", SCHEDULE_LABEL, text, timezone)).transpose()?;
-        let (command, live) = parse_method(labels)?;
+        let (command, method) = parse_method(labels)?;
         let restore_after = get(labels, RESTORE_AFTER_LABEL).map_or(Ok(RESTORE_AFTER_DEFAULT), |text| {
             parse_duration(text)
                 .ok_or_else(|| invalid("service", RESTORE_AFTER_LABEL, text, "a duration such as 90s or 1h30m"))
@@ -194,11 +227,15 @@ impl ServiceBackup {
             schedule,
             retention: retention("service", KEEP_LABEL, labels)?,
             command,
-            live,
+            method,
             restore_after,
             drill: parse_drill(labels, timezone)?,
         })
     }
+}
+
+fn own_schedule(labels: &Labels) -> Option<&str> {
+    get(labels, SCHEDULE_LABEL).filter(|text| *text != NO_SCHEDULE)
 }
 
 /// Rejects the first label that starts with [`SERVICE_PREFIX`] but is not a setting.
@@ -240,19 +277,21 @@ fn shell_command<'a>(labels: &'a Labels, label: &str) -> Result<Option<&'a str>,
     Ok(command)
 }
 
-/// Returns the command, and whether the method is `live`.
-fn parse_method(labels: &Labels) -> Result<(Option<String>, bool), String> {
+/// Returns the command and the method.
+fn parse_method(labels: &Labels) -> Result<(Option<String>, MethodChoice), String> {
     match (get(labels, METHOD_LABEL), shell_command(labels, COMMAND_LABEL)?) {
-        (None | Some("stop"), None) => Ok((None, false)),
-        (Some("live"), None) => Ok((None, true)),
-        (None | Some("command"), Some(command)) => Ok((Some(command.to_owned()), false)),
+        (None, None) => Ok((None, MethodChoice::Default)),
+        (Some("freeze"), None) => Ok((None, MethodChoice::Freeze)),
+        (Some("stop"), None) => Ok((None, MethodChoice::Stop)),
+        (Some("live"), None) => Ok((None, MethodChoice::Live)),
+        (None | Some("command"), Some(command)) => Ok((Some(command.to_owned()), MethodChoice::Default)),
         (Some("command"), None) => {
             Err(format!("the backup method `command` requires a command: also set the service label {COMMAND_LABEL}"))
         }
-        (Some(method @ ("stop" | "live")), Some(_)) => Err(format!(
+        (Some(method @ ("freeze" | "stop" | "live")), Some(_)) => Err(format!(
             "the backup method {method} runs no command: remove the service label {METHOD_LABEL} or {COMMAND_LABEL}"
         )),
-        (Some(other), _) => Err(invalid("service", METHOD_LABEL, other, "stop, command or live")),
+        (Some(other), _) => Err(invalid("service", METHOD_LABEL, other, "freeze, stop, command or live")),
     }
 }
 
@@ -285,14 +324,13 @@ impl SwarmBackup {
             // Do not quote the value: the user may have entered the credentials instead of the secret's name.
             return Err(format!("invalid swarm label {SECRET_LABEL}: expected the name of a secret"));
         }
-        let schedule = get(labels, STATE_SCHEDULE_LABEL);
+        let schedule = |label| get(labels, label).map(|text| parse_schedule("swarm", label, text, "UTC")).transpose();
         Ok(Some(SwarmBackup {
             location: location.to_owned(),
             secret: secret.to_owned(),
-            schedule: schedule.map(|text| parse_schedule("swarm", STATE_SCHEDULE_LABEL, text, "UTC")).transpose()?,
-            check: get(labels, CHECK_LABEL)
-                .map(|text| parse_schedule("swarm", CHECK_LABEL, text, "UTC"))
-                .transpose()?,
+            schedule: schedule(STATE_SCHEDULE_LABEL)?,
+            volumes: schedule(VOLUMES_LABEL)?,
+            check: schedule(CHECK_LABEL)?,
             retention: retention("swarm", STATE_KEEP_LABEL, labels)?,
         }))
     }
@@ -302,12 +340,17 @@ impl SwarmBackup {
         SwarmBackup::read(snapshot).ok().flatten()
     }
 
-    /// Returns the settings for an operation.
+    /// Returns the settings for an operation. A rehearsal has no schedules.
     ///
     /// # Errors
     /// Fails if they are invalid.
     pub fn read(snapshot: &Snapshot) -> Result<Option<SwarmBackup>, String> {
-        snapshot.cluster().map_or(Ok(None), |cluster| SwarmBackup::from_labels(&cluster.spec.labels))
+        let Some(cluster) = snapshot.cluster() else { return Ok(None) };
+        let settings = SwarmBackup::from_labels(&cluster.spec.labels)?;
+        Ok(settings.map(|own| match cluster.is_rehearsal {
+            true => SwarmBackup { schedule: None, volumes: None, check: None, ..own },
+            false => own,
+        }))
     }
 
     /// Returns the repository's location as the user wrote it, even an invalid one.

@@ -7,8 +7,10 @@ mod credentials;
 pub(crate) mod env_file;
 mod labels;
 mod location;
+mod recovery_file;
+mod schedule;
 
-pub use credentials::{Credentials, credentials, secret_version};
+pub use credentials::{Credentials, credentials, require_writable, secret_version};
 pub use labels::{
     BackupSchedule, CHECK_LABEL, COMMAND_LABEL, DEFAULT_RETENTION, KEEP_LABEL, METHOD_LABEL, REPOSITORY_LABEL,
     RESTORE_AFTER_DEFAULT, RESTORE_AFTER_LABEL, SCHEDULE_LABEL, SECRET_LABEL, SERVICE_LABELS, STATE_KEEP_LABEL,
@@ -16,5 +18,7 @@ pub use labels::{
 };
 pub use labels::{DRILL_LABELS, DrillSettings, VERIFY_COMMAND_LABEL, VERIFY_LABEL, VERIFY_TIMEOUT_LABEL};
 
-pub use labels::REPOSITORY_REMEDY;
 pub(crate) use labels::parse_duration;
+pub use labels::{MethodChoice, REPOSITORY_REMEDY, VOLUMES_LABEL};
+pub use recovery_file::{RecoveryFile, assignment};
+pub use schedule::{schedule_of, schedules_of};

@@ -5,7 +5,7 @@
 
 use super::drain::{current_on, stays_behind};
 use super::record::blocking_manager;
-use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup};
+use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup, schedule_of};
 use crate::eligibility::is_down;
 use crate::volume_location::{
     PlacementTarget, VolumeLocator, bound_paths, follows_project, host, is_same_stack, node_name, on_node_loss,
@@ -282,7 +282,8 @@ fn mixed_use_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount)
 /// Warnings about backup settings that have no effect, or that cannot protect the data.
 fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let (spec, name) = (&service.spec, &service.spec.name);
-    let has_schedule = |spec: &ServiceSpec| ServiceBackup::requested_schedule(spec).is_some();
+    let has_label = |spec: &ServiceSpec| ServiceBackup::requested_schedule(spec).is_some();
+    let has_schedule = |service: &Service| has_label(&service.spec) || schedule_of(snapshot, service).is_some();
     let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(&spec.mode));
     // The swarm's default policy concerns only services with pinned volumes.
     let restores =
@@ -290,7 +291,7 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
     // A volume is backed up if any of its services has a schedule.
     let is_scheduled = |mount: LocalMount| {
         let id = ObjectId::from(mount.name);
-        snapshot.services_referencing(&id).any(|other| has_schedule(&other.spec))
+        snapshot.services_referencing(&id).any(|other| has_schedule(other))
     };
     // The volumes of an image are known only once a task has started.
     let may_declare_volumes = || {
@@ -299,8 +300,10 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
             && spec.task.data_binds().next().is_none()
             && !snapshot.tasks_of_service(&service.id).any(|task| task.has_started())
     };
-    let was_scheduled = service.previous_spec.as_ref().is_some_and(has_schedule);
-    if was_scheduled && is_pinned && !has_schedule(spec) && !service.local_mounts(1).all(is_scheduled) {
+    let was_scheduled = service.previous_spec.as_ref().is_some_and(has_label);
+    if ServiceBackup::is_opted_out(spec) && !restores {
+        None
+    } else if was_scheduled && is_pinned && !has_schedule(service) && !service.local_mounts(1).all(is_scheduled) {
         Some(format!(
             "the volumes of service {name} are no longer backed up, because the service label {SCHEDULE_LABEL} was \
              removed; set it again to resume the backups"
@@ -317,7 +320,7 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
             "the volumes of service {name} cannot be backed up or restored, because the swarm has no backup repository; \
              {REPOSITORY_REMEDY}"
         ))
-    } else if !has_schedule(spec) && !service.local_mounts(1).all(is_scheduled) {
+    } else if !has_schedule(service) && !service.local_mounts(1).all(is_scheduled) {
         Some(format!(
             "service {name} has no backup schedule, so its volumes are backed up only by `swarmlite volume backup`; to back \
              them up regularly, set the service label {SCHEDULE_LABEL}"

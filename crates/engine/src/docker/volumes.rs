@@ -381,13 +381,22 @@ impl Volumes for DockerEngine {
         restic(access).verify(access.repository, &Subject::Volume(name.clone()), swarm).await
     }
 
+    async fn probe_repository(
+        &self,
+        access: RepositoryAccess<'_>,
+        create: bool,
+    ) -> Result<model::RepositoryProbe, VolumeFailure> {
+        restic(access).probe(access.repository, create).await
+    }
+
     async fn volume_expire_backups(
         &self,
         access: RepositoryAccess<'_>,
         name: &VolumeName,
         swarm: &ClusterId,
         retention: BackupRetention,
+        spared: &[model::Timestamp],
     ) -> Result<(), VolumeFailure> {
-        restic(access).expire(access.repository, &Subject::Volume(name.clone()), swarm, retention).await
+        restic(access).expire(access.repository, &Subject::Volume(name.clone()), swarm, retention, spared).await
     }
 }

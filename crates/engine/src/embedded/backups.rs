@@ -2,7 +2,9 @@
 
 use crate::NewBackup;
 use compact::Collect;
-use model::{BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, VolumeFailure, VolumeName};
+use model::{
+    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, RepositoryProbe, VolumeFailure, VolumeName,
+};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,7 +81,14 @@ impl BackupStorage {
         if is_full || backups.len() >= MAX_BACKUPS {
             return Err(VolumeFailure::permanent(format!("the backup repository {} is full", repository.location)));
         }
-        let info = BackupInfo { id, time: new.time, swarm: new.swarm.to_string(), bytes: Some(bytes), files: 0 };
+        let info = BackupInfo {
+            id,
+            time: new.time,
+            swarm: new.swarm.to_string(),
+            bytes: Some(bytes),
+            files: 0,
+            is_on_own_disk: false,
+        };
         let preliminary = new.pass == BackupPass::Preliminary;
         let stored = StoredBackup { volume: new.volume.clone(), info: info.clone(), preliminary, writes };
         backups.insert(backups.partition_point(|backup| backup.info.time <= new.time), stored);
@@ -102,19 +111,26 @@ impl BackupStorage {
         found.ok_or_else(|| VolumeFailure::permanent(format!("the repository has no backup {id}")))
     }
 
+    pub(super) fn probe(&self, repository: &BackupRepository, create: bool) -> Result<RepositoryProbe, VolumeFailure> {
+        self.0.lock().open(repository, create)?;
+        Ok(RepositoryProbe { id: repository.location.clone(), is_on_own_disk: false })
+    }
+
     pub(super) fn expire(
         &self,
         repository: &BackupRepository,
         volume: &VolumeName,
         swarm: &ClusterId,
         retention: BackupRetention,
+        spared: &[model::Timestamp],
     ) -> Result<(), VolumeFailure> {
         let mut storage = self.0.lock();
         let backups = storage.open(repository, false)?;
         let is_affected = |backup: &StoredBackup| backup.volume == *volume && backup.info.swarm == swarm.as_str();
         let restorable = backups.iter().rev().filter(|b| is_affected(b) && !b.preliminary);
         let kept = kept_ids(&restorable.map(|b| &b.info).collect::<Vec<_>>(), retention);
-        backups.retain(|backup| !is_affected(backup) || kept.contains(&backup.info.id));
+        let is_spared = |backup: &StoredBackup| !backup.preliminary && spared.contains(&backup.info.time);
+        backups.retain(|backup| !is_affected(backup) || is_spared(backup) || kept.contains(&backup.info.id));
         Ok(())
     }
 }

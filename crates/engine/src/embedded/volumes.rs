@@ -453,13 +453,22 @@ impl Volumes for EmbeddedEngine {
         if exists { Ok(()) } else { Err(VolumeFailure { repository_damaged: true, ..missing }) }
     }
 
+    async fn probe_repository(
+        &self,
+        access: RepositoryAccess<'_>,
+        create: bool,
+    ) -> Result<model::RepositoryProbe, VolumeFailure> {
+        self.volume_call(|table| table.backups.probe(access.repository, create)).await
+    }
+
     async fn volume_expire_backups(
         &self,
         access: RepositoryAccess<'_>,
         name: &VolumeName,
         swarm: &ClusterId,
         retention: BackupRetention,
+        spared: &[model::Timestamp],
     ) -> Result<(), VolumeFailure> {
-        self.volume_call(|table| table.backups.expire(access.repository, name, swarm, retention)).await
+        self.volume_call(|table| table.backups.expire(access.repository, name, swarm, retention, spared)).await
     }
 }

@@ -7,10 +7,9 @@ use super::verdict::{CHECK_GRACE, RESTORE_TIMEOUT, failure};
 use crate::volume_operations::records;
 use compact::Sort;
 use control::InjectedBugs;
-use control::backup_settings::{ServiceBackup, credentials};
+use control::backup_settings::credentials;
 use control::orchestrator::data_versions::check_references;
 use control::volume_moves::OperationError;
-use control::volume_moves::group::{current_copies, users};
 use model::{
     Cluster, CopiedVolume, CopyPhase, DrillStatus, Feature, Meta, OperationKind, OperationPhase, RunningDrill,
     STACK_LABEL, Service, ServiceId, StackCopy, Timestamp, Volume, VolumeName,
@@ -114,8 +113,7 @@ pub(super) fn next(
 
 /// Returns true if a backup of the volume is due or unfinished. Its cleanup counts, because it locks the repository.
 fn awaits_backup(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> bool {
-    let services = current_copies(volume).flat_map(|copy| users(snapshot, volume, Some(&copy.node)));
-    let mut schedules = services.filter_map(|user| ServiceBackup::of(&user.service.spec)?.schedule);
+    let mut schedules = crate::backup_health::schedules(snapshot, volume).into_iter();
     let followed = schedules.find(|schedule| schedule.key() == volume.backup.schedule);
     followed.and_then(|schedule| schedule.next_after(volume.backup.scheduled_until)).is_some_and(|at| at <= now)
         || snapshot

@@ -7,7 +7,7 @@ use crate::volume_operations::{
     RestoreOptions, Started, start_backup_for_copy, start_restore_with, stopped_by_backup_for_copy,
 };
 use compact::Collect;
-use control::backup_settings::ServiceBackup;
+use control::backup_settings::{MethodChoice, ServiceBackup};
 use control::change::stack_copy::{is_in_stack, require_new_volume};
 use control::eligibility::is_down;
 use control::volume_moves::OperationError;
@@ -79,18 +79,19 @@ fn record_results(snapshot: &Snapshot, copy: &mut StackCopy) {
     });
 }
 
-/// Returns true if tasks ran during a backup of the volume. Once its operation has left the history, the present
+/// Returns true if tasks could write during a backup of the volume. Once its operation has left the history, the present
 /// settings decide.
 fn is_live(snapshot: &Snapshot, name: &VolumeName, backup: &BackupInfo) -> bool {
     let recorded = snapshot.operations_of(name).find_map(|operation| {
         let OperationKind::Backup(method) = &operation.kind else { return None };
-        (operation.volumes.get(name)?.backup.as_ref()?.time == backup.time).then(|| *method != BackupMethod::Stop)
+        (operation.volumes.get(name)?.backup.as_ref()?.time == backup.time)
+            .then_some(!matches!(method, BackupMethod::Stop | BackupMethod::Freeze))
     });
     recorded.unwrap_or_else(|| {
         let volume = locate(snapshot, name);
         let users = current_copies(&volume).flat_map(|copy| users(snapshot, &volume, Some(&copy.node)));
         let mut settings = users.filter_map(|user| ServiceBackup::of(&user.service.spec));
-        settings.any(|settings| settings.live || settings.command.is_some())
+        settings.any(|settings| settings.method == MethodChoice::Live || settings.command.is_some())
     })
 }
 

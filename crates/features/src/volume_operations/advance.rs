@@ -439,16 +439,9 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
         return transaction;
     }
     let mut phase = CleaningUp;
-    if let Some(target) = &operation.target {
+    if operation.target.is_some() {
         require_same_context(snapshot, &mut transaction, &operation, &group);
-        for name in operation.volumes.keys() {
-            let (source, since) = (operation.source.as_ref(), operation.meta.created_at);
-            let mut volume = records::relocated(snapshot, name, source, target, since);
-            let staging = staging_name(&operation, name);
-            records::exchange(snapshot, &mut volume, target, &staging, result.replaced.contains(name), now);
-            records::note_parting(snapshot, &mut volume, now);
-            records::write(snapshot, &mut transaction, volume);
-        }
+        records::record_arrival(snapshot, &mut transaction, &operation, &result.replaced, now);
         arrival::revive_services(snapshot, &mut transaction, &operation);
     } else if let OperationKind::Remove { copies, .. } = &operation.kind {
         operation.volumes.keys().for_each(|name| remove::finish(snapshot, &mut transaction, name, copies));

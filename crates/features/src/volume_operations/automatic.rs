@@ -9,7 +9,7 @@ use super::start::{create, new_operation, plan_backup, plan_state_backup, requir
 use super::{foreign, records, repository_check, settings};
 use crate::backed_up_images;
 use compact::{Collect, Sort};
-use control::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup};
+use control::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup, schedules_of};
 use control::eligibility::{down_since, is_down};
 use control::volume_location::{can_set_aside, on_node_loss};
 use control::volume_moves::group::{Group, current_copies, locate, used_copies, users};
@@ -223,7 +223,8 @@ impl Scan<'_> {
         let (node, schedule) = current_copies(stored)
             .find_map(|copy| {
                 let users = users(snapshot, stored, Some(&copy.node));
-                Some((&copy.node, users.iter().find_map(|user| ServiceBackup::of(&user.service.spec)?.schedule)?))
+                let services = Vec::from_iter(users.iter().map(|user| user.service.as_ref()));
+                Some((&copy.node, schedules_of(snapshot, &services).into_iter().next()?))
             })
             .unzip();
         let due = self.due(schedule.as_ref(), &stored.backup, snapshot.operations_of(name))?;

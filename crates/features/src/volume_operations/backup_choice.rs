@@ -180,7 +180,14 @@ mod tests {
     fn backups(list: &[(u64, &str)]) -> Vec<BackupInfo> {
         let backup = |(position, (millis, swarm)): (usize, &(u64, &str))| {
             let time = Timestamp(millis * 1_000_000);
-            BackupInfo { id: position.to_string(), time, swarm: (*swarm).into(), bytes: None, files: 0 }
+            BackupInfo {
+                id: position.to_string(),
+                time,
+                swarm: (*swarm).into(),
+                bytes: None,
+                files: 0,
+                is_on_own_disk: false,
+            }
         };
         list.iter().enumerate().map(backup).collect()
     }

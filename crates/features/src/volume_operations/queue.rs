@@ -105,7 +105,7 @@ fn is_for_copy(operation: &VolumeOperation) -> bool {
 }
 
 /// Returns true if the operation locks the repository. A check counts, because its lock is exclusive.
-fn is_backup(operation: &VolumeOperation) -> bool {
+pub(super) fn is_backup(operation: &VolumeOperation) -> bool {
     matches!(operation.kind, OperationKind::Backup(_) | OperationKind::StateBackup)
         || operation.kind.is_repository_check()
 }

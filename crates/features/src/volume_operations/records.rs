@@ -3,13 +3,14 @@
 //! A volume's record lists its copies, at most one per node, and the services that use each copy. A copy that lists no
 //! services is stale. A replaced copy is earlier data that a node keeps under another volume name.
 
+use super::staging::staging_name;
 use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{Evidence, node_name, observe};
 use control::volume_moves::group::{locate, users};
 use model::{
-    BackupStatus, CopyOrigin, Feature, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName,
-    VolumeOperation,
+    BackupStatus, CopyOrigin, Feature, FirstData, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy,
+    VolumeName, VolumeOperation,
 };
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot, Transaction};
@@ -126,6 +127,27 @@ pub(super) fn relocated(
     volume
 }
 
+/// Records that a move or a restore has made the target's copies the current ones. `replaced` has the volumes whose
+/// previous data stays on the target under the name of their staging volume.
+pub(super) fn record_arrival(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    operation: &VolumeOperation,
+    replaced: &BTreeSet<VolumeName>,
+    now: Timestamp,
+) {
+    let Some(target) = &operation.target else { return };
+    for (name, progress) in &operation.volumes {
+        let mut volume = relocated(snapshot, name, operation.source.as_ref(), target, operation.meta.created_at);
+        exchange(snapshot, &mut volume, target, &staging_name(operation, name), replaced.contains(name), now);
+        note_parting(snapshot, &mut volume, now);
+        if progress.backup.is_some() && snapshot.supports(Feature::BackupHistories) {
+            volume.first_data = FirstData::Restored;
+        }
+        write(snapshot, transaction, volume);
+    }
+}
+
 /// Changes the origin of the node's copy.
 pub(super) fn set_origin(volume: &mut Volume, node: &NodeId, origin: &CopyOrigin) {
     volume.copies.iter_mut().filter(|copy| copy.node == *node).for_each(|copy| copy.origin.clone_from(origin));
@@ -155,7 +177,7 @@ pub(super) fn exchange(
 }
 
 /// Records the time if this new record takes the services off foreign data.
-pub(super) fn note_parting(snapshot: &Snapshot, volume: &mut Volume, now: Timestamp) {
+fn note_parting(snapshot: &Snapshot, volume: &mut Volume, now: Timestamp) {
     let is_adopted = |volume: &Volume| volume.copies.iter().any(|copy| copy.is_foreign() && !copy.is_original());
     if is_adopted(volume) {
         volume.parted_at = None;
@@ -208,7 +230,11 @@ pub(super) fn change_backup_status(
         (OperationKind::Backup(_), _) => {
             for name in operation.volumes.keys() {
                 let mut volume = read(snapshot, name);
+                let is_first = volume.backup.last_success.is_none() && volume.first_data == FirstData::Unknown;
                 change(Some(name), &mut volume.backup);
+                if is_first && volume.backup.last_success.is_some() && snapshot.supports(Feature::BackupHistories) {
+                    volume.first_data = FirstData::New;
+                }
                 write(snapshot, transaction, volume);
             }
         }

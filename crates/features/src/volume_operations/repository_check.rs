@@ -66,8 +66,14 @@ pub(super) fn record_success(
     };
     let mut cluster = cluster.as_ref().clone();
     let status = &mut cluster.repository_check;
-    status.last_success =
-        Some(BackupInfo { id: String::new(), time: transaction.at, swarm: String::new(), bytes: None, files: 0 });
+    status.last_success = Some(BackupInfo {
+        id: String::new(),
+        time: transaction.at,
+        swarm: String::new(),
+        bytes: None,
+        files: 0,
+        is_on_own_disk: false,
+    });
     status.last_failure = None;
     status.repository = repository.to_owned();
     if *parts > 1 {

@@ -1,24 +1,34 @@
 //! Combines the backup settings of the services that share volumes.
 
-use control::backup_settings::ServiceBackup;
+use control::backup_settings::{MethodChoice, ServiceBackup, SwarmBackup};
 use control::volume_moves::group::Group;
-use model::{BackupMethod, BackupRetention, BackupStatus, Service};
+use model::{BackupMethod, BackupRetention, BackupStatus, Feature, NodeId, Service, Timestamp, VolumeName};
 use store::Snapshot;
 
-/// Returns the group's backup method. If its services disagree, a backup command takes precedence over `live`, and
-/// `live` over the default, `stop`.
-pub(super) fn method(group: &Group<'_>) -> Result<BackupMethod, String> {
-    let mut method = BackupMethod::Stop;
+/// Returns the backup method for the group's volumes on `node`. If its services disagree, a backup command takes
+/// precedence over `live`, `live` over `stop`, and `stop` over `freeze`.
+pub(super) fn method(snapshot: &Snapshot, group: &Group<'_>, node: &NodeId) -> Result<BackupMethod, String> {
+    let mut choice = MethodChoice::Default;
     for service in &group.services {
         let settings = ServiceBackup::read(&service.spec)?;
         if let Some(command) = settings.command {
             return Ok(BackupMethod::Command { service: service.spec.name.clone(), command });
         }
-        if settings.live {
-            method = BackupMethod::Live;
-        }
+        choice = choice.max(settings.method);
     }
-    Ok(method)
+    let freeze = snapshot.require_on(Feature::FrozenBackups, [node]).map(|()| BackupMethod::Freeze);
+    let has_defaults = SwarmBackup::of(snapshot).is_some_and(|swarm| swarm.volumes.is_some());
+    match choice {
+        MethodChoice::Live => Ok(BackupMethod::Live),
+        MethodChoice::Freeze => freeze.map_err(|error| error.to_string()),
+        MethodChoice::Default if has_defaults => Ok(freeze.unwrap_or(BackupMethod::Stop)),
+        MethodChoice::Default | MethodChoice::Stop => Ok(BackupMethod::Stop),
+    }
+}
+
+/// Returns the times of the volume's backups that `rollback --with-data` would need.
+pub fn spared_backups(snapshot: &Snapshot, volume: &VolumeName) -> Vec<Timestamp> {
+    snapshot.deployment_backups().filter(|(name, _)| *name == volume).map(|(_, backup)| backup.time).collect()
 }
 
 /// Merges the retention policies of the group's services: a backup is kept if any policy keeps it. If any service has

@@ -5,7 +5,7 @@
 
 use super::{foreign, records, settings};
 use compact::Collect;
-use control::backup_settings::credentials;
+use control::backup_settings::{credentials, require_writable};
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
 use control::volume_moves::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
@@ -150,7 +150,7 @@ pub(crate) fn start_backup_for_copy(
 /// operation. A backup does not stop a job, but waits for it.
 pub(crate) fn stopped_by_backup_for_copy(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<ServiceName> {
     let Ok((source, group)) = backup_source(snapshot, name) else { return BTreeSet::new() };
-    if !settings::method(&group).is_ok_and(|method| stops_for_copy(&method)) {
+    if !settings::method(snapshot, &group, &source.node).is_ok_and(|method| stops_for_copy(&method)) {
         return BTreeSet::new();
     }
     let tasks = group.volumes.iter().flat_map(|volume| snapshot.tasks_mounting(volume));
@@ -187,7 +187,7 @@ pub(super) fn plan_backup(
     credentials(snapshot).map_err(Invalid)?;
     require_reachable(snapshot, &source.node, host(&source))
         .map_err(|reason| Conflict(format!("cannot back up volume {name}: {reason}")))?;
-    let kind = OperationKind::Backup(settings::method(&group).map_err(Invalid)?);
+    let kind = OperationKind::Backup(settings::method(snapshot, &group, &source.node).map_err(Invalid)?);
     Ok(VolumeOperation { source: Some(source.node), ..new_operation(id, kind, &group.volumes, now) })
 }
 
@@ -499,6 +499,9 @@ pub(super) fn create(
     now: Timestamp,
 ) -> Result<Started, OperationError> {
     require_upgraded_managers(snapshot)?;
+    if super::queue::is_backup(&operation) {
+        require_writable(snapshot).map_err(Conflict)?;
+    }
     let mut transaction = Transaction::new(now);
     if operation.kind == OperationKind::StateBackup {
         records::change_backup_status(snapshot, &mut transaction, &operation, |_, _| {});

@@ -43,8 +43,8 @@ impl ManagerExecutor {
         })
     }
 
-    fn cluster_id(&self) -> Result<ClusterId, VolumeFailure> {
-        let id = self.source.client.local().cluster().map(|cluster| cluster.id.clone());
+    fn history_id(&self) -> Result<ClusterId, VolumeFailure> {
+        let id = self.source.client.local().cluster().map(|cluster| cluster.history_id().clone());
         id.ok_or_else(|| VolumeFailure::transient("the leader has not loaded the swarm state yet"))
     }
 }
@@ -78,7 +78,7 @@ impl VolumeExecutor for ManagerExecutor {
         };
         let state = self.source.read_state().await.map_err(not_created)?;
         let file = self.source.encrypt(state.clone(), &key).await.map_err(not_created)?;
-        let swarm = self.cluster_id()?;
+        let swarm = self.history_id()?;
         let options =
             BackupOptions { subject: Subject::SwarmState, swarm, time, pass: BackupPass::Live, create_repository };
         let of_images = BackupOptions { subject: Subject::Images, ..options.clone() };
@@ -96,7 +96,7 @@ impl VolumeExecutor for ManagerExecutor {
         repository: &BackupRepository,
         retention: BackupRetention,
     ) -> Result<(), VolumeFailure> {
-        let (swarm, now) = (self.cluster_id()?, Timestamp::from_unix(self.source.env.clock.unix_now()));
+        let (swarm, now) = (self.history_id()?, Timestamp::from_unix(self.source.env.clock.unix_now()));
         let backups = self.restic()?.list(repository, &Subject::SwarmState).await?;
         // The retention policy would keep such a backup instead of the newer ones.
         if let Some(backup) = backups.iter().find(|backup| backup.swarm == swarm.as_str() && backup.is_dated_after(now))
@@ -106,9 +106,12 @@ impl VolumeExecutor for ManagerExecutor {
                  clocks, or, if they are correct now, remove that backup with `restic forget`",
                 backup.id
             );
-            return self.restic()?.expire(repository, &Subject::SwarmState, &swarm, BackupRetention::default()).await;
+            return self
+                .restic()?
+                .expire(repository, &Subject::SwarmState, &swarm, BackupRetention::default(), &[])
+                .await;
         }
-        self.restic()?.expire(repository, &Subject::SwarmState, &swarm, retention).await
+        self.restic()?.expire(repository, &Subject::SwarmState, &swarm, retention, &[]).await
     }
 
     async fn check_repository(&self, repository: &BackupRepository, part: u8, parts: u8) -> Result<(), VolumeFailure> {

@@ -310,6 +310,8 @@ pub(crate) async fn plan_init(
         stack_copies: Default::default(),
         expired_copies: Vec::new(),
         repository_check: Default::default(),
+        backup_history: Default::default(),
+        is_rehearsal: false,
         encryption: Default::default(),
         encryption_since: Default::default(),
         route_dns: Default::default(),

@@ -11,6 +11,7 @@ use crate::recovery::volume_operations;
 use crate::storage::state::{KnownManager, Layout, Membership, StateError};
 use crate::storage::store_machine::StoreMachine;
 use bytes::Bytes;
+use control::backup_settings::SwarmBackup;
 use control::key_ring::MAX_KEYS;
 use control::volume_location::node_name;
 use docker_api::GoTime;
@@ -76,8 +77,8 @@ pub(crate) struct NewManager {
 }
 
 /// Returns the transaction that turns the state into the new cluster's: this node is the only manager, all others are
-/// workers until they are promoted again, gossip has a new key, unfinished volume operations end, and the audit log
-/// records the recovery. Returns `None` if the state has no cluster. Has no side effects.
+/// workers until they are promoted again, gossip has a new key, unfinished volume operations end, backups start
+/// a new history, and the audit log records the recovery. Returns `None` if the state has no cluster. Has no side effects.
 pub(crate) fn new_cluster_transaction(
     state: &Snapshot,
     new_manager: &NewManager,
@@ -99,6 +100,11 @@ pub(crate) fn new_cluster_transaction(
         if let Some(manager) = node.manager.as_ref().filter(|m| m.raft_id != new_manager.raft_id) {
             cluster.retire_raft_id(manager.raft_id, &node.id);
         }
+    }
+    // The old cluster may still run, and write to the same repository.
+    if SwarmBackup::requested_location(&cluster.spec).is_some() {
+        let history = format!("{:016x}{seconds:09x}", new_manager.raft_id);
+        cluster.fork_history(history.parse().expect("25 hexadecimal digits are a valid ID"), now);
     }
     let mut tx = Transaction::new(now);
     tx.update(cluster);

@@ -190,7 +190,7 @@ impl ImageBackups {
             return Ok(());
         }
         let mut backups = restic.list(repository, &Subject::Images).await?;
-        backups.retain(|backup| backup.swarm == cluster.id.as_str() && backup.files > 0);
+        backups.retain(|backup| cluster.has_in_history(backup) && backup.files > 0);
         // A restored state can be of any age. Its images are in the backups around the last one that it records.
         let last = cluster.state_backup.last_success.as_ref().map(|backup| backup.time).unwrap_or_default();
         backups.sort_compact_by_key(|backup| backup.time.since(last).max(last.since(backup.time)));

@@ -74,7 +74,14 @@ fn grant() -> Grant {
 
 fn drill() -> model::DrillStatus {
     let (time, duration) = (model::Timestamp(7), std::time::Duration::from_secs(42));
-    let backup = model::BackupInfo { id: "d8a4b163".into(), time, swarm: "s".into(), bytes: Some(5), files: 1 };
+    let backup = model::BackupInfo {
+        id: "d8a4b163".into(),
+        time,
+        swarm: "s".into(),
+        bytes: Some(5),
+        files: 1,
+        is_on_own_disk: false,
+    };
     let last_lines = model::LastLines::new("no such table");
     model::DrillStatus {
         requested_at: Some(time),

@@ -37,7 +37,14 @@ pub(crate) fn transaction() -> Transaction {
 /// Returns a cluster, a volume and a volume operation that set the fields used by volume moves and backups.
 /// Version 4 of the golden files contains them.
 pub(crate) fn objects_with_operation() -> Vec<Object> {
-    let info = BackupInfo { id: "4f2a".into(), time: Timestamp(90), swarm: "swarm".into(), bytes: Some(7), files: 0 };
+    let info = BackupInfo {
+        id: "4f2a".into(),
+        time: Timestamp(90),
+        swarm: "swarm".into(),
+        bytes: Some(7),
+        files: 0,
+        is_on_own_disk: false,
+    };
     let failure = Some((Timestamp(91), "the repository is full".to_owned()));
     let backup = BackupStatus {
         last_success: Some(info.clone()),

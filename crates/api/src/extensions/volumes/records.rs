@@ -93,7 +93,11 @@ pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<
     let reason = match node_queries::call(api, &state, &node, list, LIST_BACKUPS_TIMEOUT).await {
         Ok(VolumeResponse::Backups(mut backups)) => {
             features::volume_operations::make_times_distinct(&mut backups);
-            return Ok(json(&backups.iter().map(convert::volume_backup).collect::<Vec<_>>()));
+            let show = |backup| docker_api::VolumeBackup {
+                foreign: state.cluster().is_some_and(|cluster| !cluster.has_in_history(backup)),
+                ..convert::volume_backup(backup)
+            };
+            return Ok(json(&backups.iter().map(show).collect::<Vec<_>>()));
         }
         Ok(_) => "unexpected response; check that the node runs the same Swarmlite release".to_owned(),
         Err(reason) => reason,
