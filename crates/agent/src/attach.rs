@@ -396,7 +396,8 @@ fn engine_network_for(network: &Network, node: &NodeId) -> NewNetwork {
         options: driver::options(network),
         labels,
         subnets: network.subnets.iter().map(|subnet| (subnet.subnet, subnet.gateway)).collect(),
-        internal: network.spec.internal,
+        // The engine would give containers no route for their replies. The data path isolates the ingress network.
+        internal: network.spec.internal && !network.spec.ingress,
     }
 }
 

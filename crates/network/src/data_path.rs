@@ -275,6 +275,10 @@ impl DataPath {
             if affects_only_state(&request, &before) {
                 return self.record(request).await?.0;
             }
+            if joins.is_some() && self.desired.borrow().as_ref().is_some_and(|desired| desired.has_internal_ingress()) {
+                // A container must not start without the rules that isolate it.
+                self.publish().await?;
+            }
             let joining = joins.as_deref().map(|endpoint| self.begin_join(endpoint));
             let response = self.handle_kernel_request(request).await?;
             drop(joining);

@@ -136,10 +136,17 @@ impl DesiredNetworks {
     }
 
     /// Returns true if any service on the ingress network has published ports or reverse proxy routes. With
-    /// encryption, the network is always in use, because its tunnel keeps a path open between every pair of nodes.
+    /// encryption, the network is always in use, because its tunnel keeps a path open between every pair of nodes. So
+    /// is an internal one, whose rules must exist before its first container and after its last.
     pub(crate) fn uses_ingress(&self, ingress: &NetworkId) -> bool {
         self.encryption != EncryptionStage::Off
+            || self.has_internal_ingress()
             || self.services_on(ingress).any(|service| !service.ports.is_empty() || service.has_routes)
+    }
+
+    /// Returns true if containers may only answer on the ingress network, as in a rehearsal.
+    pub(crate) fn has_internal_ingress(&self) -> bool {
+        self.networks.values().any(|network| network.spec.ingress && network.spec.internal)
     }
 
     /// Returns a network that lacks the keys that `encryption` needs.

@@ -10,6 +10,8 @@
 //!
 //! Two netfilter hooks are needed. The IP hook sees the connection state but not the bridge port, so it only marks the
 //! packet. The bridge hook then drops a marked packet if it leaves through a `veth*` port.
+//!
+//! If the ingress network is internal, as in a rehearsal, a task reaches no host at all.
 
 use crate::overlay::CONTAINER_LINKS;
 
@@ -41,6 +43,33 @@ table bridge swarmlite_mesh {{
  chain to_containers {{
   type filter hook output priority 0; policy accept;
   meta mark and {MASK:#x} == {ISOLATED:#x} oifname \"veth*\" drop
+ }}
+}}
+"
+    )
+}
+
+/// Returns the additional rules of an internal ingress network, whose tunnels match the pattern `tunnel`. A container
+/// may still reply, and connect to a port that this node forwards to another container.
+///
+/// The rules are in the same table as those that masquerade a container's connections and route their replies. If
+/// another process removes the table, a container therefore still cannot open a connection.
+pub(super) fn internal_rules(tunnel: &str) -> String {
+    format!(
+        "table ip swarmlite_mesh {{
+ chain only_replies {{
+  iifname \"{tunnel}\" return
+  ct direction reply return
+  meta l4proto tcp reject with tcp reset
+  reject
+ }}
+ chain to_outside {{
+  type filter hook forward priority -140; policy accept;
+  iifname \"{CONTAINER_LINKS}*\" oifname != \"{CONTAINER_LINKS}*\" jump only_replies
+ }}
+ chain to_host {{
+  type filter hook input priority -140; policy accept;
+  iifname \"{CONTAINER_LINKS}*\" jump only_replies
  }}
 }}
 "

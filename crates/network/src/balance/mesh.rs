@@ -67,6 +67,8 @@ pub struct Mesh {
     own: Option<MeshPeer>,
     /// Whether no interface of the host has the data path address.
     is_behind_nat: bool,
+    /// Whether containers are kept from opening connections to this host and to others.
+    is_internal: bool,
     /// The backends of each port. A port without backends is closed, like one that is not published.
     ports: PortTable,
     /// The sources that may use each restricted port.
@@ -162,6 +164,7 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
         return Mesh::default();
     }
     rules.own = nodes.get(&desired.data_path).copied();
+    rules.is_internal = desired.has_internal_ingress();
     rules.restrictions = Arc::new(restrictions);
     let others = desired.networks.values().filter(|network| !network.spec.ingress).flat_map(|network| &network.subnets);
     rules.networks =
@@ -403,11 +406,16 @@ impl Rules for Mesh {
         elements(&mut text, "add", "peers", self.peers.iter().map(format_peer_mark));
         self.ports.write_changes(&PortTable::default(), &marking(), &mut text);
         text.push_str(&isolation::rules());
+        if self.is_internal {
+            text.push_str(&isolation::internal_rules(&tunnel));
+        }
         NftScript::new(text)
     }
 
     fn changes_from(&self, previous: &Mesh) -> Option<NftScript> {
-        if (self.own, self.is_behind_nat) != (previous.own, previous.is_behind_nat) {
+        if (self.own, self.is_behind_nat, self.is_internal)
+            != (previous.own, previous.is_behind_nat, previous.is_internal)
+        {
             return Some(self.full_script());
         }
         let mut text = String::new();

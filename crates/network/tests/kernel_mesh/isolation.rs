@@ -86,3 +86,27 @@ fn kernel_upgrade_restores_isolation_and_keeps_connections() {
     assert_eq!(fixture.lab.connect(CONTAINERS[0], "10.1.0.29:80").unwrap().1, CLIENT, "tasks still reach other hosts");
     fixture.lab.connect(DATABASE, "172.30.0.1:8080").expect_err("the network is internal");
 }
+
+#[test]
+#[ignore = "requires root"]
+fn kernel_task_on_internal_ingress_only_answers() {
+    let mut fixture = MeshFixture::new("ii");
+    let (task, outside) = (CONTAINERS[0], ["10.1.0.29:80", "10.1.0.21:80"]);
+    fixture.lab.serve(CLIENT);
+    fixture.lab.serve(NODES[0]);
+    outside.iter().for_each(|to| drop(fixture.lab.connect(task, to).expect(to)));
+    std::sync::Arc::make_mut(fixture.desired.networks.get_mut(&fixture.ingress).unwrap()).spec.internal = true;
+    fixture.sync();
+    for _ in 0..2 {
+        for to in outside {
+            assert_eq!(fixture.lab.connect(task, to).unwrap_err().kind(), ErrorKind::ConnectionRefused, "{to}");
+        }
+        for node in NODES {
+            assert_eq!(fixture.responders(CLIENT, &format!("{node}:8080")), all_seeing(CLIENT), "through {node}");
+        }
+        assert_eq!(servers(fixture.responders(NODES[0], "127.0.0.1:8080")), CONTAINERS, "from the node");
+        assert_eq!(servers(fixture.responders(task, "10.1.0.21:8080")), CONTAINERS, "from a task");
+        assert_eq!(fixture.lab.connect(NODES[0], outside[0]).unwrap().1, CLIENT, "the node reaches other hosts");
+        fixture.nodes[0].restart();
+    }
+}
