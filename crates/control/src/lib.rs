@@ -38,6 +38,7 @@ pub mod node_data;
 pub mod orchestrator;
 pub mod outdated_state;
 pub mod planning;
+pub mod rehearsal;
 mod revision;
 pub mod scheduler;
 pub mod setup_service;

@@ -41,6 +41,7 @@ mod promises;
 mod quota;
 mod rebalance;
 mod registry_auth;
+mod rehearsal;
 mod replicated;
 mod repository_checks;
 mod rollout_outcomes;

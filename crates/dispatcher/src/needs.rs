@@ -14,6 +14,7 @@
 //! the records and decides which networks each node needs. The `networks` module tracks the changes.
 
 use compact::Collect;
+use control::rehearsal;
 use control::routing::is_users_file;
 use model::{
     Cluster, EncryptionStage, EndpointRecord, Feature, KeysRecord, Network, NetworkAttachment, NetworkId,
@@ -54,6 +55,7 @@ pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAs
     if tasks.iter().any(|t| t.is_stop_provisional()) && snapshot.supports(Feature::KeptTasks) {
         tasks = tasks.iter().map(Task::for_agent).collect();
     }
+    let tasks: Vec<Arc<Task>> = tasks.into_iter().map(|task| rehearsal::isolate_task(snapshot, task)).collect();
     // A task that is stopping no longer needs its payloads.
     let payloads = tasks.iter().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
     let payloads = payloads.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
@@ -90,6 +92,9 @@ pub(crate) fn required_networks(
     // A node that was downgraded would send unencrypted packets, which all other nodes drop.
     let is_required = control::encryption::stage(snapshot) == EncryptionStage::Required;
     if is_required && snapshot.node(node).is_some_and(|node| node.is_known_to_lack(Feature::FullEncryption)) {
+        return BTreeSet::new();
+    }
+    if rehearsal::excludes(snapshot, node) {
         return BTreeSet::new();
     }
     let tasks = snapshot.tasks_on_node(node).filter(|t| !t.status.state.is_terminal());
@@ -382,6 +387,25 @@ mod tests {
             store.apply(1, &tx).unwrap();
             let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
             assert!(matches!(&sent[..], [Assignment::Task(task)] if task.desired == expected), "{format:?}: {sent:?}");
+        }
+    }
+
+    #[test]
+    fn node_of_an_earlier_release_gets_nothing_to_run_in_a_rehearsal() {
+        let current = Feature::Rehearsals.format();
+        for (is_rehearsal, reads_format, runs) in
+            [(false, current - 1, true), (true, current, true), (true, current - 1, false)]
+        {
+            let description = Some(model::NodeDescription { reads_format, ..Default::default() });
+            let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+            tx.create(Cluster { is_rehearsal, ..testing::cluster() });
+            tx.create(Node { id: id(1), description, ..testing::node("spare") });
+            tx.create(Task { desired: TaskState::Running, ..task(10, Some(1), TaskState::Assigned, 50) });
+            store.apply(1, &tx).unwrap();
+            let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
+            let [Assignment::Task(task)] = &sent[..] else { panic!("{sent:?}") };
+            assert_eq!((task.should_run(), task.spec.networks.is_empty()), (runs, !is_rehearsal));
+            assert_eq!(required_networks(&store.snapshot(), &id(1), &[id(9)].into()).is_empty(), !runs);
         }
     }
 

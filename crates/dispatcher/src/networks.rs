@@ -315,7 +315,7 @@ impl MemberRecord {
         injected_bugs: DispatcherBugs,
     ) -> Option<MemberRecord> {
         let (bytes, node) = match snapshot.get(id)? {
-            Object::Network(network) => (encode(&*network), None),
+            Object::Network(network) => (encode(&*control::rehearsal::isolate_network(snapshot, network)), None),
             Object::Cluster(cluster) => (encode(&keys_record(&cluster, network)?), None),
             Object::Service(service) => (encode(&service_record(snapshot, &service, network)?), None),
             Object::Task(task) => {

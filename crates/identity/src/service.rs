@@ -310,14 +310,20 @@ pub(crate) async fn renew(
     })
 }
 
-/// Rejects a new node whose release cannot encrypt its traffic as the policy requires, and a new manager whose release
-/// would drop fields that the state needs. With this status code, every release shows the message and tries no other
-/// manager.
+/// Rejects a new node whose release cannot encrypt or isolate its traffic as the swarm requires, and a new manager
+/// whose release would drop fields that the state needs. With this status code, every release shows the message and
+/// tries no other manager.
 fn check_release(state: &Snapshot, role: Role, reads_format: u32) -> Result<(), Status> {
     if reads_format < Feature::FullEncryption.format() && state.cluster().is_some_and(|c| c.uses_full_encryption()) {
         return Err(Status::invalid_argument(
             "cannot join the swarm: this node runs an earlier release that does not support the swarm's policy \
              encryption=all; upgrade it first",
+        ));
+    }
+    if reads_format < Feature::Rehearsals.format() && state.is_rehearsal() {
+        return Err(Status::invalid_argument(
+            "cannot join the swarm: it is a rehearsal, and this node runs an earlier release that cannot keep its \
+             tasks from reaching the outside; upgrade it first",
         ));
     }
     if role == Role::Manager && state.protecting_features().any(|feature| reads_format < feature.format()) {

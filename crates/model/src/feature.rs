@@ -112,6 +112,7 @@ features! {
     StateChecks: 6, Managers, "alerts about restored, cloned and damaged disks";
     // Release 0.6.0.
     ReleaseChecks: 7, ManagersAndTaskNode, "observing the routes and the data of a deployment";
+    Rehearsals: 7, Nodes, "isolating the tasks of a rehearsal";
     PullPolicies: 7, Managers, "pull policies";
     LinkedFiles: 7, Nodes, "taking over a single file as a volume";
     HostPaths: 7, Managers, "keeping tasks on the nodes that have their host paths";

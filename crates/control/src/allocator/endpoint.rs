@@ -5,7 +5,7 @@
 //! may give one of those addresses to a standalone container, so a plan checks at commit time that its addresses are
 //! still free.
 
-use crate::{InjectedBugs, allocator::address};
+use crate::{InjectedBugs, allocator::address, rehearsal};
 use compact::Collect;
 use ipnet::IpNet;
 use model::{
@@ -103,7 +103,8 @@ fn networks<'a>(
     snapshot: &'a Snapshot,
     service: &'a Service,
 ) -> impl Iterator<Item = Result<&'a Arc<Network>, AllocationError>> {
-    let ingress = service.needs_ingress().then(|| ingress(snapshot).ok_or(AllocationError::NoIngress));
+    let needs_ingress = service.needs_ingress() || rehearsal::needs_ingress(snapshot, service);
+    let ingress = needs_ingress.then(|| ingress(snapshot).ok_or(AllocationError::NoIngress));
     let named = service.spec.task.swarm_networks();
     ingress
         .into_iter()

@@ -6,6 +6,7 @@
 
 use crate::orchestrator::job;
 use crate::planning::slot::Slots;
+use crate::rehearsal::suspends_schedule;
 use compact::Collect;
 use model::{Concurrency, CronSpec, CronState, JobRun, Service, Timestamp, limits};
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ pub(crate) fn advance(snapshot: &Snapshot, service: &Service, slots: &Slots, now
         });
         return CronOutcome { service: stale, wake_at: None };
     };
-    if service.progress.stop.is_some() {
+    if service.progress.stop.is_some() || suspends_schedule(snapshot, service) {
         return CronOutcome { service: None, wake_at: None };
     }
     let mut state = current_state(service, cron, now);

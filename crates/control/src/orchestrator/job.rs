@@ -11,6 +11,7 @@ use crate::orchestrator::global;
 use crate::orchestrator::restart::may_restart;
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::rehearsal::suspends_schedule;
 use compact::Collect;
 use model::{Concurrency, Mode, Service, SlotId, SlotKey, TaskState, limits};
 use std::collections::BTreeSet;
@@ -48,7 +49,7 @@ pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool
 
 /// Returns the active runs, oldest first. A job without a schedule has only its latest run.
 pub fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeSet<u64> {
-    if !service.spec.mode.is_job() || service.progress.is_run_skipped {
+    if !service.spec.mode.is_job() || service.progress.is_run_skipped || suspends_schedule(snapshot, service) {
         return BTreeSet::new();
     }
     let Some(cron) = &service.spec.cron else {

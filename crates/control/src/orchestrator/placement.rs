@@ -14,6 +14,7 @@ use crate::planning::placement_rule::PlacementRule;
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, SlotTask, Slots};
 use crate::planning::ties::Ties;
+use crate::rehearsal::obstacle;
 use crate::scheduler::{
     ClusterView, HeldResources, NodeAssignment, ScheduleResult, TaskDistribution, TaskRequirements, UnplacedReason,
 };
@@ -62,7 +63,10 @@ pub(crate) fn place_tasks(
     slots.values().flat_map(reserved_by).for_each(|node| spread.add(&node));
     let mut fresh: Vec<(&mut SlotTask, Ties)> = Vec::new();
     for slot in slots.values_mut().filter(|slot| slot.present().any(SlotTask::is_unplaced)) {
-        if !RULES.iter().any(|rule| rule.defers(context, slot)) {
+        let obstacle = slot.present().filter(|i| i.is_unplaced()).find_map(|i| obstacle(snapshot, &i.task.spec));
+        if let Some(reason) = obstacle.map(|obstacle| UnplacedReason::other(obstacle.to_string())) {
+            slot.present_mut().filter(|i| i.is_unplaced()).for_each(|i| keep_pending(i, Some(&reason), context));
+        } else if !RULES.iter().any(|rule| rule.defers(context, slot)) {
             let reserved = reserved_by(slot);
             let stable = others.get(&slot.key).filter(|_| context.service.progress.canary.is_some());
             place_slot(context, slot, stable, reserved, planner, &mut spread, &mut fresh);

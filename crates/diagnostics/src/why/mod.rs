@@ -298,6 +298,10 @@ impl<'a> Explainer<'a> {
             .as_ref()
             .filter(|_| self.service.spec.mode.is_job() && !self.service.is_stopped())?;
         Some(match cron.next_after(self.now) {
+            _ if control::rehearsal::suspends_schedule(self.snapshot, self.service) => format!(
+                "a rehearsal runs no scheduled job; to try its command, use `swarmlite service run {}`",
+                self.service.spec.name
+            ),
             Some(at) => format!("next run: {}", cron.format_time(at)),
             None => "its schedule has no future run".into(),
         })

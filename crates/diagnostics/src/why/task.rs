@@ -104,6 +104,9 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
     {
         return blocked.clone();
     }
+    if let Some(obstacle) = control::rehearsal::obstacle(explainer.snapshot, &task.spec) {
+        return obstacle.to_string();
+    }
     if let Some(error) = allocation_error(explainer.snapshot, explainer.service) {
         return error.to_string();
     }
