@@ -22,7 +22,8 @@ pub(crate) async fn run(store: &dyn StoreClient, mut passes: watch::Receiver<()>
     while passes.changed().await.is_ok() {
         let settings = AlertSettings::of(&store.local());
         let is_early = tried_at.is_some_and(|at| at.elapsed() < settings.delay.min(INTERVAL_MAX));
-        if settings.heartbeat_secret.is_none() || is_early {
+        // The heartbeats of a rehearsal would hide an outage of the live swarm.
+        if settings.heartbeat_secret.is_none() || is_early || store.local().is_rehearsal() {
             continue;
         }
         tried_at = Some(Instant::now());

@@ -6,11 +6,13 @@ mod tests;
 
 use crate::heartbeat;
 use crate::webhook::Sender;
-use diagnostics::alerts::{AlertInputs, AlertKind, AlertSettings, AlertTracker, after_delivery, is_delivery_due};
+use diagnostics::alerts::{
+    AlertInputs, AlertKind, AlertSettings, AlertTracker, Webhook, after_delivery, is_delivery_due,
+};
 use model::{Alert, AlertState, Cluster, NodeId, Timestamp};
 use seams::Clock;
 use std::time::Duration;
-use store::{StoreClient, Transaction};
+use store::{Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -64,7 +66,7 @@ async fn evaluate(
 /// Sends a message if one is due, and returns the resulting state.
 async fn deliver(store: &dyn StoreClient, clock: &dyn Clock, sender: &impl Sender) -> Option<AlertState> {
     let snapshot = store.local();
-    let (state, webhook) = (&snapshot.cluster()?.alerts, AlertSettings::of(&snapshot).webhook(&snapshot)?);
+    let (state, webhook) = (&snapshot.cluster()?.alerts, webhook(&snapshot)?);
     // Confirm the state with a linearizable read. Otherwise a leader that is cut off from the other managers could send
     // a message that its successor also sends.
     if !is_delivery_due(state, &webhook, now(clock)) || store.current().await.ok()?.cluster()?.alerts != *state {
@@ -104,7 +106,7 @@ pub async fn watch_quorum(store: &dyn StoreClient, clock: &dyn Clock, own_id: &N
         let settings = AlertSettings::of(&snapshot);
         let description = snapshot.node(own_id).and_then(|node| node.description.as_ref());
         let key = AlertKind::QuorumLost.key(description.map_or(own_id.as_str(), |d| d.hostname.as_str()));
-        let Some(webhook) = settings.webhook(&snapshot).filter(|_| !settings.mutes(&key)) else {
+        let Some(webhook) = webhook(&snapshot).filter(|_| !settings.mutes(&key)) else {
             (reported, changed_at) = (None, None);
             continue;
         };
@@ -134,6 +136,11 @@ pub async fn watch_quorum(store: &dyn StoreClient, clock: &dyn Clock, own_id: &N
             }
         }
     }
+}
+
+/// Returns the webhook that receives alerts. That of a rehearsal belongs to the live swarm.
+fn webhook(snapshot: &Snapshot) -> Option<Webhook> {
+    AlertSettings::of(snapshot).webhook(snapshot).filter(|_| !snapshot.is_rehearsal())
 }
 
 fn now(clock: &dyn Clock) -> Timestamp {

@@ -185,12 +185,13 @@ fn unusable(reason: impl Into<String>) -> ExternalCaError {
 // === impl Signer ===
 
 impl Signer {
-    /// Returns the cluster's current signer.
+    /// Returns the cluster's current signer. A rehearsal asks an external CA only if the managers lack the root key.
     ///
     /// # Errors
     /// Fails if the managers do not hold the root key and no external CA is configured.
     pub fn for_cluster(cluster: &Cluster) -> Result<Signer, InvalidRoot> {
-        match ExternalSigner::for_cluster(cluster)? {
+        let avoids_external = cluster.is_rehearsal && cluster.signing_root().has_key();
+        match ExternalSigner::for_cluster(cluster)?.filter(|_| !avoids_external) {
             Some(external) => Ok(Signer::External(external)),
             None => LocalCa::for_cluster(cluster).map(|ca| Signer::Local(Box::new(ca))),
         }

@@ -292,6 +292,10 @@ fn signer_is_derived_from_cluster_state() {
     let mut cluster = cluster(root());
     let is_local = |cluster: &Cluster| matches!(Signer::for_cluster(cluster), Ok(Signer::Local(_)));
     assert!(!is_local(&cluster));
+    let mut rehearsal = Cluster { is_rehearsal: true, ..cluster.clone() };
+    assert!(is_local(&rehearsal));
+    rehearsal.root_ca.key_pem.clear();
+    assert!(!is_local(&rehearsal), "only the external CA can sign");
     // Start a rotation to a root that has no external CA. The built-in CA then signs.
     let new = root();
     let cross_signed_pem = cross_sign(&new, &cluster.root_ca, NOW, &OsRand).unwrap();

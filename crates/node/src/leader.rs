@@ -126,9 +126,21 @@ async fn lead(leader: &LeaderParts, term: u64) {
     };
     let probes = || proxy_probes::run(store.clone(), env.clock.clone(), leader.calls.clone());
     let dns = || fail_over_dns(store.clone(), leader.raft.clone(), leader.suspects.clone(), env.clone());
+    let handover = || dns_handover::run(&*store, &leader.raft, &leader.calls, &*env.net);
     // The parts that act on what users store restart alone. An object that makes one of them panic would otherwise
     // restart every manager in turn, and nobody would send the alert.
     let act = || async {
+        // In a rehearsal, the host names and the accounts at the CA and the DNS provider are the live swarm's.
+        let manage_host_names = async {
+            if !store.local().is_rehearsal() {
+                tokio::join!(
+                    restart_on_panic("certificates", || acme::run(&*store, env)),
+                    restart_on_panic("proxy probes", || leader.control.run(probes())),
+                    restart_on_panic("DNS failover", || leader.control.run(dns())),
+                    restart_on_panic("DNS handover", handover),
+                );
+            }
+        };
         tokio::join!(
             restart_on_panic("control loops", || leader.control.run(loops())),
             restart_on_panic("volume operations", || leader.control.run(operations())),
@@ -138,10 +150,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             restart_on_panic("host paths", || leader.control.run(paths())),
             restart_on_panic("deployments", || leader.control.run(rollouts())),
             restart_on_panic("leader tasks", duties),
-            restart_on_panic("certificates", || acme::run(&*store, env)),
-            restart_on_panic("proxy probes", || leader.control.run(probes())),
-            restart_on_panic("DNS failover", || leader.control.run(dns())),
-            restart_on_panic("DNS handover", || dns_handover::run(&*store, &leader.raft, &leader.calls, &*env.net)),
+            manage_host_names,
         )
     };
     let act_unless_outdated = async {

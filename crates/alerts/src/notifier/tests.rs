@@ -2,12 +2,12 @@
 //! webhook fail at random.
 
 use super::*;
-use diagnostics::alerts::{DeliveryError, Webhook};
+use diagnostics::alerts::DeliveryError;
 use model::{Node, NodeState, testing};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use store::{Changes, LocalStore, ProposeError, ReadError, Snapshot};
+use store::{Changes, LocalStore, ProposeError, ReadError};
 
 /// The store, the clock and the webhook of a test.
 struct Fixture {
@@ -66,6 +66,15 @@ impl Fixture {
             () = term => {}
             () = run(self, self, AlertInputs::default, self) => {}
         }
+    }
+
+    async fn add_monitor(&self, is_rehearsal: bool) {
+        let (secret, mut change) = (testing::secret("monitor"), Transaction::default());
+        let mut cluster = Cluster { is_rehearsal, ..Cluster::clone(self.local().cluster().unwrap()) };
+        cluster.spec.labels.insert("swarmlite.alert.heartbeat-secret".into(), "monitor".into());
+        change.create(testing::payload(secret.payload_id(), &b"https://monitor.test/ping\n"[..])).create(secret);
+        change.update(cluster);
+        self.store.propose(change).await.unwrap();
     }
 
     async fn toggle_node(&self, name: &str) {
@@ -186,12 +195,7 @@ async fn lasting_loss_of_quorum_is_reported_once() {
 #[tokio::test(start_paused = true)]
 async fn heartbeats_stop_while_alerts_could_not_be_sent() {
     let fixture = Fixture::new(1).await;
-    let (secret, mut change) = (testing::secret("monitor"), Transaction::default());
-    let mut cluster = Cluster::clone(fixture.local().cluster().unwrap());
-    cluster.spec.labels.insert("swarmlite.alert.heartbeat-secret".into(), "monitor".into());
-    change.create(testing::payload(secret.payload_id(), &b"https://monitor.test/ping\n"[..])).create(secret);
-    change.update(cluster);
-    fixture.store.propose(change).await.unwrap();
+    fixture.add_monitor(false).await;
     // Waits until a change has taken effect, and then counts the heartbeats of ten minutes.
     let count = async || {
         sleep(Duration::from_secs(900)).await;
@@ -214,5 +218,22 @@ async fn heartbeats_stop_while_alerts_could_not_be_sent() {
         biased;
         () = scenario => {}
         () = run(&fixture, &fixture, AlertInputs::default, &fixture) => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rehearsal_raises_alerts_but_sends_nothing() {
+    for is_rehearsal in [false, true] {
+        let fixture = Fixture::new(1).await;
+        fixture.add_monitor(is_rehearsal).await;
+        fixture.toggle_node("h1").await;
+        fixture.lead_for(900).await;
+        assert!(!fixture.local().cluster().unwrap().alerts.alerts.is_empty());
+        let of_leader = fixture.received.lock().len();
+        fixture.has_quorum.store(false, Relaxed);
+        let own_id = testing::node("h0").id;
+        timeout(Duration::from_secs(900), watch_quorum(&fixture, &fixture, &own_id, &fixture)).await.unwrap_err();
+        let counts = [of_leader, fixture.received.lock().len() - of_leader, *fixture.heartbeats.lock()];
+        assert_eq!(counts.map(|count| count == 0), [is_rehearsal; 3]);
     }
 }

@@ -68,10 +68,12 @@ impl Swarm for Node {
     }
 
     async fn send_test_alert(&self, webhook: &diagnostics::alerts::Webhook) -> Result<(), String> {
+        check_may_notify(self)?;
         alerts::send_test(&self.context().env, webhook).await.map_err(|error| error.reason)
     }
 
     async fn send_heartbeat(&self, url: &str) -> Result<(), String> {
+        check_may_notify(self)?;
         alerts::Sender::send_heartbeat(&alerts::HttpSender(self.context().env.clone()), url).await
     }
 
@@ -348,6 +350,15 @@ impl Node {
             tasks: tasks.clone(),
         })
     }
+}
+
+/// Fails in a rehearsal, whose webhook and monitor are those of the live swarm.
+fn check_may_notify(node: &Node) -> Result<(), String> {
+    let manager = node.member().and_then(|member| member.manager()).ok_or("this node is no longer a manager")?;
+    if manager.client.local().is_rehearsal() {
+        return Err("this swarm is a rehearsal, which sends no alerts or heartbeats; test the live swarm".to_owned());
+    }
+    Ok(())
 }
 
 #[cfg(test)]
