@@ -73,7 +73,7 @@ pub struct BackupInfo {
     /// The number of files, directories and links, or 0 if it is unknown.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub files: u64,
-    /// Whether the repository is a directory on a disk of the node that took the backup. A list of backups omits this.
+    /// Whether the repository is a directory on a disk of the node that took or listed the backup.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub is_on_own_disk: bool,
 }

@@ -145,7 +145,9 @@ impl Restic {
             let size = if version(&session).await?.restores_sparse_files() { BYTES } else { APPARENT_BYTES };
             let all = snapshots(&session, subject).await?;
             clean_cache(&session).await;
-            Ok(all.iter().filter(|snapshot| snapshot.is_complete).map(|snapshot| snapshot.info(size)).collect())
+            let is_on_own_disk = probe::is_on_own_disk(&session).await;
+            let complete = all.iter().filter(|snapshot| snapshot.is_complete);
+            Ok(complete.map(|snapshot| BackupInfo { is_on_own_disk, ..snapshot.info(size) }).collect())
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
     }

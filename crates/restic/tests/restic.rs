@@ -534,3 +534,36 @@ async fn images_are_kept_while_a_backup_of_the_state_needs_them() {
     f.restic.restore_files(&f.repository, &kept[0], &["a", "absent"], &f.path("restored")).await.unwrap();
     assert_eq!(f.sh("ls restored; cat restored/a"), "a\na\n");
 }
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn retention_keeps_spared_backups_and_their_states() {
+    let f = Fixture::new();
+    f.init();
+    f.sh("echo a >data/a");
+    let (mut volumes, mut states) = (Vec::new(), Vec::new());
+    for second in [10, 20, 30] {
+        volumes.push(f.backup(options(second)).await.unwrap());
+        let state = BackupOptions { subject: Subject::SwarmState, ..options(second + 1) };
+        states.push(f.restic.backup_bytes(&f.repository, state, b"state").await.unwrap());
+    }
+    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
+    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention, &[volumes[0].time]).await.unwrap();
+    f.restic.expire(&f.repository, &Subject::SwarmState, &swarm("a"), retention, &[]).await.unwrap();
+    volumes.remove(1);
+    states.remove(1);
+    assert_eq!(f.list().await.unwrap(), volumes);
+    assert_eq!(f.restic.list(&f.repository, &Subject::SwarmState).await.unwrap(), states);
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn probe_tells_repositories_apart() {
+    let mut f = Fixture::new();
+    assert!(f.restic.probe(&f.repository, false).await.unwrap_err().repository_damaged);
+    let first = f.restic.probe(&f.repository, true).await.unwrap();
+    assert!(first.is_on_own_disk);
+    assert_eq!(f.restic.probe(&f.repository, true).await.unwrap(), first);
+    f.repository.location += "-other";
+    assert_ne!(f.restic.probe(&f.repository, true).await.unwrap().id, first.id);
+}
