@@ -7,6 +7,7 @@ mod authenticators;
 mod autopilot;
 mod autoscale;
 mod backup_health;
+mod backup_histories;
 mod backup_settings;
 mod canary;
 mod canary_analysis;

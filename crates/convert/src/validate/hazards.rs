@@ -6,6 +6,7 @@ mod jobs;
 use super::AppliedChanges;
 use crate::rollout::removed_routes;
 use compact::Collect;
+use control::backup_settings::schedule_of;
 use control::change::stack_copy::is_in_stack;
 use control::change::stop::services_of;
 use control::routing;
@@ -177,6 +178,10 @@ fn lost_schedules(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<Hazar
             Some(new) => (
                 Hazard::REPLACED_SCHEDULE,
                 format!("replace the backup schedule `{was}` of service {name} with `{new}`"),
+            ),
+            None if after.service_named(name).is_some_and(|new| schedule_of(after, new).is_some()) => (
+                Hazard::REPLACED_SCHEDULE,
+                format!("replace the backup schedule `{was}` of service {name} with the swarm's default"),
             ),
             None => (Hazard::REMOVED_SCHEDULE, format!("remove the backup schedule `{was}` of service {name}")),
         };

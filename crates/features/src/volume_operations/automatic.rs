@@ -9,7 +9,9 @@ use super::start::{create, new_operation, plan_backup, plan_state_backup, requir
 use super::{foreign, records, repository_check, settings};
 use crate::backed_up_images;
 use compact::{Collect, Sort};
-use control::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup, schedules_of};
+use control::backup_settings::{
+    BackupSchedule, ServiceBackup, SwarmBackup, credentials, require_writable, schedules_of,
+};
 use control::eligibility::{down_since, is_down};
 use control::volume_location::{can_set_aside, on_node_loss};
 use control::volume_moves::group::{Group, current_copies, locate, used_copies, users};
@@ -67,8 +69,8 @@ pub struct Scan<'a> {
 enum Due {
     /// The schedule has changed. Contains the new status to store.
     Reset(Box<BackupStatus>),
-    /// A scheduled time has passed, or the swarm's state needs a new backup because a volume has changed nodes or
-    /// the services use other pushed images.
+    /// A scheduled time has passed, or the swarm's state needs a new backup because a volume was backed up or has
+    /// changed nodes, or the services use other pushed images.
     Backup,
     /// The backup for the last scheduled time failed.
     Retry,
@@ -113,6 +115,19 @@ fn has_relocation(snapshot: &Snapshot, since: Timestamp, now: Timestamp) -> bool
             && operation.target != operation.source
             && operation.released_at.is_some_and(|at| since < at && at <= now)
     })
+}
+
+/// Returns true if a volume was backed up after the last attempt to back up the swarm's state, and no later than `now`.
+/// Its data may be useless without the secrets and configs of that time.
+fn has_unaccompanied_backup(snapshot: &Snapshot, state: &BackupStatus, now: Timestamp) -> bool {
+    let attempts = snapshot.volume_operations().filter(|operation| operation.kind == OperationKind::StateBackup);
+    let attempts = attempts.map(|operation| operation.meta.created_at);
+    let covered_until =
+        attempts.chain(state.last_success.as_ref().map(|backup| backup.time)).filter(|at| *at <= now).max();
+    let mut backups = snapshot.volumes().filter_map(|volume| volume.backup.last_success.as_ref());
+    backups.any(|backup| covered_until < Some(backup.time) && backup.time <= now)
+        && require_writable(snapshot).is_ok()
+        && credentials(snapshot).is_ok_and(|credentials| credentials.state_key.is_some())
 }
 
 impl Scan<'_> {
@@ -253,7 +268,8 @@ impl Scan<'_> {
         // tasks with the stale copy on the old node.
         let is_outdated = schedule.is_some()
             && (has_relocation(snapshot, cluster.state_backup.scheduled_until, self.now)
-                || self.has_other_images(snapshot, &cluster.state_backup));
+                || self.has_other_images(snapshot, &cluster.state_backup))
+            || has_unaccompanied_backup(snapshot, &cluster.state_backup, self.now);
         let due = match self.due(schedule.as_ref(), &cluster.state_backup, history()) {
             None | Some(Due::Retry) if is_outdated => Due::Backup,
             due => due?,

@@ -1,7 +1,10 @@
 //! Chooses the backups that a restore uses.
 
 use compact::{Collect, Sort};
-use model::{BackupInfo, OperationKind, OperationTrigger, Timestamp, VolumeFailure, VolumeName, VolumeOperation};
+use model::{
+    BackupInfo, FirstData, OperationKind, OperationTrigger, Timestamp, Volume, VolumeFailure, VolumeName,
+    VolumeOperation,
+};
 use std::collections::BTreeMap;
 use store::Snapshot;
 
@@ -11,8 +14,8 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 struct Criteria<'a> {
     /// The latest acceptable time.
     at: Option<Timestamp>,
-    /// This swarm's ID.
-    swarm: &'a str,
+    /// Tells whether a backup belongs to this swarm's history.
+    is_own: &'a dyn Fn(&BackupInfo) -> bool,
     /// Whether the backups of other swarms are acceptable.
     allows_other_swarms: bool,
 }
@@ -35,8 +38,8 @@ pub fn choose_backups(
     now: Timestamp,
 ) -> Result<BTreeMap<VolumeName, BackupInfo>, VolumeFailure> {
     let at = if let OperationKind::Restore { at } = operation.kind { at } else { None };
-    let swarm = snapshot.cluster().map_or("", |cluster| cluster.id.as_str());
-    let criteria = Criteria { at, swarm, allows_other_swarms: operation.trigger == OperationTrigger::User };
+    let is_own = &|backup: &BackupInfo| is_own(snapshot, backup);
+    let criteria = Criteria { at, is_own, allows_other_swarms: operation.trigger == OperationTrigger::User };
     let volumes: Vec<VolumeName> = listed.keys().cloned().collect();
     let names = volumes.iter().map(|volume| backup_name(operation, volume).unwrap_or(volume));
     let mut candidates: Vec<(&VolumeName, Vec<BackupInfo>)> = names.zip(listed.into_values()).collect();
@@ -46,8 +49,11 @@ pub fn choose_backups(
     } else {
         let mut is_lost = false;
         for (name, backups) in &mut candidates {
-            let Some(status) = snapshot.volume(name).map(|volume| &volume.backup) else { continue };
-            let Some(last) = &status.last_success else { continue };
+            let Some(volume) = snapshot.volume(name) else { continue };
+            let (status, Some(last)) = (&volume.backup, &volume.backup.last_success) else { continue };
+            if at.is_none() && criteria.allows_other_swarms {
+                require_no_hidden_backup(snapshot, volume, backups).map_err(VolumeFailure::permanent)?;
+            }
             // A backup that a wrong clock dated in the future must not hide the one that was taken last.
             if at.is_none() && backups.iter().any(|backup| backup.time == last.time) {
                 backups.retain(|backup| backup.time <= last.time || !backup.is_dated_after(now));
@@ -59,6 +65,38 @@ pub fn choose_backups(
         criteria.choose(candidates).map_err(failure)?
     };
     Ok(volumes.into_iter().zip(chosen).collect_map())
+}
+
+fn is_own(snapshot: &Snapshot, backup: &BackupInfo) -> bool {
+    snapshot.cluster().is_some_and(|cluster| cluster.has_in_history(backup))
+}
+
+/// Returns the backup that a restore would choose for a volume that is new to this swarm, if another swarm took it.
+pub fn foreign_backup<'a>(snapshot: &Snapshot, backups: &'a [BackupInfo]) -> Option<&'a BackupInfo> {
+    let has_own = backups.iter().any(|backup| is_own(snapshot, backup));
+    backups.iter().max_by_key(|backup| backup.time).filter(|_| !has_own)
+}
+
+/// Fails if this swarm's backups may be those of a volume that started empty, while the real data is in the backups of
+/// a swarm that was lost. A swarm that took a backup after the volume's creation only shares the repository.
+fn require_no_hidden_backup(snapshot: &Snapshot, volume: &Volume, backups: &[BackupInfo]) -> Result<(), String> {
+    let (own, foreign): (Vec<_>, Vec<_>) = backups.iter().partition(|backup| is_own(snapshot, backup));
+    let (foreign, later): (Vec<_>, Vec<_>) = foreign.into_iter().partition(|b| b.time < volume.meta.created_at);
+    let running = later.iter().map(|backup| &backup.swarm).collect_set();
+    let hidden = foreign.into_iter().filter(|backup| !running.contains(&backup.swarm)).max_by_key(|b| b.time);
+    let newest = own.into_iter().max_by_key(|backup| backup.time).filter(|_| volume.first_data == FirstData::New);
+    let Some((hidden, newest)) = hidden.zip(newest) else { return Ok(()) };
+    let choice = |backup: &BackupInfo| {
+        let size = backup.bytes.map_or("size unknown".to_owned(), text::size::unsigned);
+        format!("`swarmlite volume restore --backup {:.12} {}` ({size})", backup.id, volume.id)
+    };
+    Err(format!(
+        "volume {} was never restored in this swarm, but an earlier swarm has left backups of it; for the earlier \
+         swarm's last backup, run {}, or for this swarm's, run {}",
+        volume.id,
+        choice(hidden),
+        choice(newest)
+    ))
 }
 
 /// Sorts a volume's backups, oldest first, and adds nanoseconds to equal times. A time then identifies one backup.
@@ -84,7 +122,7 @@ impl Criteria<'_> {
         for (name, backups) in &mut volumes {
             make_times_distinct(backups);
             let is_eligible = |backup: &&BackupInfo| {
-                self.at.is_none_or(|at| backup.time <= at) && (self.allows_other_swarms || backup.swarm == self.swarm)
+                self.at.is_none_or(|at| backup.time <= at) && (self.allows_other_swarms || (self.is_own)(backup))
             };
             let eligible: Vec<_> = backups.iter().filter(is_eligible).collect();
             let named = self.prefer_own(self.named(&eligible)).pop();
@@ -117,8 +155,7 @@ impl Criteria<'_> {
         prefix: &str,
     ) -> Result<Vec<BackupInfo>, String> {
         let own = volumes.iter().filter(|(other, _)| *other == name).flat_map(|(_, backups)| backups);
-        let mut matches =
-            own.filter(|b| b.id.starts_with(prefix) && (self.allows_other_swarms || b.swarm == self.swarm));
+        let mut matches = own.filter(|b| b.id.starts_with(prefix) && (self.allows_other_swarms || (self.is_own)(b)));
         let named = matches.next().ok_or_else(|| {
             format!(
                 "volume {name} has no backup with the ID {prefix}; `swarmlite volume backups {name}` lists them, and \
@@ -155,8 +192,8 @@ impl Criteria<'_> {
 
     /// Keeps only this swarm's backups, if there are any. Another swarm can have an unrelated volume of the same name.
     fn prefer_own<'b>(&self, mut backups: Vec<&'b BackupInfo>) -> Vec<&'b BackupInfo> {
-        if backups.iter().any(|backup| backup.swarm == self.swarm) {
-            backups.retain(|backup| backup.swarm == self.swarm);
+        if backups.iter().any(|backup| (self.is_own)(backup)) {
+            backups.retain(|backup| (self.is_own)(backup));
         }
         backups
     }
@@ -194,7 +231,8 @@ mod tests {
 
     fn choose(at: Option<u64>, lists: &[&[BackupInfo]]) -> Result<Vec<String>, String> {
         let name: VolumeName = "rows".parse().unwrap();
-        let criteria = Criteria { at: at.map(Timestamp), swarm: "own", allows_other_swarms: true };
+        let criteria =
+            Criteria { at: at.map(Timestamp), is_own: &|backup| backup.swarm == "own", allows_other_swarms: true };
         let chosen = criteria.choose(lists.iter().map(|list| (&name, list.to_vec())).collect())?;
         Ok(chosen.into_iter().map(|backup| backup.id).collect())
     }
@@ -220,7 +258,8 @@ mod tests {
         }
         let volumes = [(&rows, of_rows), (&wal, backups(&[(1000, "own"), (2000, "other"), (2000, "own")]))];
         let choose = |prefix: &str, allows_other_swarms: bool| {
-            let chosen = Criteria { at: None, swarm: "own", allows_other_swarms }.choose_by_id(&volumes, &rows, prefix);
+            let chosen = Criteria { at: None, is_own: &|backup| backup.swarm == "own", allows_other_swarms }
+                .choose_by_id(&volumes, &rows, prefix);
             chosen.map(|chosen| chosen.into_iter().map(|backup| backup.id).collect::<Vec<_>>())
         };
         assert_eq!(choose("ab", true).unwrap(), ["ab", "1"]);

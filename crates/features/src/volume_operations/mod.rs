@@ -28,7 +28,7 @@ mod start;
 
 pub use advance::cancel;
 pub use arrival::arriving_tasks;
-pub use backup_choice::{backup_name, choose_backups, make_times_distinct};
+pub use backup_choice::{backup_name, choose_backups, foreign_backup, make_times_distinct};
 pub use records::RESTORED_WITHOUT_SERVICE;
 pub use remove::{Removal, start_remove};
 pub use revert::start_revert;
