@@ -13,6 +13,7 @@ pub(super) mod rollback;
 mod sent_files;
 mod sequence;
 mod undo;
+mod unrestored;
 
 use crate::compare::{is_equivalent, is_stable_spec};
 use crate::context::Context;

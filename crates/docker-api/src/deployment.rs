@@ -75,6 +75,8 @@ bodies! {
         "Directories" directories: BTreeMap<String, Vec<String>>, "omit";
         /// The hazards that the client accepts. Any other one prevents the commit. Without this field, none does.
         "Accepted" accepted: Option<Vec<Hazard>>, "omit";
+        /// Whether a volume that starts without another swarm's backup is a hazard, and not only a warning.
+        "OffersRestore" offers_restore: bool, "omit";
         /// The record to store if the version in `Repeats` stays current. It has new facts about that version.
         "AmendedRecord" amended_record: Option<SecretOrConfigSpec>, "omit";
     }
@@ -85,7 +87,7 @@ bodies! {
         "Kind" kind: String;
         /// The name of the service or secret.
         "Object" object: String;
-        /// The route, port or schedule of that service, or empty.
+        /// The route, port, schedule or volume of that service, or empty.
         "Item" item: String, "omit";
         /// A description that completes the sentence "This deployment will".
         "Message" message: String, "omit";
@@ -217,6 +219,8 @@ impl Hazard {
     pub const REPLACED_SCHEDULE: &str = "replaced-backup-schedule";
     /// A secret gets another value.
     pub const REPLACED_SECRET: &str = "replaced-secret";
+    /// A volume starts empty, although the repository has another swarm's backup of it.
+    pub const UNRESTORED_VOLUME: &str = "unrestored-volume";
 
     /// Returns the fields that identify the hazard.
     pub fn key(&self) -> [&str; 3] {

@@ -56,6 +56,8 @@ pub struct Adoption {
     pub warnings: Vec<String>,
     /// The foreign data that services continue with.
     pub notes: Vec<String>,
+    /// The pinned volumes that start empty, each with its first service.
+    pub empty_volumes: BTreeMap<VolumeName, ServiceName>,
     /// The reasons to reject the change.
     pub refusals: Vec<(ServiceName, Refusal)>,
     /// The reverts that must succeed before the change is committed. The search is then repeated.

@@ -11,7 +11,7 @@ use control::change::image;
 use control::change::stack_copy::is_in_stack;
 use convert::lookup;
 use convert::validate::{AppliedChanges, Author};
-use docker_api::{DeploymentRequest, Failure, StackChanges, ValidateResponse, ValidationError};
+use docker_api::{DeploymentRequest, Failure, Hazard, StackChanges, ValidateResponse, ValidationError};
 use features::access::{Denial, Purpose, Scope};
 use features::audit::Subject;
 use features::existing_data::{Deployment, Refusal};
@@ -133,6 +133,11 @@ async fn adopt_data(
     adoption.add_to(&after, &mut step);
     if !step.is_empty() {
         applied.draft.apply(step).map_err(|conflict| convert::rejection::propose_failure(conflict.into()))?;
+    }
+    // Only a terminal offers the restore. Everyone else gets the warning, without a second search.
+    if let Some(accepted) = request.filter(|own| own.offers_restore).and_then(|own| own.accepted.as_ref()) {
+        let is_new = |hazard: &Hazard| accepted.iter().all(|own| own.key() != hazard.key());
+        applied.hazards.extend(last_search.backups.hazards().filter(is_new));
     }
     applied.notes.extend(adoption.notes);
     applied.data_warnings.extend(adoption.warnings);

@@ -1,5 +1,6 @@
 //! Searches the nodes for the data of the services that a request changes. `features::existing_data` decides.
 
+use super::backup_search::BackupFindings;
 use super::node_calls::collect_within;
 use crate::Api;
 use compact::Collect;
@@ -20,6 +21,8 @@ pub(crate) struct LastSearch {
     nodes: Vec<NodeId>,
     findings: Findings,
     unchanged: Vec<ChangeQuestion>,
+    /// The backups of the volumes that start empty.
+    pub(crate) backups: BackupFindings,
     /// The reverts that the search requires before the commit.
     pub(crate) reverts: Vec<Revert>,
 }
@@ -34,6 +37,7 @@ impl Api {
         last: &mut LastSearch,
     ) -> Adoption {
         let Some(search) = Search::new(before, services, deployment, self.grant().map(AsRef::as_ref)) else {
+            last.backups = BackupFindings::default();
             return Adoption::default();
         };
         let nodes =
@@ -43,10 +47,14 @@ impl Api {
             let mut findings = self.find_data(&query, nodes.clone()).await;
             findings.iter_mut().for_each(|(node, found)| features::existing_data::mark_outdated(before, node, found));
             let unchanged = self.find_unchanged(search.change_questions(&findings)).await;
-            *last = LastSearch { query, nodes, findings, unchanged, reverts: Vec::new() };
+            *last = LastSearch { query, nodes, findings, unchanged, ..std::mem::take(last) };
         }
-        let adoption = search.decide(&last.findings, &last.unchanged, self.now());
+        let mut adoption = search.decide(&last.findings, &last.unchanged, self.now());
         last.reverts.clone_from(&adoption.reverts);
+        if adoption.refusals.is_empty() {
+            self.search_backups(before, &adoption.empty_volumes, &mut last.backups).await;
+            adoption.warnings.extend(last.backups.warnings());
+        }
         adoption
     }
 

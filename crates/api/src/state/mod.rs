@@ -1,6 +1,7 @@
 //! Gives API handlers access to the swarm's replicated state. The submodules read the state, propose changes and cache
 //! serialized objects.
 
+mod backup_search;
 pub(crate) mod change;
 pub(crate) mod client;
 pub(crate) mod compute;

@@ -1,5 +1,6 @@
 //! Plans or commits a deployment as one set of changes.
 
+use super::guards::Consent;
 use super::{DeploySteps, Deployment, ResolvedService};
 use crate::compare::is_stable_spec;
 use crate::drift::LiveStack;
@@ -90,6 +91,7 @@ impl Deployment<'_> {
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
             accepted: Some(self.guards.accepted.clone()),
+            offers_restore: self.options.consent == Consent::Asked,
             amended_record,
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),
             start_rules: stack

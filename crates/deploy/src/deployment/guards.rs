@@ -65,12 +65,15 @@ impl Deployment<'_> {
     pub(super) async fn review(&mut self, stack: &Stack, hazards: Vec<Hazard>) -> Result<bool, CommandError> {
         let mut starts_over = !hazards.is_empty();
         let (jobs, others) = split_jobs(hazards);
+        let (unrestored, others): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|hazard| hazard.kind == Hazard::UNRESTORED_VOLUME);
         self.refuse_mistakes(stack, &others).await?;
         if self.options.consent == Consent::Asked && self.ask(&others).await? == Reply::KeepImages {
             self.keep_running_images(stack);
             starts_over = true;
         }
-        self.guards.accepted.extend(others);
+        super::unrestored::offer_restore(self.ctx, &unrestored).await?;
+        self.guards.accepted.extend(others.into_iter().chain(unrestored));
         if !jobs.is_empty() {
             self.wait_for_jobs(&jobs).await?;
         } else if starts_over {

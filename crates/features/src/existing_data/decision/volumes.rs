@@ -148,6 +148,9 @@ impl<'a> Decision<'a> {
         };
         let Some(chosen) = allowed.first().filter(is_chosen) else {
             self.check_unknown_directory(service, mount);
+            if mount.is_pinned {
+                self.result.empty_volumes.entry(name.clone()).or_insert_with(|| service.spec.name.clone());
+            }
             return !mount.is_pinned && self.search.grant.is_none();
         };
         if !mount.is_pinned && chosen.origin == CopyOrigin::Swarm {

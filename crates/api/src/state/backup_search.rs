@@ -1,0 +1,99 @@
+//! Searches the backup repository for the data of volumes that are about to start empty. A team that has lost its swarm
+//! and deploys again must not take an empty database for its own.
+
+use super::node_calls::collect_within;
+use crate::Api;
+use compact::Collect;
+use control::backup_settings::credentials;
+use docker_api::Hazard;
+use features::volume_operations::{foreign_backup, settings::may_create_repository};
+use model::{BackupInfo, Feature, NodeState, ServiceName, VolumeName, VolumeRequest, VolumeResponse};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use store::Snapshot;
+use tokio::sync::Semaphore;
+
+/// The time that the search for all volumes may take. An unreachable repository delays a change by this much.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of volumes whose backups are listed at a time. Each list is a process on the node.
+const CONCURRENT_LISTS_MAX: usize = 4;
+
+/// The result of a search.
+#[derive(Default)]
+pub(crate) struct BackupFindings {
+    /// The volumes that were to be searched for, each with its first service.
+    volumes: BTreeMap<VolumeName, ServiceName>,
+    /// For each volume that the node has answered for, the backup that another swarm took.
+    answers: BTreeMap<VolumeName, Option<BackupInfo>>,
+}
+
+impl Api {
+    /// Searches for the backups of `volumes`, unless `findings` already has them.
+    pub(super) async fn search_backups(
+        &self,
+        state: &Snapshot,
+        volumes: &BTreeMap<VolumeName, ServiceName>,
+        findings: &mut BackupFindings,
+    ) {
+        if findings.volumes == *volumes {
+            return;
+        }
+        *findings = BackupFindings::default();
+        let swarm = &self.deps().swarm;
+        let mut nodes = swarm.local().node_id.and_then(|id| state.node(&id)).into_iter().chain(state.nodes());
+        let node = nodes.find(|node| node.status.state == NodeState::Ready && node.supports(Feature::VolumeOperations));
+        let (Some(node), Ok(credentials)) = (node, credentials(state)) else { return };
+        let (repository, lists) = (&credentials.repository, &Semaphore::new(CONCURRENT_LISTS_MAX));
+        let calls = Vec::from_iter(volumes.keys().map(|name| async move {
+            let _permit = lists.acquire().await;
+            let request = VolumeRequest::ListBackups { volume: name.clone(), repository: repository.clone() };
+            let found = match swarm.call_volume(&node.id, request).await {
+                Ok(VolumeResponse::Backups(backups)) => foreign_backup(state, &backups).cloned(),
+                // The first backup will create the repository.
+                Err(error) if error.repository_damaged && may_create_repository(state, &repository.location) => None,
+                _ => return None,
+            };
+            Some((name.clone(), found))
+        }));
+        let answers = collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect_map();
+        *findings = BackupFindings { volumes: volumes.clone(), answers };
+    }
+}
+
+impl BackupFindings {
+    /// Returns a hazard for each volume that would start without another swarm's backup.
+    pub(crate) fn hazards(&self) -> impl Iterator<Item = Hazard> {
+        self.volumes.iter().filter_map(|(volume, service)| {
+            let backup = self.answers.get(volume)?.as_ref()?;
+            Some(Hazard {
+                kind: Hazard::UNRESTORED_VOLUME.to_owned(),
+                object: service.to_string(),
+                item: volume.to_string(),
+                message: format!("start volume {volume} empty, although {}", describe(backup)),
+            })
+        })
+    }
+
+    /// Returns the warnings for a change that goes ahead.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.volumes.iter().filter_map(|(volume, service)| match self.answers.get(volume) {
+            Some(None) => None,
+            Some(Some(backup)) => Some(format!(
+                "service {service}: volume {volume} starts empty, although {}; to use it, run `swarmlite volume \
+                 restore --backup {:.12} {volume}`",
+                describe(backup),
+                backup.id
+            )),
+            None => Some(format!(
+                "service {service}: volume {volume} starts empty, and the backup repository could not be searched for \
+                 its data; to search again, run `swarmlite volume backups {volume}`"
+            )),
+        })
+    }
+}
+
+fn describe(backup: &BackupInfo) -> String {
+    let time = convert::volume_backup(backup).time.timestamp().strftime("%Y-%m-%d %H:%M UTC");
+    let size = backup.bytes.map_or("size unknown".to_owned(), text::size::unsigned);
+    format!("the repository has another swarm's backup of it ({time}, {size})")
+}
