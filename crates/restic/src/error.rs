@@ -117,6 +117,12 @@ impl Cause {
             Some(Cause::RepositoryFull) if line.contains(cache_dir) => Cause::LocalDiskFull,
             Some(Cause::NotWritable) if line.contains(cache_dir) => Cause::Other,
             Some(cause) => cause,
+            // Status 401, without and with a body. The banner of an SSH server may have the same word.
+            None if (has(&"401 unauthorized") || lower.trim_end_matches('.').ends_with(": unauthorized"))
+                && !lower.starts_with("subprocess") =>
+            {
+                Cause::S3Credentials
+            }
             // SFTP has no status code for a full disk, so servers report a general failure of the write.
             None if has(&"save(") && has(&"ssh_fx_failure") => Cause::RepositoryFull,
             None if has(&"unable to open config file") && ["no such file", "not exist"].iter().any(has) => {
@@ -251,6 +257,11 @@ mod tests {
             ("Fatal: unable to open config file: stat /r/config: no such file or directory", Cause::NoRepository),
             ("Fatal: unable to open config file: Stat: The specified key does not exist.", Cause::NoRepository),
             ("Fatal: unable to open config file: Stat: Access Denied.", Cause::S3Credentials),
+            ("Fatal: unable to open config file: Stat: 401 Unauthorized", Cause::S3Credentials),
+            ("Fatal: create repository at s3:r2/b failed: client.BucketExists: Unauthorized", Cause::S3Credentials),
+            ("Stat(<config/>) returned error, retrying after 1s: Stat: Unauthorized", Cause::S3Credentials),
+            ("subprocess ssh: Unauthorized", Cause::Other),
+            ("error: lstat /data/unauthorized.html: input/output error", Cause::Other),
             ("Fatal: unable to open config file: Stat: dial tcp: lookup s3: no such host", Cause::Unreachable),
             (
                 "Save(<data/1f>) returned error, retrying: write /r/data/1f: no space left on device",
