@@ -259,6 +259,7 @@ impl Team {
             since: Timestamp(1),
             services,
             origin: model::CopyOrigin::Swarm,
+            staleness: None,
         };
         self.world.put(Volume { copies: vec![copy], ..Volume::new(name.parse().unwrap()) }).await;
     }

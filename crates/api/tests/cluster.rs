@@ -408,6 +408,7 @@ async fn node_removal_names_the_only_copy_of_a_volume() {
         since: Timestamp(1),
         services: ["db".parse().expect("a name")].into(),
         origin: model::CopyOrigin::Swarm,
+        staleness: None,
     };
     let stale = model::VolumeCopy { services: [].into(), ..copy.clone() };
     let mut tx = Transaction::new(Timestamp(1));

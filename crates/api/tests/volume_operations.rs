@@ -44,6 +44,7 @@ fn copy(n: usize, services: &[&str]) -> VolumeCopy {
         since: NOW,
         services,
         origin: model::CopyOrigin::Swarm,
+        staleness: None,
     }
 }
 
@@ -71,6 +72,7 @@ pub(crate) async fn swarm() -> World {
                 name,
                 replaced_at: NOW,
                 origin: model::CopyOrigin::Swarm,
+                staleness: None,
             }],
             ..Volume::new("rows".parse().expect("a name"))
         })

@@ -135,6 +135,7 @@ pub fn resume(state: &Snapshot, tx: &mut Transaction) {
                 since: tx.at,
                 origin,
                 services,
+                staleness: None,
             });
             volume.replaced.retain(|copy| copy.node != node.id || copy.name != *name);
             volume.replaced.push(ReplacedCopy {
@@ -143,6 +144,7 @@ pub fn resume(state: &Snapshot, tx: &mut Transaction) {
                 name: name.clone(),
                 replaced_at: tx.at,
                 origin: old.origin,
+                staleness: None,
             });
         }
         let mut node = node.clone();

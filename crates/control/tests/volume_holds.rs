@@ -66,6 +66,7 @@ pub(crate) fn release(world: &mut World, id: &VolumeOperationId, outcome: Operat
             since: world.now,
             services,
             origin: model::CopyOrigin::Swarm,
+            staleness: None,
         });
     }
     (operation.phase, operation.outcome) = (OperationPhase::Finished, Some(outcome));

@@ -375,6 +375,7 @@ mod tests {
             since: Timestamp(1),
             services,
             origin: model::CopyOrigin::Swarm,
+            staleness: None,
         };
         let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
         tx.create(testing::cluster()).create(node).create(Volume { copies: vec![copy], ..Volume::new(name.clone()) });

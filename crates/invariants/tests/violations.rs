@@ -576,7 +576,7 @@ fn move_returns_without_its_data() {
     ] {
         let mut fixture = Fixture::new();
         let (hostname, engine_id, since, services) = Default::default();
-        let copies = vec![VolumeCopy { node: id('n'), hostname, engine_id, since, services, origin }];
+        let copies = vec![VolumeCopy { node: id('n'), hostname, engine_id, since, services, origin, staleness: None }];
         fixture.put(Volume { copies, ..Volume::new("rows".parse().unwrap()) });
         let status = TaskStatus { state: TaskState::Failed, running_at, ..TaskStatus::default() };
         fixture.put(Task { node_id: Some(id('m')), status, ..task_with_volume() });

@@ -82,6 +82,7 @@ mod secret;
 mod service;
 mod stack_copy;
 mod stack_history;
+mod stale_copy;
 mod start_fault;
 mod stop;
 mod task;
@@ -203,6 +204,7 @@ pub use service::{
 };
 pub use stack_copy::{CopiedData, CopiedVolume, CopyPhase, StackCopies, StackCopy};
 pub use stack_history::RecordedImages;
+pub use stale_copy::{Staleness, UnusedCopy, WriteLoss};
 pub use start_fault::{StartFailures, StartFault};
 pub use stop::{ServiceStop, StartOrder};
 pub use task::{ContainerStatus, Departure, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};

@@ -28,6 +28,12 @@ impl Timestamp {
     pub fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// Formats the time in whole seconds for a message, such as `2026-01-02T03:04:05Z`.
+    pub fn to_utc_text(self) -> String {
+        let seconds = (self.0 / 1_000_000_000).cast_signed();
+        jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
+    }
 }
 
 /// The version and timestamps of an object, maintained by the store.

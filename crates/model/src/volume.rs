@@ -88,6 +88,9 @@ pub struct ReplacedCopy {
     /// The creator of the data. A directory stays where it is, and the engine then has no volume `name`.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub origin: crate::CopyOrigin,
+    /// The facts from the time at which the copy became stale, if they are known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staleness: Option<crate::Staleness>,
 }
 
 /// The data of a volume on one node.
@@ -107,6 +110,9 @@ pub struct VolumeCopy {
     /// The creator of the data.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub origin: crate::CopyOrigin,
+    /// The facts from the time at which the copy became stale, if they are known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staleness: Option<crate::Staleness>,
 }
 
 /// A mount of a named volume that keeps its data on the node's disk.
@@ -354,9 +360,17 @@ impl Service {
 
     /// The named local volumes and the kept anonymous ones that a new task in the slot would mount.
     pub fn local_mounts(&self, slot: u64) -> impl Iterator<Item = LocalMount> {
-        let (service_id, service_name) = (&self.id, &self.spec.name);
-        let context = NameContext { service_id, service_name, labels: Some(&self.spec.labels), slot };
-        self.spec.task.local_mounts(context).chain(self.kept_volumes().map(|(_, name)| LocalMount::kept(name)))
+        let named = self.spec.task.local_mounts(self.name_context(slot));
+        named.chain(self.kept_volumes().map(|(_, name)| LocalMount::kept(name)))
+    }
+
+    /// Returns true unless the name of the mount's volume depends on the node or on the task's ID.
+    pub fn has_fixed_name(&self, mount: &Mount) -> bool {
+        self.name_context(u64::from(!self.spec.mode.is_global())).resolve(mount).is_some()
+    }
+
+    fn name_context(&self, slot: u64) -> NameContext<'_> {
+        NameContext { service_id: &self.id, service_name: &self.spec.name, labels: Some(&self.spec.labels), slot }
     }
 }
 

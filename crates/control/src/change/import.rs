@@ -75,8 +75,15 @@ pub fn create(
         let host = state.node(&node).and_then(|node| node.description.as_ref());
         let (hostname, engine_id) = host.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
         let services = compact::set([new.spec.name.clone()]);
-        let copies =
-            vec![VolumeCopy { node, hostname, engine_id, since: now, services, origin: model::CopyOrigin::Swarm }];
+        let copies = vec![VolumeCopy {
+            node,
+            hostname,
+            engine_id,
+            since: now,
+            services,
+            origin: model::CopyOrigin::Swarm,
+            staleness: None,
+        }];
         tx.create(Volume { copies, ..Volume::new(name) });
     }
     tx.create(new);

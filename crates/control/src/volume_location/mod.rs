@@ -17,12 +17,12 @@ pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
 pub(crate) use hold::{hold_reason, missing_data};
 pub(crate) use host_paths::{BoundPath, local_paths, only_node};
 pub use host_paths::{bound_paths, known_presence, required_paths};
-pub use locator::groups::project_node;
-pub(crate) use locator::groups::{follows_project, is_tmpfs_volume, needs_neighbors};
+pub(crate) use locator::groups::{follows_project, needs_neighbors};
+pub use locator::groups::{is_tmpfs_volume, project_node};
 pub use locator::{
     PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle, unpinned_use,
 };
-pub use observe::{Evidence, can_set_aside, observe, on_node_loss};
+pub use observe::{Evidence, can_set_aside, last_use, observe, on_node_loss};
 
 use model::{Mode, STACK_LABEL, Service, Task, VolumeName};
 

@@ -8,7 +8,7 @@ use crate::eligibility::{down_since, is_down};
 use compact::Sort;
 use model::{
     Availability, Feature, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
-    ServiceName, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName,
+    ServiceName, Staleness, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName, WriteLoss,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -145,8 +145,18 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
         };
         moving.extend(old.services.iter().filter(follows).cloned());
         old.services.retain(|name| !moving.contains(name));
+        if old.services.is_empty() && snapshot.supports(Feature::LostWrites) {
+            let used_until = last_use(snapshot, &old.node, task.meta.created_at);
+            old.staleness = Some(Staleness { used_until, has_unique_writes: true, loss: Some(WriteLoss::Failover) });
+            volume.rewind_to(None);
+        }
     }
     add_services(volume, node, task.meta.created_at, moving);
+}
+
+/// Returns the last time at which tasks could write to a copy on the node, if its services left it at `left_at`.
+pub fn last_use(snapshot: &Snapshot, node: &NodeId, left_at: Timestamp) -> Timestamp {
+    snapshot.node(node).filter(|node| is_down(Some(node))).map_or(left_at, |node| down_since(node).min(left_at))
 }
 
 /// Returns the behavior on node loss that applies to the service.
@@ -156,7 +166,10 @@ pub fn on_node_loss(snapshot: &Snapshot, service: &Service) -> OnNodeLoss {
 
 fn add_services(volume: &mut Volume, node: &NodeId, since: Timestamp, services: BTreeSet<ServiceName>) {
     match volume.copies.iter_mut().find(|copy| copy.node == *node) {
-        Some(copy) => copy.services.extend(services),
+        Some(copy) => {
+            copy.services.extend(services);
+            copy.staleness.take_if(|_| !copy.services.is_empty());
+        }
         None => {
             let (hostname, engine_id) = Default::default();
             volume.copies.push(VolumeCopy {
@@ -166,6 +179,7 @@ fn add_services(volume: &mut Volume, node: &NodeId, since: Timestamp, services: 
                 since,
                 services,
                 origin: model::CopyOrigin::Swarm,
+                staleness: None,
             });
         }
     }

@@ -180,8 +180,15 @@ fn mounting(name: &str, volumes: &[&str], labels: &[(&str, &str)]) -> Service {
 fn written(volume: &str, services: &[&str]) -> Object {
     let (hostname, engine_id, since) = Default::default();
     let services = services.iter().map(|name| name.parse().unwrap()).collect();
-    let copy =
-        VolumeCopy { node: testing::id(1), hostname, engine_id, since, services, origin: model::CopyOrigin::Swarm };
+    let copy = VolumeCopy {
+        node: testing::id(1),
+        hostname,
+        engine_id,
+        since,
+        services,
+        origin: model::CopyOrigin::Swarm,
+        staleness: None,
+    };
     Volume { copies: vec![copy], ..Volume::new(volume.parse().unwrap()) }.into()
 }
 

@@ -24,6 +24,7 @@ pub mod repository_check;
 mod revert;
 pub mod settings;
 pub mod staging;
+mod staleness;
 mod start;
 
 pub use advance::cancel;

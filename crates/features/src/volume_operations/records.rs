@@ -4,6 +4,7 @@
 //! services is stale. A replaced copy is earlier data that a node keeps under another volume name.
 
 use super::staging::staging_name;
+use super::staleness;
 use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{Evidence, node_name, observe};
@@ -141,6 +142,7 @@ pub(super) fn record_arrival(
         let mut volume = relocated(snapshot, name, operation.source.as_ref(), target, operation.meta.created_at);
         exchange(snapshot, &mut volume, target, &staging_name(operation, name), replaced.contains(name), now);
         note_parting(snapshot, &mut volume, now);
+        staleness::record(snapshot, &read(snapshot, name), &mut volume, operation, now);
         if progress.backup.is_some() && snapshot.supports(Feature::BackupHistories) {
             volume.first_data = FirstData::Restored;
         }
@@ -165,6 +167,11 @@ pub(super) fn exchange(
 ) {
     let previous = volume.copy_on(node).map(|copy| copy.origin.clone()).unwrap_or_default();
     let staged = volume.replaced.extract_if(.., |copy| copy.node == *node && copy.name == *staging).next();
+    // The facts about a stale copy follow its data.
+    let own = volume.copies.iter_mut().find(|copy| copy.node == *node && copy.services.is_empty());
+    let own = own.filter(|_| *staging != volume.id);
+    let displaced =
+        own.and_then(|own| std::mem::replace(&mut own.staleness, staged.as_ref().and_then(|c| c.staleness)));
     let is_released = *staging != volume.id && matches!(previous, CopyOrigin::Directory(_));
     match staged.filter(ReplacedCopy::is_foreign) {
         Some(copy) => set_origin(volume, node, &copy.origin),
@@ -173,6 +180,7 @@ pub(super) fn exchange(
     }
     if has_replaced_data || is_released {
         add_replaced(snapshot, volume, node, staging, previous, now);
+        staleness::set_replaced(volume, node, staging, displaced);
     }
 }
 
@@ -186,17 +194,30 @@ fn note_parting(snapshot: &Snapshot, volume: &mut Volume, now: Timestamp) {
     }
 }
 
-/// Records a stale copy on the node, unless the node already has a copy.
+/// Records a stale copy on the node, unless the node already has a copy. The operation that has failed there may have
+/// exchanged the data of the node's copies, so none of them is known to be redundant anymore.
 pub(super) fn add_stale(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId, since: Timestamp) {
     if volume.copies.iter().all(|copy| copy.node != *node) {
         volume.copies.push(stale_copy(snapshot, node, since));
+    }
+    let own = volume.copies.iter_mut().map(|copy| (&copy.node, &mut copy.staleness));
+    for (on, staleness) in own.chain(volume.replaced.iter_mut().map(|copy| (&copy.node, &mut copy.staleness))) {
+        staleness.take_if(|staleness| on == node && !staleness.has_unique_writes);
     }
 }
 
 fn stale_copy(snapshot: &Snapshot, node: &NodeId, since: Timestamp) -> VolumeCopy {
     let description = snapshot.node(node).and_then(|node| node.description.as_ref());
     let (hostname, engine_id) = description.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
-    VolumeCopy { node: node.clone(), hostname, engine_id, since, services: BTreeSet::new(), origin: CopyOrigin::Swarm }
+    VolumeCopy {
+        node: node.clone(),
+        hostname,
+        engine_id,
+        since,
+        services: BTreeSet::new(),
+        origin: CopyOrigin::Swarm,
+        staleness: None,
+    }
 }
 
 /// Records that the node keeps data of the volume under another name.
@@ -212,7 +233,14 @@ pub(super) fn add_replaced(
         return;
     }
     let hostname = node_name(snapshot, node).to_owned();
-    volume.replaced.push(ReplacedCopy { node: node.clone(), hostname, name: name.clone(), replaced_at: now, origin });
+    volume.replaced.push(ReplacedCopy {
+        node: node.clone(),
+        hostname,
+        name: name.clone(),
+        replaced_at: now,
+        origin,
+        staleness: None,
+    });
     if volume.replaced.len() > REPLACED_MAX {
         volume.replaced.remove(volume.replaced.iter().position(|copy| !copy.is_foreign()).unwrap_or(0));
     }

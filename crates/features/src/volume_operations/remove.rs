@@ -11,8 +11,8 @@ use control::volume_moves::OperationError::{self, Conflict, NotFound};
 use control::volume_moves::group::{current_copies, users};
 use control::volume_moves::{require_reachable, require_upgraded_managers};
 use model::{
-    BackupStatus, CopyOrigin, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy, VolumeName,
-    VolumeOperationId, limits,
+    BackupStatus, CopyOrigin, NodeId, OperationKind, ReplacedCopy, Staleness, Timestamp, Volume, VolumeCopy,
+    VolumeName, VolumeOperationId, limits,
 };
 use std::collections::BTreeSet;
 use store::{Check, Snapshot, Transaction};
@@ -122,7 +122,11 @@ pub fn start_remove(
     records::fence_nodes(snapshot, &mut transaction, copies.iter().map(|(node, _)| node));
     let mut kept = without(snapshot, &mut transaction, name, &forgotten);
     let left_behind = volume.copies.iter().filter(|copy| forgotten.contains(&(copy.node.clone(), name.clone())));
-    kept.forgotten.extend(left_behind.map(|copy| VolumeCopy { services: BTreeSet::new(), ..copy.clone() }));
+    kept.forgotten.extend(left_behind.map(|copy| {
+        // The user has given up the lost writes, so the node's return must not report them again.
+        let staleness = copy.staleness.map(|staleness| Staleness { loss: None, ..staleness });
+        VolumeCopy { services: BTreeSet::new(), staleness, ..copy.clone() }
+    }));
     kept.forgotten.drain(..kept.forgotten.len().saturating_sub(limits::VOLUME_HISTORY_MAX));
     records::write(snapshot, &mut transaction, kept);
     let requires_current = requires_current && !copies.is_empty();

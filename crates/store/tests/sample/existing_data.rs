@@ -53,6 +53,7 @@ pub(crate) fn objects() -> Vec<Object> {
         name: "shop_data.oooooooo".parse().expect("a name"),
         replaced_at: Timestamp(93),
         origin: CopyOrigin::Volume,
+        staleness: None,
     });
     vec![service.into(), task.into(), adopted.into(), kept.into(), node().into()]
 }

@@ -13,6 +13,7 @@ pub(crate) fn volume() -> Volume {
         since: Timestamp(95),
         origin: model::CopyOrigin::Swarm,
         services: services.iter().map(|name| name.parse().expect("a service name")).collect(),
+        staleness: None,
     };
     let copies = vec![copy('m', &[]), copy('n', &["backup", "db"])];
     Volume { copies, ..Volume::new("shop_data".parse().expect("a volume name")) }
@@ -62,6 +63,7 @@ pub(crate) fn objects_with_operation() -> Vec<Object> {
         name: name.clone(),
         replaced_at: Timestamp(93),
         origin: CopyOrigin::Swarm,
+        staleness: None,
     };
     let staging = Some(StagingVolume { name, directory_id: "8:42".into() });
     let progress = OperationVolume { bytes: Some(7), transferred_bytes: 5, staging, backup: Some(info) };

@@ -32,7 +32,8 @@ pub(super) struct Groups<'a> {
     pub(super) placed: BTreeMap<ServiceId, NodeId>,
 }
 
-pub(crate) fn is_tmpfs_volume(mount: &Mount) -> bool {
+/// Returns true for a named volume that keeps its files in memory.
+pub fn is_tmpfs_volume(mount: &Mount) -> bool {
     let kind = mount.volume_driver_opts.get("type");
     mount.kind == MountKind::Volume && !mount.source.is_empty() && kind.is_some_and(|kind| kind == "tmpfs")
 }

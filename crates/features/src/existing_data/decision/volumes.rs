@@ -273,7 +273,7 @@ impl<'a> Decision<'a> {
         let (hostname, engine_id) =
             description.map(|own| (own.hostname.clone(), own.engine.id.clone())).unwrap_or_default();
         let (node, origin) = (candidate.node.clone(), candidate.origin.clone());
-        VolumeCopy { node, hostname, engine_id, since: self.now, services: BTreeSet::new(), origin }
+        VolumeCopy { node, hostname, engine_id, since: self.now, services: BTreeSet::new(), origin, staleness: None }
     }
 
     /// Returns the records that protect the data that was not chosen. Nothing shows that it is stale.

@@ -211,7 +211,14 @@ fn directory_that_a_restore_has_released_is_compared_too() {
     let mut case = Case::with_directory();
     let mut volume = case.decide().volumes.remove(0);
     let (origin, name) = (std::mem::take(&mut volume.copies[0].origin), "shop_data.1".parse::<VolumeName>().unwrap());
-    volume.replaced.push(ReplacedCopy { node: id("a"), hostname: "a".into(), name, replaced_at: Timestamp(1), origin });
+    volume.replaced.push(ReplacedCopy {
+        node: id("a"),
+        hostname: "a".into(),
+        name,
+        replaced_at: Timestamp(1),
+        origin,
+        staleness: None,
+    });
     case.records = vec![volume];
     case.assert_refused("`swarmlite volume revert --node a --copy shop_data.1 shop_data`");
     case.unchanged = vec![id("a")];
