@@ -70,7 +70,12 @@ async fn ls_shows_failed_backups_and_operations() {
         "NAME      NODE      SIZE      SERVICES   LAST BACKUP   STALE COPIES   OPERATION\n\
          rows      h2        2KiB      db         failed        h1             move to h2: copying 25%\n"
     );
-    assert_eq!(run.stderr, "The last backup of volume rows failed: wrong password\n");
+    assert_eq!(
+        run.stderr,
+        "The last backup of volume rows failed: wrong password\n\n\
+         STALE COPY   NODE      LAST USED   SIZE      WRITES THAT EXIST NOWHERE ELSE\n\
+         rows         h1        unknown     unknown   unknown\n"
+    );
     assert_eq!(daemon.run(&["volume", "ls", "-q"]).await.stdout, "rows\n");
     assert_eq!(requests(&daemon, "GET"), ["GET /v1.52/swarmlite/volumes?size=1", "GET /v1.52/swarmlite/volumes"]);
 }
@@ -167,6 +172,45 @@ async fn rm_deletes_current_data_only_after_confirmation() {
         let expected = query.map(|query| format!("DELETE /v1.52/swarmlite/volumes/rows{query}"));
         assert_eq!(requests(&daemon, "DELETE").pop(), expected, "{flags:?}");
         assert_eq!(run.code == Some(0), query.is_some(), "{flags:?}: {run:?}");
+    }
+}
+
+#[tokio::test]
+async fn rm_names_the_selected_copies_with_unique_writes() {
+    for (flags, has_unique_writes, warns) in [
+        (&["--stale"] as &[&str], true, true),
+        (&["--force"], true, true),
+        (&["--node", "h1"], true, true),
+        (&["--stale", "--node", "h3"], true, false),
+        (&["--stale"], false, false),
+    ] {
+        let mut rows = volume();
+        rows["StaleCopies"][0]["UniqueWrites"] = json!(has_unique_writes);
+        let daemon = FakeDaemon::start()
+            .on("GET /swarmlite/volumes/rows", Reply::json(rows))
+            .on("DELETE /swarmlite/volumes/rows", Reply::json(operation("remove", "finished", "succeeded")));
+        let run = daemon.run(&[&["volume", "rm", "rows"], flags].concat()).await;
+        assert_eq!((run.stderr.contains("exist nowhere else"), run.code), (warns, Some(0)), "{flags:?}: {run:?}");
+    }
+}
+
+#[tokio::test]
+async fn status_lists_omitted_data_and_measures_stale_copies() {
+    let mut rows = volume();
+    rows["StaleCopies"][0]["UniqueWrites"] = json!(true);
+    let mount = json!({"Source": "/srv/db", "Services": ["shop_db"], "Omission": "host-path", "Reason": "a path"});
+    let stack = json!({
+        "Name": "shop", "Volumes": [rows], "Mounts": [mount], "Recoverable": false, "RecoveryObstacle": "of a path",
+    });
+    rows["StaleCopies"][0]["Size"] = json!(1024);
+    let daemon = FakeDaemon::start()
+        .on("GET /swarmlite/status", Reply::json(json!({"Stacks": [stack], "Warnings": ["a risk"]})))
+        .on("GET /swarmlite/volumes", Reply::json(json!([rows])));
+    let run = daemon.run(&["status", "shop"]).await;
+    let words = run.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+    for expected in ["/srv/db db a path", "rows h1 unknown 1KiB yes", "servers: no, because of a path Warnings: a risk"]
+    {
+        assert!(words.contains(expected) && run.code == Some(0), "{expected}: {run:?}");
     }
 }
 

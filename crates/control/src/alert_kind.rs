@@ -3,7 +3,7 @@
 use model::AlertKey;
 
 /// The maximum length of an alert's message and of its subject.
-const TEXT_BYTES_MAX: usize = 400;
+pub const TEXT_BYTES_MAX: usize = 400;
 /// The subject of the summary alert that replaces the omitted alerts of a kind.
 pub const OVERFLOW_SUBJECT: &str = "(others)";
 
@@ -36,6 +36,8 @@ pub enum AlertKind {
     RotationStuck,
     /// An automatic move or restore failed, or a volume operation does not end.
     VolumeStuck,
+    /// An automatic restore or a failover has given up writes, which only a stale copy has.
+    WritesLost,
     /// A task runs without the data that its slot has in a bind mount or an anonymous volume on another node.
     DataLeftBehind,
     /// A container of Docker Compose writes to the data of a running task.
@@ -80,7 +82,7 @@ pub fn one_line(text: &str) -> String {
 
 impl AlertKind {
     /// All kinds, in order.
-    pub const ALL: [AlertKind; 29] = [
+    pub const ALL: [AlertKind; 30] = [
         AlertKind::WebhookFailing,
         AlertKind::StateMismatch,
         AlertKind::QuorumLost,
@@ -94,6 +96,7 @@ impl AlertKind {
         AlertKind::NodeCertificateExpiring,
         AlertKind::RotationStuck,
         AlertKind::VolumeStuck,
+        AlertKind::WritesLost,
         AlertKind::DataLeftBehind,
         AlertKind::SecondWriter,
         AlertKind::CapacityMissing,
@@ -128,6 +131,7 @@ impl AlertKind {
             AlertKind::NodeCertificateExpiring => "node-certificate-expiring",
             AlertKind::RotationStuck => "rotation-stuck",
             AlertKind::VolumeStuck => "volume-stuck",
+            AlertKind::WritesLost => "writes-lost",
             AlertKind::DataLeftBehind => "data-left-behind",
             AlertKind::SecondWriter => "second-writer",
             AlertKind::CapacityMissing => "capacity-missing",

@@ -28,6 +28,7 @@ mod grants;
 mod hostnames;
 mod ingress;
 mod kept_places;
+mod lost_writes;
 mod modes;
 mod network_path;
 mod networks;

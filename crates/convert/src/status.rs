@@ -1,17 +1,19 @@
 //! Builds the report of `swarmlite status`.
 
 use crate::secrets::certificate_scope;
+use crate::volume::{CopySizes, copies};
 use compact::{Collect, Sort};
 use control::load::SharedLoad;
 use control::traffic_ports::serving_tasks;
 use control::volume_location::node_name;
-use diagnostics::alerts::{self, AlertInputs, AlertKind, AlertSettings};
+use diagnostics::alerts::{self, AlertInputs, AlertKind, AlertSettings, Dependencies};
+use diagnostics::protection::{self, DataMount, Risk};
 use diagnostics::service_health::{Health, ServiceHealth};
 use diagnostics::why::RouteHealth;
 use diagnostics::why::route_list::{self, RouteStatus};
-use docker_api::{NodeReport, RouteCertificate, ServiceReport, StackReport, StatusReport, VolumeReport};
-use model::{Availability, NodeState, Protocol, STACK_LABEL, Service, ServiceId, Timestamp};
-use std::collections::{BTreeMap, BTreeSet};
+use docker_api::{MountReport, NodeReport, RouteCertificate, ServiceReport, StackReport, StatusReport, VolumeReport};
+use model::{Availability, DataSource, NodeState, Protocol, STACK_LABEL, Service, ServiceId, Timestamp};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use store::Snapshot;
 
@@ -35,6 +37,7 @@ pub fn report(state: &Snapshot, only: Option<&str>, inputs: &AlertInputs, now: T
     }
     stacks.retain(|name, _| only.map_or(!name.starts_with(model::StackCopy::DRILL_PREFIX), |only| only == *name));
     let reporter = Reporter::new(state, &inputs.load, now);
+    let services: Vec<&Service> = stacks.values().flatten().copied().collect();
     let stacks: Vec<StackReport> = stacks.into_iter().map(|(name, services)| reporter.stack(name, &services)).collect();
     let listed = || state.nodes().filter(|_| only.is_none());
     let mut nodes = Vec::from_iter(listed().map(|node| NodeReport {
@@ -46,23 +49,52 @@ pub fn report(state: &Snapshot, only: Option<&str>, inputs: &AlertInputs, now: T
     nodes.sort_compact_by_key(|node| node.name.clone());
     let is_down = stacks.iter().flat_map(|stack| &stack.services).any(|service| service.is_down)
         || listed().any(|node| node.status.state == NodeState::Down && node.spec.availability != Availability::Drain);
-    let problems = problems(state, &stacks, only.is_none() && !state.is_restricted(), inputs, now);
-    StatusReport { is_down, stacks, nodes, problems }
+    let volumes = stacks.iter().flat_map(|stack| &stack.volumes).map(|volume| volume.name.as_str());
+    let hosts = stacks.iter().flat_map(|stack| &stack.certificates).map(|certificate| certificate.host.as_str());
+    let is_whole_swarm = only.is_none() && !state.is_restricted();
+    let scope = (!is_whole_swarm).then(|| Dependencies::of(state, &services, volumes.chain(hosts)));
+    let problems = problems(state, &stacks, scope.as_ref(), inputs, now);
+    let mut risks = protection::risks(state, &protection::data_mounts(state, services.iter().copied()), now);
+    // An empty swarm and a stack copy have nothing to alert about.
+    risks.extend(protection::missing_webhook(state).filter(|_| services.iter().any(|s| !state.is_of_stack_copy(s))));
+    StatusReport {
+        is_down,
+        stacks,
+        nodes,
+        problems,
+        warnings: risks.iter().map(Risk::to_string).collect(),
+        state_backed_up_at: protection::state_backup_time(state).map(crate::time),
+        is_rehearsal: state.is_rehearsal(),
+    }
 }
 
-/// Returns the problems of the stacks, and with `is_whole_swarm` all others too.
+fn mount_report(state: &Snapshot, mount: &DataMount) -> MountReport {
+    let (kind, source) = match &mount.source {
+        DataSource::Volume(name) => ("volume", name.as_str()),
+        DataSource::Anonymous(path) => ("anonymous", path.as_str()),
+        DataSource::Bind(path) => ("bind", path.as_str()),
+    };
+    let backup = mount.record(state).and_then(|volume| volume.backup.last_success.as_ref());
+    MountReport {
+        kind: kind.to_owned(),
+        source: source.to_owned(),
+        services: mount.services.iter().map(ToString::to_string).collect(),
+        backed_up_at: backup.map(|backup| crate::time(backup.time)),
+        omission: mount.omission.map_or("", |omission| omission.as_str()).to_owned(),
+        reason: mount.omission.map_or("", |omission| omission.reason()).to_owned(),
+    }
+}
+
+/// Returns the problems that threaten the stacks, or without a `scope` all problems.
 fn problems(
     state: &Snapshot,
     stacks: &[StackReport],
-    is_whole_swarm: bool,
+    scope: Option<&Dependencies<'_>>,
     inputs: &AlertInputs,
     now: Timestamp,
 ) -> Vec<String> {
     let services = || stacks.iter().flat_map(|stack| &stack.services);
     let unhealthy = services().filter(|s| !s.problem.is_empty()).map(|s| (&s.name, &s.problem)).collect_map();
-    let mut subjects: BTreeSet<&String> = services().map(|service| &service.name).collect_set();
-    subjects.extend(stacks.iter().flat_map(|stack| &stack.volumes).map(|volume| &volume.name));
-    subjects.extend(stacks.iter().flat_map(|stack| &stack.certificates).map(|certificate| &certificate.host));
     let mut conditions = alerts::problems(state, inputs, AlertSettings::of(state).delay, now);
     conditions.retain(|condition| {
         let (kind, subject) = (AlertKind::parse(&condition.key.kind), &condition.key.subject);
@@ -70,13 +102,12 @@ fn problems(
             kind,
             Some(AlertKind::ServiceDegraded | AlertKind::RouteFailing | AlertKind::JobFailed | AlertKind::SecondWriter)
         );
-        // A restored disk can hold the volumes of any stack.
-        let is_relevant = is_whole_swarm || subjects.contains(subject) || kind == Some(AlertKind::StateMismatch);
+        let is_relevant = scope.is_none_or(|scope| scope.are_threatened_by(condition));
         is_relevant && !(is_of_health && unhealthy.contains_key(subject))
     });
     let more = conditions.len().saturating_sub(PROBLEMS_MAX);
     let of_services = unhealthy.iter().map(|(name, problem)| format!("{name}: {problem}"));
-    let of_rules = conditions.iter().take(PROBLEMS_MAX).map(|condition| condition.message(state, now));
+    let of_rules = conditions.iter().take(PROBLEMS_MAX).map(|condition| alerts::status_line(state, condition, now));
     of_services.chain(of_rules).chain((more > 0).then(|| format!("{more} more: see `swarmlite doctor`"))).collect()
 }
 
@@ -106,8 +137,20 @@ impl<'a> Reporter<'a> {
             name: volume.id.to_string(),
             backup_health: features::backup_health::of_volume(self.state, volume, self.now).as_str().to_owned(),
             backed_up_at: volume.backup.last_success.as_ref().map(|backup| crate::time(backup.time)),
+            stale_copies: copies(self.state, volume, &CopySizes::new())
+                .into_iter()
+                .filter(|copy| copy.services.is_empty() && !copy.foreign)
+                .collect(),
         });
+        let written = protection::data_mounts(self.state, services.iter().copied());
+        let recoverability = protection::recoverability(self.state, &written, self.now);
         StackReport {
+            mounts: written.iter().map(|mount| mount_report(self.state, mount)).collect(),
+            is_recoverable: recoverability.as_ref().map(Result::is_ok),
+            recovery_obstacle: recoverability
+                .and_then(Result::err)
+                .map(|obstacle| obstacle.to_string())
+                .unwrap_or_default(),
             name: name.to_owned(),
             services: self.services(services.iter().copied()),
             certificates: certificates

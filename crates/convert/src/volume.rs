@@ -31,29 +31,9 @@ pub fn swarm_volume(
     recent_max: usize,
     now: Timestamp,
 ) -> SwarmVolume {
-    let size = |node: &NodeId, name: &VolumeName| sizes.get(&(node.clone(), name.clone())).copied();
-    let copies = volume.copies.iter().map(|copy| docker_api::VolumeCopy {
-        node: node_with_hostname(state, &copy.node, &copy.hostname),
-        name: volume.id.to_string(),
-        size: size(&copy.node, &volume.id),
-        services: copy.services.iter().map(ToString::to_string).collect(),
-        replaced: false,
-        foreign: copy.is_foreign(),
-        directory: directory(&copy.origin),
-        since: time(copy.since),
-    });
-    let (mut stale_copies, copies): (Vec<_>, Vec<_>) = copies.partition(|copy| copy.services.is_empty());
-    stale_copies.extend(volume.replaced.iter().map(|copy| docker_api::VolumeCopy {
-        node: node_with_hostname(state, &copy.node, &copy.hostname),
-        name: copy.name.to_string(),
-        size: size(&copy.node, &copy.name),
-        services: Vec::new(),
-        replaced: true,
-        foreign: copy.is_foreign(),
-        directory: directory(&copy.origin),
-        since: time(copy.replaced_at),
-    }));
-    let (originals, stale_copies) = stale_copies.into_iter().partition(|copy| copy.foreign);
+    let (unused, copies): (Vec<_>, Vec<_>) =
+        copies(state, volume, sizes).into_iter().partition(|copy| copy.services.is_empty());
+    let (originals, stale_copies) = unused.into_iter().partition(|copy| copy.foreign);
     let names: BTreeSet<_> = volume.copies.iter().flat_map(|copy| &copy.services).collect_set();
     let services: Vec<_> = names.into_iter().filter_map(|name| state.service_named(name)).collect();
     let (finished, unfinished): (Vec<_>, Vec<_>) = newest_first(state.operations_of(&volume.id))
@@ -76,6 +56,36 @@ pub fn swarm_volume(
         operation: unfinished.first().map(|operation| volume_operation(state, operation, now)),
         recent_operations: finished.iter().take(recent_max).map(|op| volume_operation(state, op, now)).collect(),
     }
+}
+
+/// Converts all copies of a volume, whether they are used or not.
+pub(crate) fn copies(state: &Snapshot, volume: &Volume, sizes: &CopySizes) -> Vec<docker_api::VolumeCopy> {
+    let size = |node: &NodeId, name: &VolumeName| sizes.get(&(node.clone(), name.clone())).copied();
+    let own = volume.copies.iter().map(|copy| docker_api::VolumeCopy {
+        node: node_with_hostname(state, &copy.node, &copy.hostname),
+        name: volume.id.to_string(),
+        size: size(&copy.node, &volume.id),
+        services: copy.services.iter().map(ToString::to_string).collect(),
+        replaced: false,
+        foreign: copy.is_foreign(),
+        directory: directory(&copy.origin),
+        since: time(copy.since),
+        used_until: copy.staleness.map(|staleness| time(staleness.used_until)),
+        has_unique_writes: copy.staleness.map(|staleness| staleness.has_unique_writes),
+    });
+    let replaced = volume.replaced.iter().map(|copy| docker_api::VolumeCopy {
+        node: node_with_hostname(state, &copy.node, &copy.hostname),
+        name: copy.name.to_string(),
+        size: size(&copy.node, &copy.name),
+        services: Vec::new(),
+        replaced: true,
+        foreign: copy.is_foreign(),
+        directory: directory(&copy.origin),
+        since: time(copy.replaced_at),
+        used_until: copy.staleness.map(|staleness| time(staleness.used_until)),
+        has_unique_writes: copy.staleness.map(|staleness| staleness.has_unique_writes),
+    });
+    own.chain(replaced).collect()
 }
 
 fn directory(origin: &CopyOrigin) -> String {
@@ -159,6 +169,8 @@ pub fn volume_operation(state: &Snapshot, operation: &VolumeOperation, now: Time
     let (outcome, error) = outcome(operation);
     let first = operation.volumes.keys().next().filter(|_| operation.details.start_failure.is_some());
     let mut others = first.into_iter().flat_map(|name| state.operations_of(name));
+    let mut warnings = control::anonymous_volumes::operation_warnings(state, operation);
+    warnings.extend(diagnostics::protection::operation_warnings(state, operation));
     docker_api::VolumeOperation {
         id: operation.id.to_string(),
         kind: operation.kind.as_str().into(),
@@ -171,7 +183,7 @@ pub fn volume_operation(state: &Snapshot, operation: &VolumeOperation, now: Time
         source: operation.source.as_ref().map(node),
         target: operation.target.as_ref().map(node),
         volumes: volumes.collect(),
-        warnings: control::anonymous_volumes::operation_warnings(state, operation),
+        warnings,
         removes: removes.iter().map(|(id, name)| RemovedCopy { node: node(id), name: name.to_string() }).collect(),
         total_bytes: total_bytes.filter(|_| !operation.volumes.is_empty()),
         done_bytes: None,

@@ -73,7 +73,7 @@ export function alertPage({ Kind: kind, Subject: subject }) {
   };
   if (NODE_KINDS.includes(kind)) return pageOf("node", swarm.nodes);
   if (SERVICE_KINDS.includes(kind)) return pageOf("service", swarm.services);
-  if (["backup-failing", "drill-failing", "volume-stuck"].includes(kind) && subject) return "#/volumes";
+  if (["backup-failing", "drill-failing", "volume-stuck", "writes-lost"].includes(kind) && subject) return "#/volumes";
   return ["certificate-failing", "dns-failing"].includes(kind) ? "#/routes" : "#/alerts";
 }
 

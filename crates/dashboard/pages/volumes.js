@@ -8,7 +8,7 @@ import * as swarm from "./swarm.js";
 import { compareNames, formatBytes, formatDuration, formatShortTime } from "./words.js";
 
 /** @typedef {{ID: string, Hostname: string, State: string}} VolumeNode */
-/** @typedef {{Node: VolumeNode, Name: string, Size: number | null, Directory?: string}} Copy */
+/** @typedef {{Node: VolumeNode, Name: string, Size: number | null, Directory?: string, UsedUntil?: string, UniqueWrites?: boolean}} Copy */
 /** @typedef {{Health: string, NextAt: string | null, DueAt?: string, Error?: string, Last: {Time: string} | null}} Backup */
 /** @typedef {{Health: string, State?: string, Error?: string, Last: {Time: string, Duration: number, Check: string, Backup: {Size: number | null}} | null}} Drill */
 /** @typedef {{Kind: string, Phase: string, Target: VolumeNode | null, DoneBytes: number | null, TotalBytes: number | null, HoldsTasks: boolean, Outcome: string, Error?: string, LastFailure: {Error: string} | null}} Operation */
@@ -50,6 +50,13 @@ function backupCell({ Health: health, Last: last, NextAt: next, DueAt: due, Erro
     problem && lastText && element("div.quiet", {}, `last success ${lastText}`),
     element("div.quiet", {}, next ? `next: ${formatShortTime(next)}` : "not scheduled"),
   ];
+}
+
+/** @param {Copy} copy */
+function staleFacts({ UsedUntil: until, UniqueWrites: isUnique }) {
+  if (!until) return element("div.quiet", {}, "may have writes that exist nowhere else");
+  const writes = isUnique ? "has writes that exist nowhere else" : "has no writes of its own";
+  return element(isUnique ? "div.bad" : "div.quiet", {}, `last used ${formatDuration(Date.parse(until), Date.now())} ago, ${writes}`);
 }
 
 /** @param {Drill | undefined} drill */
@@ -118,7 +125,7 @@ export function volumes(main) {
       volume.Services.length ? volume.Services.map(serviceLink) : element("span.quiet", {}, "none"),
       backupCell(volume.Backup),
       volume.StaleCopies.map((copy) =>
-        element("div", {}, nodeLink(copy.Node), copy.Name !== volume.Name && ` as ${copy.Name}`, sizeText(copy) && `, ${sizeText(copy)}`)),
+        element("div", {}, nodeLink(copy.Node), copy.Name !== volume.Name && ` as ${copy.Name}`, sizeText(copy) && `, ${sizeText(copy)}`, staleFacts(copy))),
       operationCell(volume),
       drillCell(volume.Drill),
     );

@@ -1,7 +1,7 @@
 //! The body of `GET /swarmlite/status`.
 
 use crate::go::omit;
-use crate::{GoTime, RouteCertificate};
+use crate::{GoTime, RouteCertificate, VolumeCopy};
 
 bodies! {
     /// The state of one stack, or of the whole swarm.
@@ -14,6 +14,12 @@ bodies! {
         "Nodes" nodes: Vec<NodeReport>;
         /// The problems, one line each.
         "Problems" problems: Vec<String>;
+        /// The risks, such as data without backups, one line each.
+        "Warnings" warnings: Vec<String>, "omit";
+        /// The time of the last backup of the swarm's state.
+        "StateBackedUpAt" state_backed_up_at: Option<GoTime>, "omit";
+        /// Whether the swarm is the rehearsal of a recovery.
+        "Rehearsal" is_rehearsal: bool, "omit";
     }
 
     /// The state of a stack.
@@ -34,6 +40,29 @@ bodies! {
         "Certificates" certificates: Vec<RouteCertificate>;
         /// The volumes that the services use.
         "Volumes" volumes: Vec<VolumeReport>;
+        /// The places to which the services write data.
+        "Mounts" mounts: Vec<MountReport>, "omit";
+        /// Whether the backups can restore the stack on other servers. Absent if it has no data that needs a backup.
+        "Recoverable" is_recoverable: Option<bool>, "omit";
+        /// The first reason why they cannot.
+        "RecoveryObstacle" recovery_obstacle: String, "omit";
+    }
+
+    /// A place to which services write data.
+    pub struct MountReport {
+        /// `volume`, `anonymous` or `bind`.
+        "Type" kind: String;
+        /// The volume's name, the anonymous volume's path in the container, or the host path.
+        "Source" source: String;
+        /// The services that write to it.
+        "Services" services: Vec<String>;
+        /// The time of the last backup.
+        "BackedUpAt" backed_up_at: Option<GoTime>;
+        /// Why scheduled backups omit it: `no-schedule`, `opted-out`, `host-path`, `unpinned`, `external`, `anonymous`
+        /// or `stack-copy`. Empty if they include it.
+        "Omission" omission: String, "omit";
+        /// That reason in words.
+        "Reason" reason: String, "omit";
     }
 
     /// The state of a service.
@@ -68,6 +97,8 @@ bodies! {
         "BackupHealth" backup_health: String;
         /// The time of the last backup.
         "BackedUpAt" backed_up_at: Option<GoTime>;
+        /// The stale copies, without their sizes.
+        "StaleCopies" stale_copies: Vec<VolumeCopy>, "omit";
     }
 
     /// The state of a node.

@@ -98,6 +98,10 @@ bodies! {
         /// The time at which the copy was first used. If `replaced` is true, this is the time of the replacement
         /// instead.
         "Since" since: GoTime;
+        /// The time at which the tasks of an unused copy stopped, or its node went down. Absent if it is unknown.
+        "UsedUntil" used_until: Option<GoTime>, "omit";
+        /// Whether an unused copy has writes that the current data lacks. Absent if it is unknown.
+        "UniqueWrites" has_unique_writes: Option<bool>, "omit";
     }
 
     /// A node that holds a copy or takes part in an operation.
@@ -194,7 +198,8 @@ bodies! {
         "Target" target: Option<VolumeNode>;
         /// The volumes, by name. Empty for a backup of the swarm's state.
         "Volumes" volumes: Vec<OperationVolume>;
-        /// The data that a move or restore in progress leaves behind, because it is not in named volumes.
+        /// The data that a move or restore in progress leaves behind, a stale copy that is newer than the backup to
+        /// restore, and the reasons why a backup would not suffice to recover from the loss of all servers.
         "Warnings" warnings: Vec<String>, "omit";
         /// The copies that a removal deletes.
         "Removes" removes: Vec<RemovedCopy>, "omit";

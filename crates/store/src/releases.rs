@@ -26,6 +26,7 @@ pub fn newer_alert_setting(spec: &ClusterSpec) -> Option<(String, Feature)> {
     let entries = value(labels::ALERT_MUTE).into_iter().flat_map(|list| list.split(','));
     let mut kinds = entries.filter_map(|entry| entry.trim().split(':').next());
     for (kind, feature) in [
+        ("writes-lost", Feature::LostWrites),
         ("second-writer", Feature::SecondWriters),
         ("state-mismatch", Feature::StateChecks),
         ("data-left-behind", Feature::DataAlerts),

@@ -44,6 +44,7 @@ async fn backup_problems_lead_from_the_overview_to_the_volumes() -> Outcome<()> 
         "overdue since",
         "failed: <img src=x> is full",
         "h3 (removed) as rows.old, 3 MiB",
+        "may have writes that exist nowhere else",
         "move to h2: copying",
         "1 KiB of 4 KiB",
     ];

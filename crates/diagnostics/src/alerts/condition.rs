@@ -2,7 +2,7 @@
 
 use crate::why::explain_task;
 pub use control::alert_kind::AlertKind;
-pub(super) use control::alert_kind::{OVERFLOW_SUBJECT, one_line};
+pub(super) use control::alert_kind::{OVERFLOW_SUBJECT, TEXT_BYTES_MAX, one_line};
 use model::{AlertKey, TaskId, Timestamp};
 use std::time::Duration;
 use store::Snapshot;

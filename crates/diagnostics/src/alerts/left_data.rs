@@ -1,5 +1,5 @@
-//! The alert rule for tasks that were assigned away from their bind mounts or anonymous volumes. A named volume is
-//! left only under the `start-empty` policy, which the user has chosen.
+//! The alert rule for tasks that were assigned away from their bind mounts or anonymous volumes. `lost_writes` has
+//! the rule for named volumes.
 
 use super::condition::{AlertKind, Condition};
 use compact::Collect;

@@ -43,7 +43,7 @@ pub fn problems(snapshot: &Snapshot, inputs: &AlertInputs, delay: Duration, now:
         );
         all.push(Condition::new(AlertKind::AutoscaleAtMax.key(name), summary, delay));
     }
-    all.retain(|condition| !is_exempt(snapshot, &condition.key));
+    all.retain(|condition| !is_exempt(snapshot, &condition.key) && !is_off_in_rehearsal(snapshot, &condition.key));
     // If problems share a key, one that is not due yet must not hide one that is.
     let rank = |c: &Condition| (!c.is_due(now), !c.is_critical, c.wait);
     all.sort_compact_by(|a, b| (&a.key, rank(a)).cmp(&(&b.key, rank(b))));
@@ -68,6 +68,20 @@ fn is_exempt(snapshot: &Snapshot, key: &AlertKey) -> bool {
         Some(CertificateFailing) => {
             let domain = StackCopy::domain(cluster);
             cluster.stack_copies.keys().any(|stack| StackCopy::may_use_host(stack, domain, &key.subject))
+        }
+        _ => false,
+    }
+}
+
+/// Returns true if the swarm is a rehearsal, and the problem is about something that a rehearsal does not do.
+fn is_off_in_rehearsal(snapshot: &Snapshot, key: &AlertKey) -> bool {
+    use AlertKind as Kind;
+    match Kind::parse(&key.kind).filter(|_| snapshot.is_rehearsal()) {
+        Some(Kind::BackupFailing | Kind::RepositoryCheckFailing | Kind::DrillFailing | Kind::WebhookFailing)
+        | Some(Kind::CertificateFailing | Kind::DnsFailing) => true,
+        Some(Kind::JobFailed | Kind::JobStuck) => {
+            let service = key.subject.parse().ok().and_then(|name| snapshot.service_named(&name));
+            service.is_some_and(|service| service.spec.cron.is_some())
         }
         _ => false,
     }

@@ -2,7 +2,7 @@
 
 use super::capacity::missing_capacity;
 use super::condition::{AlertKind, Condition};
-use super::{cluster, dns, jobs, left_data, second_writer, services, updates, volumes};
+use super::{cluster, dns, jobs, left_data, lost_writes, second_writer, services, updates, volumes};
 use crate::certificate_health;
 use control::RaftGroup;
 use control::backup_settings::SwarmBackup;
@@ -62,6 +62,7 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
         if volume.copies.iter().flat_map(|copy| &copy.services).any(|name| snapshot.service_named(name).is_some()) {
             all.extend(backup(volume.id.as_str(), backup_health::of_volume(snapshot, volume, now), delay));
             all.extend(drill(snapshot, volume, delay, now));
+            all.extend(lost_writes::condition(snapshot, volume));
         }
     }
     all

@@ -108,9 +108,10 @@ fn summary_key(kind: &str) -> AlertKey {
 
 /// Returns true if the alert already reports the condition.
 fn covers(alert: &Alert, condition: &Condition) -> bool {
-    let is_another_update =
-        alert.key.kind == AlertKind::UpdateFailed.as_str() && condition.since.is_some_and(|since| since > alert.since);
-    alert.resolved_at.is_none() && (alert.is_critical || !condition.is_critical) && !is_another_update
+    let is_another_event =
+        matches!(AlertKind::parse(&alert.key.kind), Some(AlertKind::UpdateFailed | AlertKind::WritesLost))
+            && condition.since.is_some_and(|since| since > alert.since);
+    alert.resolved_at.is_none() && (alert.is_critical || !condition.is_critical) && !is_another_event
 }
 
 // === impl AlertTracker ===

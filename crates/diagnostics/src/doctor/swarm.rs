@@ -1,10 +1,11 @@
-//! The checks of the swarm's state: the alert rules, routes, managers, the root CA and volumes without backups.
+//! The checks of the swarm's state: the alert rules, routes, managers, the root CA and the risks to data.
 
 use super::finding::Finding;
 use super::finding::Severity::{self, Advice, NotChecked, Problem};
 use super::hosts::FREE_SPACE;
 use super::{Case, FINDINGS_MAX, NAMED_MAX};
 use crate::alerts::{self, AlertKind, AlertSettings, Condition};
+use crate::protection::{self, Risk};
 use crate::route_dns;
 use crate::service_health::{Health, ServiceHealth};
 use crate::why::RouteHealth;
@@ -12,7 +13,6 @@ use crate::why::format::join_list;
 use compact::{Collect, Sort};
 use control::plural::pluralize;
 use control::volume_location::node_name;
-use features::backup_health;
 use model::{Availability, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -111,7 +111,8 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     );
     all.extend(dns_advice(case));
     all.extend(drained_nodes(case));
-    all.extend([manager_count(case), root_expiry(case), volumes_without_backups(case)].into_iter().flatten());
+    all.extend([manager_count(case), root_expiry(case)].into_iter().flatten());
+    all.extend(data_risks(case));
     all
 }
 
@@ -169,6 +170,10 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
         }
         Some(Kind::RotationStuck) => "Find the missing nodes with `swarmlite node ls`.".to_owned(),
         Some(Kind::CapacityMissing) => "Add a node, or lower the reservations of services.".to_owned(),
+        Some(Kind::WritesLost) => {
+            "Run one of these commands. A revert keeps the current data, with its newer writes, as a stale copy."
+                .to_owned()
+        }
         Some(Kind::VolumeStuck) => format!("See `swarmlite volume inspect {subject}`."),
         Some(Kind::DataLeftBehind) => format!(
             "See `swarmlite service why {subject}`. If the service never needs this data, run `swarmlite service \
@@ -264,17 +269,11 @@ fn root_expiry(case: &Case<'_>) -> Option<Finding> {
     (left < ROOT_NOTICE).then(|| Severity::problem_if(left < ROOT_CRITICAL).finding("ca-expiry", "", &message, remedy))
 }
 
-fn volumes_without_backups(case: &Case<'_>) -> Option<Finding> {
-    let (snapshot, mut names) = (case.snapshot, Vec::new());
-    for volume in snapshot.volumes() {
-        let is_used = volume.copies.iter().flat_map(|copy| &copy.services).any(|s| snapshot.service_named(s).is_some());
-        if is_used && backup_health::schedules(snapshot, volume).is_empty() {
-            names.push(volume.id.as_str().to_owned());
-        }
-    }
-    let list = join_list(&names, "and", NAMED_MAX);
-    let message = format!("volumes without scheduled backups lose data if their node is lost: {list}");
-    let remedy = "Unless you back up their data in another way, such as a dump, set up a repository and give their \
-                  services the label `swarmlite.backup.schedule`. See the backups guide.";
-    (!names.is_empty()).then(|| Advice.finding("no-backup", "", &message, remedy))
+fn data_risks(case: &Case<'_>) -> Vec<Finding> {
+    let mounts = protection::data_mounts(case.snapshot, case.snapshot.services().map(AsRef::as_ref));
+    let finding = |risk: Risk| {
+        let (first, rest) = risk.remedy.split_at(risk.remedy.ceil_char_boundary(1));
+        Advice.finding(risk.check, "", &risk.message, &format!("{}{rest}.", first.to_uppercase()))
+    };
+    protection::risks(case.snapshot, &mounts, case.now).into_iter().map(finding).collect()
 }

@@ -173,8 +173,11 @@ fn other_copies(snapshot: &Snapshot, volume: &Volume, own: &VolumeCopy) -> Vec<S
     let mut tasks = snapshot.tasks_mounting(id).filter(|task| task.node_id.as_ref() == Some(&own.node));
     let is_in_use = !is_down(snapshot.node(&own.node))
         && tasks.any(|task| task.should_run() && task.status.state == TaskState::Running);
+    let has_unique_writes = volume.unused_copies().any(|copy| copy.staleness.is_some() && !copy.is_redundant());
     let remedy = |selection: String| {
-        if is_in_use {
+        if is_in_use && has_unique_writes {
+            "`swarmlite volume ls` shows which stale copies have writes that exist nowhere else".to_owned()
+        } else if is_in_use {
             format!(
                 "once you have checked the current data, `swarmlite volume rm --stale {id}` deletes all stale copies"
             )

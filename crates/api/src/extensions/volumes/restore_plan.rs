@@ -5,6 +5,7 @@ use super::node_queries::{self, hostname};
 use super::plan::{MEASURE_TIMEOUT, find_on_target, start_obstacles, stopped_services};
 use crate::Api;
 use control::backup_settings::credentials;
+use diagnostics::protection::stale_copies::newer_than_backup;
 use docker_api::{DryRunReport, Failure};
 use engine::staging::{inodes_needed, space_needed};
 use features::volume_operations::{backup_name, choose_backups, foreign};
@@ -61,6 +62,7 @@ pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperat
     objects.extend(stopped.iter().map(|name| format!("service {name}: stop after the download, and start again")));
 
     let mut warnings = control::anonymous_volumes::operation_warnings(state, operation);
+    warnings.extend(backups.iter().filter_map(|(name, backup)| newer_than_backup(state, operation, name, backup.time)));
     let mut causes = Vec::from_iter(refusal.map(|reason| format!("The restore would fail: {reason}.")));
     match obstacles {
         Ok(found) => causes.extend(found.iter().map(|obstacle| format!("Node {to} cannot run {obstacle}."))),
@@ -112,7 +114,7 @@ async fn choose(
 fn describe(operation: &VolumeOperation, volume: &VolumeName, backup: &BackupInfo) -> String {
     let id = backup.id.get(..12).unwrap_or(&backup.id);
     let stored = backup_name(operation, volume).unwrap_or(volume);
-    let time = convert::volume_backup(backup).time.timestamp().strftime("%Y-%m-%dT%H:%M:%SZ");
+    let time = backup.time.to_utc_text();
     let size = backup.bytes.map_or("size unknown".to_owned(), text::size::unsigned);
     format!("backup {id} of volume {stored} ({time}, {size})")
 }

@@ -186,7 +186,10 @@ const VOLUME_OPERATION: Rule = Object(&[
 /// `GET /swarmlite/volumes`.
 pub(super) const VOLUME: Rule = Object(&[
     ("Name CreatedAt Services", Plain),
-    ("Copies StaleCopies Originals", Object(&[("Name Services Since Foreign", Plain), ("Node", VOLUME_NODE)])),
+    (
+        "Copies StaleCopies Originals",
+        Object(&[("Name Services Since Foreign UsedUntil", Plain), ("Node", VOLUME_NODE)]),
+    ),
     (
         "Backup",
         Object(&[("Health Schedule NextAt DueAt", Plain), ("Error", Text), ("Last", Object(&[("Time", Plain)]))]),

@@ -5,16 +5,18 @@ use super::git;
 use crate::client::ClientError;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::duration;
+use crate::format::{aligned, duration, stale_copy};
 use clap::Args;
 use deploy::project::short_name;
 use deploy::stack_name;
-use docker_api::{GoTime, ServiceReport, StackReport, StatusReport};
+use docker_api::{GoTime, MountReport, ServiceReport, StackReport, StatusReport, SwarmVolume, VolumeCopy};
 use std::time::Duration;
-use text::table;
 
 /// The number of addresses that a row shows.
 const ADDRESSES_MAX: usize = 3;
+/// The first line of the status of a rehearsal.
+const REHEARSAL: &str = "This swarm is a rehearsal: it has no backups, alerts, certificate orders, DNS updates or \
+                         scheduled jobs, and its tasks cannot reach the outside.\n\n";
 
 /// Arguments of `status`.
 #[derive(Args, Debug)]
@@ -30,11 +32,15 @@ pub(crate) struct StatusArgs {
 /// Prints the status, and exits with 1 if something is down.
 pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError> {
     let name = files::open(ctx, &FileFlags::default()).await?.find_name(args.stack.as_deref())?;
-    let report = request(ctx, name.as_deref()).await?;
+    let mut report = request(ctx, name.as_deref()).await?;
+    if name.is_some() && args.format.is_none() {
+        add_sizes(ctx, &mut report).await;
+    }
+    let notice = if report.is_rehearsal { REHEARSAL } else { "" };
     let text = match report.stacks.first().filter(|_| name.is_some()) {
         _ if args.format.is_some() => format!("{}\n", serde_json::json!(report)),
-        Some(stack) => format_stack(stack, ctx.now()) + &format_problems(&report),
-        None => format_swarm(&report) + &format_problems(&report),
+        Some(stack) => [notice, &format_stack(&report, stack, ctx.now()), &format_problems(&report)].concat(),
+        None => [notice, &format_swarm(&report), &format_problems(&report)].concat(),
     };
     ctx.out(&text)?;
     if report.is_down { Err(CliError::Silent(1)) } else { Ok(()) }
@@ -56,10 +62,19 @@ pub(super) async fn request(ctx: &Context, stack: Option<&str>) -> Result<Status
     }
 }
 
-/// Aligns tab-separated rows below a header. Returns nothing if there are no rows.
-fn aligned(header: &str, rows: impl Iterator<Item = String>) -> Option<String> {
-    let rows: String = rows.map(|row| row + "\n").collect();
-    (!rows.is_empty()).then(|| table::align(&format!("{header}\n{rows}"), table::MIN_WIDTH, table::PADDING))
+/// Asks the nodes for the sizes of the stale copies, if there are any. A failure leaves the sizes unknown.
+async fn add_sizes(ctx: &Context, report: &mut StatusReport) {
+    let volumes = report.stacks.iter_mut().flat_map(|stack| &mut stack.volumes);
+    let stale: Vec<&mut VolumeCopy> = volumes.flat_map(|volume| &mut volume.stale_copies).collect();
+    if stale.iter().all(|copy| copy.node.state != "ready") {
+        return;
+    }
+    let measured: Vec<SwarmVolume> =
+        ctx.client.get("/swarmlite/volumes", &[("size", "1".to_owned())]).await.unwrap_or_default();
+    for copy in stale {
+        let mut all = measured.iter().flat_map(|volume| &volume.stale_copies);
+        copy.size = all.find(|own| own.node.id == copy.node.id && own.name == copy.name).and_then(|own| own.size);
+    }
 }
 
 fn addresses<'a>(services: impl Iterator<Item = &'a ServiceReport> + Clone) -> String {
@@ -92,7 +107,7 @@ fn version(stack: &StackReport) -> Option<String> {
     Some(if details.is_empty() { number.to_string() } else { format!("{number} ({})", details.join(", ")) })
 }
 
-fn format_stack(stack: &StackReport, now: Duration) -> String {
+fn format_stack(report: &StatusReport, stack: &StackReport, now: Duration) -> String {
     let ago = |at: GoTime| duration::lowercase_first(&duration::ago(at, now));
     let version = version(stack).map(|version| format!(", version {version}")).unwrap_or_default();
     let deployed = stack.deployed_at.map(|at| format!(", deployed {}", ago(at))).unwrap_or_default();
@@ -107,7 +122,26 @@ fn format_stack(stack: &StackReport, now: Duration) -> String {
         vec![format!("Stack {}{version}{deployed}\n", stack.name), service_table(&stack.name, &stack.services)];
     parts.extend(aligned("HOST\tCERTIFICATE EXPIRES", certificates));
     parts.extend(aligned("VOLUME\tLAST BACKUP\tBACKUPS", volumes));
+    let omitted = stack.mounts.iter().filter(|mount| !mount.omission.is_empty() && !report.is_rehearsal);
+    parts.extend(aligned("DATA WITHOUT REGULAR BACKUPS\tSERVICES\tREASON", omitted.map(|m| mount_row(&stack.name, m))));
+    parts.extend(stale_copy::table(stack.volumes.iter().flat_map(|volume| &volume.stale_copies), now));
+    parts.extend(stack.is_recoverable.map(|is_recoverable| {
+        let detail = match report.state_backed_up_at.filter(|_| is_recoverable) {
+            Some(at) => format!("yes (the swarm's state was backed up {})", ago(at)),
+            None => format!("no, because {}", printable(&stack.recovery_obstacle)),
+        };
+        format!("Ready to be restored on other servers: {detail}\n")
+    }));
     parts.join("\n")
+}
+
+fn mount_row(stack: &str, mount: &MountReport) -> String {
+    let services = Vec::from_iter(mount.services.iter().map(|name| short_name(stack, name)));
+    format!("{}\t{}\t{}", printable(&mount.source), services.join(", "), mount.reason)
+}
+
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 fn format_swarm(report: &StatusReport) -> String {
@@ -126,7 +160,9 @@ fn format_swarm(report: &StatusReport) -> String {
 }
 
 fn format_problems(report: &StatusReport) -> String {
-    let lines: String =
-        report.problems.iter().map(|problem| format!("  {}\n", problem.replace(char::is_control, " "))).collect();
-    if lines.is_empty() { lines } else { format!("\nProblems:\n{lines}") }
+    let section = |title: &str, lines: &[String]| {
+        let lines: String = lines.iter().map(|line| format!("  {}\n", printable(line))).collect();
+        if lines.is_empty() { lines } else { format!("\n{title}:\n{lines}") }
+    };
+    section("Problems", &report.problems) + &section("Warnings", &report.warnings)
 }

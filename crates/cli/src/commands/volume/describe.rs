@@ -2,6 +2,7 @@
 //! describes the results of restore drills.
 
 use crate::format::duration::{ago, lowercase_first, whole_seconds};
+pub(super) use crate::format::stale_copy::node_with_state;
 use crate::format::{capitalized, size};
 use docker_api::{GoDuration, PassedDrill, SwarmVolume, VolumeCopy, VolumeNode, VolumeOperation};
 use std::time::Duration;
@@ -28,11 +29,6 @@ fn subject(operation: &VolumeOperation) -> String {
         [name] => format!("volume {name}"),
         _ => format!("volumes {}", names.join(", ")),
     }
-}
-
-/// Returns a node's hostname, with its state if it is not ready.
-pub(super) fn node_with_state(node: &VolumeNode) -> String {
-    if node.state == "ready" { node.hostname.clone() } else { format!("{} ({})", node.hostname, node.state) }
 }
 
 fn hostname(node: Option<&VolumeNode>) -> &str {
@@ -152,8 +148,14 @@ fn stale_copies(volume: &SwarmVolume) -> Option<String> {
     // The swarm cannot delete data on a removed node.
     let are_all_removed = volume.stale_copies.iter().all(|copy| copy.node.state == "removed");
     let goal = if are_all_removed { "stop tracking" } else { "delete" };
+    let caution = match volume.stale_copies.iter().filter(|copy| copy.has_unique_writes == Some(true)).count() {
+        0 => String::new(),
+        _ if places.len() == 1 => " It has writes that exist nowhere else.".to_owned(),
+        1 => " One of them has writes that exist nowhere else.".to_owned(),
+        count => format!(" {count} of them have writes that exist nowhere else."),
+    };
     Some(format!(
-        "{copies} of volume {0} {verb} on {1}. To {goal} {pronoun}, {condition}run `swarmlite volume rm --stale {0}`.",
+        "{copies} of volume {0} {verb} on {1}.{caution} To {goal} {pronoun}, {condition}run `swarmlite volume rm --stale {0}`.",
         volume.name,
         places.join(" and on ")
     ))

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::ago;
 use crate::format::view::{Row, TableView, row};
-use crate::format::{natural_cmp, size};
+use crate::format::{natural_cmp, size, stale_copy};
 use compact::Sort;
 use docker_api::{BackupSummary, DrillSummary, SwarmVolume, VolumeCopy, VolumeOperation};
 use std::time::Duration;
@@ -59,6 +59,9 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
         }
         volumes.iter().flat_map(originals).for_each(|notice| ctx.note(notice));
         volumes.iter().filter_map(lost_copy_notice).for_each(|notice| ctx.note(notice));
+        if let Some(table) = stale_copy::table(volumes.iter().flat_map(|volume| &volume.stale_copies), ctx.now()) {
+            ctx.note(format_args!("\n{}", table.trim_end()));
+        }
     }
     Ok(())
 }

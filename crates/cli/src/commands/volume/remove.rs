@@ -9,6 +9,8 @@ use super::path;
 use crate::client::{ClientError, Query, decode, escape};
 use crate::context::Context;
 use crate::error::CliError;
+use crate::format::stale_copy::last_use;
+use crate::terminal;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use compact::Collect;
@@ -33,6 +35,32 @@ pub(crate) struct RmArgs {
     volumes: Vec<String>,
 }
 
+/// The question after a warning.
+const QUESTION: &str = "Are you sure you want to continue?";
+
+/// The copies that a name and `--node` select.
+struct Selection<'a> {
+    volume: &'a SwarmVolume,
+    /// The name of the volume, or of one of its replaced copies.
+    name: &'a str,
+    /// The node as the user named it, and its ID.
+    node: Option<(&'a str, String)>,
+}
+
+impl<'a> Selection<'a> {
+    async fn new(ctx: &Context, name: &'a str, volume: &'a SwarmVolume, node: Option<&'a str>) -> Selection<'a> {
+        let Some(node) = node else { return Selection { volume, name, node: None } };
+        // A removed node cannot be looked up, but the volume's record still has its ID and hostname.
+        let found = ctx.client.get::<Node>(&format!("/nodes/{}", escape(node)), &[]).await;
+        Selection { volume, name, node: Some((node, found.map_or(node.to_owned(), |found| found.id))) }
+    }
+
+    fn includes(&self, copy: &VolumeCopy) -> bool {
+        (self.name == self.volume.name || self.name == copy.name)
+            && self.node.as_ref().is_none_or(|(named, id)| copy.node.id.starts_with(id) || copy.node.hostname == *named)
+    }
+}
+
 /// Removes volumes. Continues after a failure, but not after Ctrl-C.
 pub(super) async fn rm(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
     let mut result = Ok(());
@@ -51,7 +79,14 @@ pub(super) async fn rm(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
 
 async fn remove(ctx: &Context, name: &str, args: &RmArgs) -> Result<(), CliError> {
     let before = find(ctx, name).await?;
-    let is_confirmed = !args.stale && (args.force || confirm(ctx, name, &before, args.node.as_deref()).await?);
+    let selection = Selection::new(ctx, name, &before, args.node.as_deref()).await;
+    let has_unique_writes = warn_of_unique_writes(ctx, &selection);
+    let is_confirmed = !args.stale && (args.force || confirm(ctx, &selection).await?);
+    // Scripts remove stale copies without a prompt.
+    let is_interactive = ctx.is_terminal() && terminal::stdin_is_terminal();
+    if has_unique_writes && !is_confirmed && !args.force && is_interactive && !ctx.confirm(QUESTION).await? {
+        return Err(CliError::text(format!("no copy of volume {name} was removed: answer y or use --force")));
+    }
     let has_foreign = all_copies(&before).any(|copy| copy.foreign);
     let flags = [("stale", !is_confirmed), ("force", args.force), ("foreign", is_confirmed && has_foreign)];
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| (flag, "1".to_owned()));
@@ -131,19 +166,29 @@ async fn report_dropped_records(
     Ok(())
 }
 
-/// Asks the user before a current copy or an original is deleted, and fails unless the answer is yes. Returns false,
-/// without asking, if `name` and `node` select only stale copies.
-async fn confirm(ctx: &Context, name: &str, volume: &SwarmVolume, node: Option<&str>) -> Result<bool, CliError> {
-    let is_whole = name == volume.name && node.is_none();
-    let others = if is_whole { &volume.stale_copies } else { &volume.originals };
-    let selected = volume.copies.iter().chain(others).filter(|copy| name == volume.name || name == copy.name);
-    let mut selected: Vec<&VolumeCopy> = selected.collect();
-    if let Some(node) = node {
-        // A removed node cannot be looked up, but the volume's record still has its ID and hostname.
-        let found = ctx.client.get::<Node>(&format!("/nodes/{}", escape(node)), &[]).await;
-        let id = found.as_ref().map_or(node, |found| &found.id);
-        selected.retain(|copy| copy.node.id.starts_with(id) || copy.node.hostname == node);
+/// Names the selected stale copies that have writes of their own. Returns true if there are any.
+fn warn_of_unique_writes(ctx: &Context, selection: &Selection<'_>) -> bool {
+    let selected = selection.volume.stale_copies.iter().filter(|copy| selection.includes(copy));
+    let unique: Vec<&VolumeCopy> = selected.filter(|copy| copy.has_unique_writes == Some(true)).collect();
+    for copy in &unique {
+        ctx.note(format_args!(
+            "Warning: the stale copy {} on node {}, last used {}, has writes that exist nowhere else.",
+            copy.name,
+            node_with_state(&copy.node),
+            last_use(copy, ctx.now())
+        ));
     }
+    !unique.is_empty()
+}
+
+/// Asks the user before a current copy or an original is deleted, and fails unless the answer is yes. Returns false,
+/// without asking, if only stale copies are selected.
+async fn confirm(ctx: &Context, selection: &Selection<'_>) -> Result<bool, CliError> {
+    let Selection { volume, name, node } = selection;
+    let is_whole = *name == volume.name && node.is_none();
+    let others = if is_whole { &volume.stale_copies } else { &volume.originals };
+    let selected: Vec<&VolumeCopy> =
+        volume.copies.iter().chain(others).filter(|copy| selection.includes(copy)).collect();
     if selected.is_empty() && !is_whole {
         return Ok(false);
     }
@@ -154,8 +199,7 @@ async fn confirm(ctx: &Context, name: &str, volume: &SwarmVolume, node: Option<&
     };
     let places: BTreeSet<String> = selected.iter().map(describe).collect_set();
     let question = format!(
-        "WARNING! This will permanently delete the data of volume {name}{}. Backups are kept.\n\
-         Are you sure you want to continue?",
+        "WARNING! This will permanently delete the data of volume {name}{}. Backups are kept.\n{QUESTION}",
         Vec::from_iter(places).join(" and")
     );
     if ctx.confirm(&question).await? {
