@@ -11,7 +11,7 @@ use crate::extensions::pushed_images;
 use crate::extensions::stack_copies;
 use crate::extensions::stats;
 use crate::extensions::stop::{self, StopTarget};
-use crate::extensions::volumes::{host_paths, operations, records, unrecorded};
+use crate::extensions::volumes::{host_paths, operations, records, scope, setup, unrecorded};
 use crate::extensions::{access, access_log, route_dns, route_list};
 use crate::extensions::{alerts, change_set, commit, import, stack_deploy, stack_history, stack_state};
 use crate::handlers::image_lookup;
@@ -277,6 +277,10 @@ pub static TABLE: &[ApiRoute] = &[
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
     write("POST", "/swarmlite/backup/check", Admin, |api, _, _| Box::pin(operations::start_repository_check(api))),
     write("POST", "/swarmlite/backup/upload", Admin, |api, _, _| Box::pin(operations::start_state_backup(api))),
+    // Changes nothing, but returns the backup secret.
+    write("POST", "/swarmlite/backup/prepare", Admin, |api, r, _| Box::pin(setup::prepare(api, r))),
+    write("POST", "/swarmlite/backup/setup", Admin, |api, r, _| Box::pin(setup::setup(api, r))),
+    read("GET", "/swarmlite/backup/volumes", Deploy, |api, r, _| Box::pin(scope::inspect(api, r))),
     read("GET", "/swarmlite/routes", View, |api, r, _| Box::pin(route_list::list(api, r))),
     read("GET", "/swarmlite/routes/dns", Viewer, |api, r, _| Box::pin(route_dns::inspect(api, r))),
     unaudited(write("POST", "/swarmlite/routes/check", Admin, |api, r, _| Box::pin(route_list::check(api, r)))),
@@ -291,7 +295,7 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/volumes/{id}/labels", Admin, |api, r, id| Box::pin(records::labels(api, r, id))),
     write("DELETE", "/swarmlite/volumes/{id}", Admin, |api, r, id| Box::pin(operations::start_remove(api, r, id))),
     plannable("POST", "/swarmlite/volumes/{id}/move", Admin, |api, r, id| Box::pin(operations::start_move(api, r, id))),
-    write("POST", "/swarmlite/volumes/{id}/backup", Admin, |api, _, id| Box::pin(operations::start_backup(api, id))),
+    write("POST", "/swarmlite/volumes/{id}/backup", Deploy, |api, _, id| Box::pin(operations::start_backup(api, id))),
     plannable("POST", "/swarmlite/volumes/{id}/restore", Admin, |api, r, id| {
         Box::pin(operations::start_restore(api, r, id))
     }),

@@ -6,6 +6,7 @@ mod attachable;
 mod attacks;
 mod autopilot;
 mod backup;
+mod backup_setup;
 mod certificates;
 mod cluster;
 mod connections;

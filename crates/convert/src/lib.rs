@@ -12,6 +12,7 @@ mod acme_settings;
 mod alert_settings;
 mod allow_from;
 mod backup_settings;
+pub mod backup_setup;
 pub mod body_size;
 mod cluster;
 mod container_in;

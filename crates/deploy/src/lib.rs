@@ -6,12 +6,13 @@
 //! receives the output.
 //!
 //! For the CLI, it also makes the decisions around a deployment: the name of a [`project`], the plan for each [`build`],
-//! the [`verdict`], and the extent of a [`removal`].
+//! the [`verdict`], the extent of a [`removal`], and the choice of a [`backup`].
 //!
 //! **Must never** use a terminal, a file or a socket, or parse a command line.
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod build;
 mod compare;
 mod context;

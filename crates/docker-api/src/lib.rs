@@ -27,6 +27,7 @@ mod access;
 mod address;
 mod alert;
 mod autoscale;
+mod backup;
 mod canary;
 mod container;
 mod deployment;
@@ -70,6 +71,7 @@ pub use access::{AccessGrant, AuditRecord, FullAuditPart};
 pub use address::is_ip_address;
 pub use alert::{AlertList, AlertSummary, WebhookStatus};
 pub use autoscale::AUTOSCALE_LABEL;
+pub use backup::{BackupPreparation, BackupScope, BackupSetupRequest, BackupSetupResponse, OmittedMount, VolumeGroup};
 pub use canary::{CanaryReport, ReleaseStats};
 pub use container::{
     AppArmorOptions, BindOptions, ClusterOptions, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig,

@@ -3,6 +3,7 @@
 use super::{OTHER, Team, bind_mount, compose, encode, merged, object, service};
 use model::STACK_LABEL;
 use serde_json::{Value, json};
+use store::StoreClient as _;
 
 const HISTORY: &str = "/swarmlite/stacks/shop/history";
 const ROLLBACK: &str = "/swarmlite/stacks/shop/rollback";
@@ -51,4 +52,20 @@ async fn older_version_cannot_exceed_the_grant() {
     ci.update("configs", &record(json!([]), service("shop_web", bind_mount())), "").await.ok(403);
     ci.update("configs", &record(network, harmless.clone()), "").await.ok(403);
     ci.update("configs", &record(json!([]), harmless), "").await.ok(200);
+}
+
+#[tokio::test]
+async fn limited_user_backs_up_only_own_volumes_and_restores_none() {
+    let (team, ..) = Team::with_stacks().await;
+    crate::volume_operations::set_repository(&team.world).await;
+    let foreign = format!("{OTHER}_rows");
+    team.grant("ci", json!({"Volumes": [foreign]})).await;
+    team.record_volume("shop_rows", "shop_web").await;
+    team.record_volume(&foreign, &format!("{OTHER}_web")).await;
+    let (ci, body) = (team.user("ci"), json!({}));
+    assert_eq!(ci.get("/swarmlite/backup/volumes?stack=shop").await.ok(200).json()["HasStateKey"], Value::Null);
+    ci.post("/swarmlite/volumes/shop_rows/restore", &body).await.ok(403);
+    assert_ne!(ci.post(&format!("/swarmlite/volumes/{foreign}/backup"), &body).await.status, 202);
+    assert_eq!(team.world.store.local().volume_operations().count(), 0);
+    ci.post("/swarmlite/volumes/shop_rows/backup", &body).await.ok(202);
 }

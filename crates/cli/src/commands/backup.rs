@@ -1,5 +1,10 @@
 //! The `backup` and `swarm rotate-gossip-key` commands.
 
+mod project;
+mod restore;
+mod run;
+mod setup;
+
 use super::volume::{self, WaitFlags};
 use crate::client::decode;
 use crate::context::Context;
@@ -29,6 +34,15 @@ pub(crate) enum BackupCommand {
     Create(CreateArgs),
     /// Print a new backup key, for --key-file or for SWARM_BACKUP_KEY in the backup secret (needs no daemon)
     GenerateKey,
+    /// List the points in time to which the data of a project can return
+    #[command(visible_alias = "list")]
+    Ls(project::ListArgs),
+    /// Restore all volumes of a project; the previous data stays as stale copies
+    Restore(project::RestoreArgs),
+    /// Back up all volumes of a project, and the swarm's state, now
+    Run(project::RunArgs),
+    /// Turn on nightly backups of all volumes and of the swarm's state, and write the recovery file
+    Setup(setup::SetupArgs),
     /// Back up the swarm's state, and the pushed images that services use, to the backup repository now
     Upload(WaitFlags),
     /// Check that a backup can be restored (needs no daemon)
@@ -97,6 +111,10 @@ pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), Cli
         BackupCommand::Check(flags) => volume::check_repository(ctx, flags).await,
         BackupCommand::Create(args) => create(ctx, &args).await,
         BackupCommand::GenerateKey => ctx.line(BackupKey::generate(&*seams::real::env().rand).to_text()),
+        BackupCommand::Ls(args) => project::list(ctx, &args).await,
+        BackupCommand::Restore(args) => project::restore(ctx, &args).await,
+        BackupCommand::Run(args) => project::run(ctx, &args).await,
+        BackupCommand::Setup(args) => setup::setup(ctx, &args).await,
         BackupCommand::Upload(flags) => volume::upload_state(ctx, flags).await,
         BackupCommand::Verify(args) => {
             let backup = open(ctx, &args.file, &args.key).await?;

@@ -4,7 +4,10 @@ use super::denial::Denial;
 use super::ownership::{Scope, stack_in};
 use super::spec::check_reserved_labels;
 use control::STACK_RECORD_PREFIX;
-use model::{Cluster, Dependency, DependencySpec, Image, Network, NetworkSpec, Service};
+use model::{
+    Cluster, Dependency, DependencySpec, Image, Network, NetworkSpec, OperationKind, Service, VolumeName,
+    VolumeOperation,
+};
 use std::collections::BTreeSet;
 use store::{Change, Object, ObjectId, Transaction};
 
@@ -58,6 +61,9 @@ impl Scope<'_> {
             Object::Network(network) if old.is_none() => self.check_new_network(network),
             Object::Image(image) => self.check_image_change(image, is_removal),
             Object::Cluster(cluster) if !is_removal && self.is_bookkeeping(cluster) => self.check_copies(cluster),
+            Object::VolumeOperation(operation) if old.is_none() && is_backup(operation) => self.check_backup(operation),
+            // The start of a backup rewrites the records of its volumes, so that concurrent operations conflict.
+            Object::Volume(volume) if !is_removal && starts_backup_of(all, &volume.id) => Ok(()),
             Object::Cluster(_)
             | Object::Node(_)
             | Object::Task(_)
@@ -66,6 +72,13 @@ impl Scope<'_> {
             | Object::NetworkAttachment(_)
             | Object::Volume(_)
             | Object::VolumeOperation(_) => Err(Denial::needs_admin(format!("change a {} object", object.kind()))),
+        }
+    }
+
+    fn check_backup(&self, backup: &VolumeOperation) -> Result<(), Denial> {
+        match backup.volumes.keys().all(|volume| self.may_mount(volume) && !self.is_foreign_volume(volume)) {
+            true => Ok(()),
+            false => Err(Denial::needs_admin("take a backup that includes a volume outside the granted stacks")),
         }
     }
 
@@ -182,6 +195,16 @@ impl Scope<'_> {
             expected == *new
         })
     }
+}
+
+fn is_backup(operation: &VolumeOperation) -> bool {
+    matches!(operation.kind, OperationKind::Backup(_))
+}
+
+fn starts_backup_of(transaction: &Transaction, volume: &VolumeName) -> bool {
+    transaction.changes.iter().any(|change| {
+        matches!(change, Change::Put(Object::VolumeOperation(own)) if is_backup(own) && own.volumes.contains_key(volume))
+    })
 }
 
 fn is_changed(transaction: &Transaction, id: &ObjectId) -> bool {

@@ -152,7 +152,7 @@ pub(crate) async fn start_state_backup(api: &Api) -> Result<Reply, Failure> {
     start(api, |state, id, now| volume_operations::start_state_backup(state, id, now).map_err(failure)).await
 }
 
-fn new_id(api: &Api) -> VolumeOperationId {
+pub(super) fn new_id(api: &Api) -> VolumeOperationId {
     api.deps().env.rand.id25().parse().expect("id25 returns a valid ID")
 }
 

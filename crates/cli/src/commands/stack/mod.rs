@@ -104,6 +104,16 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
     }
 }
 
+/// Returns the stack that the user has named, or else that of the project in this directory, if there is one.
+pub(super) async fn project_name(ctx: &Context, named: Option<&str>) -> Result<Option<String>, CliError> {
+    files::open(ctx, &files::FileFlags::default()).await?.find_name(named)
+}
+
+/// Like [`project_name`], but fails outside a project.
+pub(super) async fn required_project_name(ctx: &Context, named: Option<&str>) -> Result<String, CliError> {
+    files::open(ctx, &files::FileFlags::default()).await?.name(named, "name the stack")
+}
+
 /// Adds the stack's label filter to the user's filters.
 fn with_stack(stack: &str, filters: &[(String, String)]) -> Vec<(String, String)> {
     let stack_filter = ("label".to_owned(), format!("{}={stack}", stack::STACK_LABEL));

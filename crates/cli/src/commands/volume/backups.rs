@@ -155,7 +155,7 @@ async fn confirm(ctx: &Context, name: &str, report: DryRunReport) -> Result<(), 
 }
 
 /// Formats one of the sorted `times` so that `--at` selects its backup and no other backup of the same second.
-fn selecting_time(times: &[GoTime], index: usize) -> String {
+pub(crate) fn selecting_time(times: &[GoTime], index: usize) -> String {
     let time = times[index];
     let mut neighbors = [index.checked_sub(1), Some(index + 1)].into_iter().filter_map(|other| times.get(other?));
     let is_ambiguous = neighbors.any(|other| whole_seconds(*other) == whole_seconds(time));
@@ -164,7 +164,7 @@ fn selecting_time(times: &[GoTime], index: usize) -> String {
 
 /// Parses the value of `--at`. A time without fractional seconds means the end of that second. This lets the user
 /// select a backup by the time that `volume backups` prints, which is usually truncated to whole seconds.
-fn parse_time(text: &str, now: Duration) -> Result<GoTime, String> {
+pub(crate) fn parse_time(text: &str, now: Duration) -> Result<GoTime, String> {
     let seconds = opts::timestamp("at", text, now)?;
     let since_epoch = format!("{seconds}s").parse::<GoDuration>().ok().and_then(|time| u64::try_from(time.0).ok());
     let nanos = since_epoch

@@ -1,9 +1,9 @@
 //! The `swarmlite volume` commands, for the named local volumes of the whole swarm.
 
-mod backups;
+pub(super) mod backups;
 mod describe;
 mod list;
-mod operation;
+pub(super) mod operation;
 mod progress;
 mod remove;
 mod verify;
@@ -159,6 +159,6 @@ async fn move_volume(ctx: &Context, args: MoveArgs) -> Result<(), CliError> {
 }
 
 /// Returns the API path of a volume.
-fn path(name: &str) -> String {
+pub(super) fn path(name: &str) -> String {
     format!("/swarmlite/volumes/{}", escape(name))
 }

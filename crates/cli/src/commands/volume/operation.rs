@@ -45,16 +45,58 @@ pub(crate) struct WaitFlags {
     pub(super) quiet: bool,
 }
 
-/// Starts an operation on a volume with a `POST` request, and waits for it as the flags specify.
-pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flags: WaitFlags) -> Result<(), CliError> {
-    let mut before: Option<Vec<Task>> = None;
-    if !flags.detach {
+/// An operation that the swarm has accepted.
+pub(crate) struct Started {
+    operation: VolumeOperation,
+    /// The swarm's tasks from before the operation, if they are known.
+    before: Option<Vec<Task>>,
+}
+
+// === impl Started ===
+
+impl Started {
+    /// Starts an operation with a `POST` request.
+    pub(crate) async fn post(ctx: &Context, path: &str, body: &impl Serialize) -> Result<Started, CliError> {
         // If the daemon cannot answer, the request that starts the operation has the more useful error.
         let wanted = opts::filters_query(&[("desired-state".to_owned(), "running".to_owned())]);
-        before = ctx.client.get("/tasks", &wanted).await.ok();
+        let before = ctx.client.get("/tasks", &wanted).await.ok();
+        let response = ctx.client.post(path, &[], body).await?;
+        Ok(Started { operation: decode(&format!("POST {path}"), &response)?, before })
     }
-    let response = ctx.client.post(path, &[], body).await?;
-    wait_with_tasks(ctx, decode(&format!("POST {path}"), &response)?, flags, before.as_deref()).await.map(drop)
+
+    /// Waits for the operation and for the tasks that it stops, prints its outcome, and returns its last state.
+    pub(crate) async fn wait(self, ctx: &Context, quiet: bool) -> Result<VolumeOperation, CliError> {
+        wait_with_tasks(ctx, self.operation, WaitFlags { detach: false, quiet }, self.before.as_deref()).await
+    }
+}
+
+impl From<VolumeOperation> for Started {
+    fn from(operation: VolumeOperation) -> Started {
+        Started { operation, before: None }
+    }
+}
+
+/// Starts an operation on a volume with a `POST` request, and waits for it as the flags specify.
+pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flags: WaitFlags) -> Result<(), CliError> {
+    if flags.detach {
+        let response = ctx.client.post(path, &[], body).await?;
+        return wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await.map(drop);
+    }
+    Started::post(ctx, path, body).await?.wait(ctx, flags.quiet).await.map(drop)
+}
+
+/// Returns the operations of a volume, or all operations for an empty name. The newest is first.
+pub(crate) async fn list(ctx: &Context, volume: &str) -> Result<Vec<VolumeOperation>, ClientError> {
+    get_with_retries(ctx, OPERATIONS_PATH, &[("volume", volume.to_owned())]).await
+}
+
+/// Waits for the volume's operation, whatever its outcome. Returns false if none is in progress.
+pub(crate) async fn wait_until_idle(ctx: &Context, volume: &str) -> Result<bool, CliError> {
+    let Some(mut other) = list(ctx, volume).await?.into_iter().find(|other| other.outcome.is_empty()) else {
+        return Ok(false);
+    };
+    ctx.line(format_args!("Waiting for the {} that is in progress", describe::operation_name(&other)))?;
+    until_interrupted(follow(ctx, &mut other, None)).await.map(|()| true)
 }
 
 /// Like [`start`], for an operation that has no volumes and no parameters.
@@ -86,9 +128,11 @@ async fn wait_with_tasks(
     }
     let columns = || terminal::size().map_or(DEFAULT_COLUMNS, |[_, columns]| usize::from(columns));
     let mut progress = (!flags.quiet).then(|| Progress::new(ctx.is_terminal().then(columns)));
-    let mut operation = started;
+    let mut operation = started.clone();
     let followed = until_interrupted(follow(ctx, &mut operation, progress.as_mut())).await;
     ctx.out(&progress.as_mut().map(Progress::erase_bar).unwrap_or_default())?;
+    let later = operation.warnings.iter().filter(|warning| !started.warnings.contains(warning));
+    later.for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
     let name = describe::operation_name(&operation);
     match operation.outcome.as_str() {
         "" => {
