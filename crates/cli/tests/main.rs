@@ -1,6 +1,7 @@
 //! The integration tests of this crate. They share one binary, because linking a binary for each file takes minutes.
 
 mod access;
+mod backups;
 mod builds;
 mod commands;
 mod compose_examples;

@@ -5,6 +5,7 @@ mod deployment;
 mod hazards;
 mod mode_change;
 mod start_rules;
+mod with_data;
 
 use crate::body_size::check_body_size;
 use crate::rejection::{ChangeError, propose_failure};
@@ -277,6 +278,7 @@ impl<'a> DryRun<'a> {
         deployment.iter().for_each(|deployment| self.set_start_rules(deployment));
         deployment.iter().for_each(|deployment| self.follow_compose(deployment));
         let version = recorded.and_then(|(deployment, version)| self.hand_over(deployment, version));
+        deployment.iter().for_each(|deployment| self.tie_to_data(deployment, version));
         let stack = deployment.as_ref().map_or(&copy_name, |deployment| &deployment.stack);
         // Without a deployment or a copy, nothing has checked that the user may see this stack.
         if deployment.is_some() || copy.is_some() {

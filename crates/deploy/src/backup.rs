@@ -1,8 +1,9 @@
-//! The CLI's decisions about the backups of a project: its [`recovery_file`], and the [`points`] in time to which its
-//! data can return.
+//! The CLI's decisions about the backups of a project: its [`recovery_file`], the [`points`] in time to which its
+//! data can return, and the moment of a [`rollback`] with data.
 
 pub mod points;
 pub mod recovery_file;
+pub mod rollback;
 
 use crate::context::Context;
 use crate::error::CommandError;

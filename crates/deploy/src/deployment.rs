@@ -1,5 +1,6 @@
 //! Reconciles a stack's objects with Compose files.
 
+pub(super) mod backup;
 mod checks;
 mod commit;
 mod dry_run;
@@ -81,6 +82,10 @@ pub struct Options {
     pub consent: Consent,
     /// The variables of the files. Without them, no loss counts as an omission.
     pub variables: Option<ProjectVariables>,
+    /// The backup to take before the commit.
+    pub backup: Option<std::rc::Rc<dyn backup::StackBackup>>,
+    /// Whether the caller of a rollback has stopped the stack, and restores the data of that version.
+    pub restores_data: bool,
 }
 
 impl Default for Options {
@@ -99,6 +104,8 @@ impl Default for Options {
             commit: String::new(),
             consent: Consent::Unattended,
             variables: None,
+            backup: None,
+            restores_data: false,
         }
     }
 }
@@ -178,6 +185,8 @@ struct Deployment<'a> {
     changed: BTreeSet<String>,
     /// Whether the copy's record was prepared and the images were pushed, which happens only once.
     has_begun: bool,
+    /// The IDs of the operations that have backed up the stack.
+    backups: Vec<String>,
     guards: Guards,
     known: image::KnownImages,
     registry_timeouts: RegistryTimeouts,
@@ -356,6 +365,7 @@ impl<'a> Deployment<'a> {
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
             has_begun: false,
+            backups: Vec::new(),
             guards: Guards::default(),
             known: image::KnownImages::default(),
             registry_timeouts: RegistryTimeouts::default(),
@@ -436,8 +446,8 @@ impl<'a> Deployment<'a> {
             let steps = self.prepare(stack).await?;
             let changes = self.change_set(stack, &steps).await?;
             if !self.has_begun {
-                // A commit validates the changes itself, but a question, a copy's record and the images come before it.
-                let asks = self.options.consent == Consent::Asked;
+                // A commit validates the changes itself, but questions, backups, images and a copy's record come first.
+                let asks = self.options.consent == Consent::Asked || self.options.backup.is_some();
                 let hazards = match &changes {
                     Some(changes) if !asks && changes.copy.is_none() && changes.images.is_empty() => Vec::new(),
                     Some(changes) => self.validate(stack, &steps, changes).await?,
@@ -449,6 +459,10 @@ impl<'a> Deployment<'a> {
                 }
                 self.begin().await?;
                 earlier_files = self.earlier_files(&steps).await?;
+                if self.back_up().await? {
+                    self.read_again(stack).await?;
+                    continue;
+                }
             }
             let deadline = *ends_at.get_or_insert_with(|| Instant::now() + COMMIT_TIMEOUT);
             let attempt = match changes {
@@ -490,6 +504,7 @@ impl<'a> Deployment<'a> {
             }
             self.read_again(stack).await?;
         };
+        self.warn_if_backup_is_unrecorded(committed.is_some());
         self.session.forget_state();
         if let Err(error) = self.remove_unused_files(earlier_files).await {
             self.ctx.warn(&format!("Note: failed to remove the old files of stack {}: {error}", self.stack));

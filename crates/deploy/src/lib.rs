@@ -45,6 +45,7 @@ mod volume_order;
 
 pub use context::{Context, print_notes};
 pub use copy::{CopyFlags, copy_urls, find_copy, list_copies, load_project};
+pub use deployment::backup::StackBackup;
 pub use deployment::guards::Consent;
 pub use deployment::partial::update_data;
 pub use deployment::problems::with_problems;

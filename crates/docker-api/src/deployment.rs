@@ -79,6 +79,10 @@ bodies! {
         "OffersRestore" offers_restore: bool, "omit";
         /// The record to store if the version in `Repeats` stays current. It has new facts about that version.
         "AmendedRecord" amended_record: Option<SecretOrConfigSpec>, "omit";
+        /// The IDs of the volume operations that have backed up the stack for this deployment.
+        "Backups" backups: Vec<String>, "omit";
+        /// Whether the rollback comes with the data of its version. Nothing then returns to the newer services.
+        "RestoresData" restores_data: bool, "omit";
     }
 
     /// A consequence of a deployment that its user may not expect. Only `swarmlite deploy` has any.

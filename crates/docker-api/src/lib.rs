@@ -124,7 +124,7 @@ pub use service::{
 pub use size::{InvalidSize, ram_in_bytes};
 pub use stack_copy::{CopiedVolume, StackCopy, StackCopyRequest, StackCopyStart};
 pub use stack_deploy::{StackDeployRequest, StackDeployResponse};
-pub use stack_history::{StackRollbackRequest, StackVersion};
+pub use stack_history::{StackRollbackRequest, StackVersion, VersionBackup};
 pub use stats::{
     NodeStats, ResourceTotals, RouteStats, ServiceStats, Stats, StatsDeployment, StatsHistory, StatsPoint, SwarmStats,
     TaskStats, TrafficStats, UsageStats,

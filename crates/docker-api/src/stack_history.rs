@@ -1,7 +1,8 @@
 //! The bodies of `GET /swarmlite/stacks/{name}/history` and `POST /swarmlite/stacks/{name}/rollback`.
 
-use crate::GoTime;
 use crate::go::omit;
+use crate::{GoTime, VolumeBackup};
+use std::collections::BTreeMap;
 
 bodies! {
     /// A recorded version of a stack.
@@ -28,6 +29,18 @@ bodies! {
         "Cause" cause: String, "omit";
         /// The Git commit that the deploying client reported, or empty.
         "Commit" commit: String, "omit";
+        /// The backup that `deploy --backup` took before this version.
+        "Backup" backup: Option<VersionBackup>, "omit";
+    }
+
+    /// The data of a stack just before a deployment.
+    pub struct VersionBackup {
+        /// The version that ran then, or 0 if it was never recorded.
+        "Version" version: u64;
+        /// The time of the oldest of the backups.
+        "Time" time: GoTime;
+        /// The backup of each volume.
+        "Volumes" volumes: BTreeMap<String, VolumeBackup>;
     }
 
     /// A request to roll back a stack. The response is a [`crate::StackDeployResponse`].

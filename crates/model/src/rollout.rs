@@ -46,6 +46,9 @@ pub struct VersionOutcome {
     /// The backups that `deploy --backup` took before this version. Retention spares them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<crate::VolumeName, crate::BackupInfo>,
+    /// The version that ran when those backups were taken, or 0 if it was never recorded.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub backed_up_version: u64,
 }
 
 /// The state of a deployment.

@@ -152,6 +152,8 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
         state: Some(if is_judged { RolloutState::InProgress } else { RolloutState::Succeeded }),
         has_worked: outcome.has_worked || !is_judged,
         data: data(after),
+        backups: std::mem::take(&mut outcome.backups),
+        backed_up_version: outcome.backed_up_version,
         ..VersionOutcome::default()
     };
     let deployed = services_of(after, stack).filter(|service| request.services.contains_key(&service.spec.name));

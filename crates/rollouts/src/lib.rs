@@ -26,6 +26,7 @@ mod route_watch;
 mod slot_phase;
 mod step;
 mod verdict;
+pub mod with_data;
 
 pub use assess::Assessor;
 pub use begin::{RolloutRequest, begin};

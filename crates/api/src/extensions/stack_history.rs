@@ -7,7 +7,7 @@ use compact::Collect;
 use convert::validate::comparable;
 use deploy::{DeployedSpecs, RecordedVersion, VersionKind};
 use diagnostics::dry_run::{service_changes, service_summary};
-use docker_api::{Failure, NetworkCreate, StackVersion};
+use docker_api::{Failure, NetworkCreate, StackVersion, VersionBackup};
 use model::{Dependency, PayloadId, StackRollouts, VersionOutcome};
 use std::collections::BTreeMap;
 use store::{Kind, Snapshot};
@@ -132,7 +132,17 @@ fn describe(
             .map(|failure| printable(&failure.cause))
             .unwrap_or_default(),
         commit: printable(&stamp.commit),
+        backup: outcome.and_then(backup),
     }
+}
+
+fn backup(outcome: &VersionOutcome) -> Option<VersionBackup> {
+    let volumes = outcome.backups.iter().map(|(name, backup)| (name.to_string(), convert::volume_backup(backup)));
+    Some(VersionBackup {
+        version: outcome.backed_up_version,
+        time: convert::time(outcome.backups.values().map(|backup| backup.time).min()?),
+        volumes: volumes.collect_map(),
+    })
 }
 
 /// Replaces control characters, because anyone who deploys the stack can write to its record.

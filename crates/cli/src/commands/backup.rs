@@ -5,6 +5,9 @@ mod restore;
 mod run;
 mod setup;
 
+pub(super) use restore::{confirm, restore_all};
+pub(super) use run::back_up_volumes;
+
 use super::volume::{self, WaitFlags};
 use crate::client::decode;
 use crate::context::Context;

@@ -42,7 +42,8 @@ impl DryRun<'_> {
     /// Names the secrets and configs that a rollback has `kept`. It fails if it can restore nothing else.
     pub(super) fn report_kept_data(&mut self, request: &DeploymentRequest, kept: Vec<(&'static str, String)>) {
         let (number, stack) = (request.restores.unwrap_or_default(), &request.stack);
-        let restores_nothing = request.policy.returns_to_good_version && !self.changes_stack(stack);
+        let restores_nothing =
+            request.policy.returns_to_good_version && !request.restores_data && !self.changes_stack(stack);
         for (kind, name) in kept {
             if !restores_nothing {
                 self.notes.push(format!(
@@ -171,7 +172,7 @@ impl DryRun<'_> {
             self.check("service", name, |_| Err(Failure::bad_request(message).into()));
             return None;
         };
-        if request.restores.is_some() && request.policy.rolls_back_stack {
+        if request.restores.is_some() && request.policy.rolls_back_stack && !request.restores_data {
             self.data_warnings.extend(rollouts::rollback_warnings(before, &after, &request.stack));
         }
         if request.policy.checks_routes && after.supports(Feature::ReleaseChecks) {

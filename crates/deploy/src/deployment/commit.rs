@@ -93,6 +93,8 @@ impl Deployment<'_> {
             accepted: Some(self.guards.accepted.clone()),
             offers_restore: self.options.consent == Consent::Asked,
             amended_record,
+            backups: self.backups.clone(),
+            restores_data: self.options.restores_data,
             services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),
             start_rules: stack
                 .services

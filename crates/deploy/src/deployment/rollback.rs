@@ -27,13 +27,17 @@ pub fn rollback<'a>(
     options: Options,
 ) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
     Box::pin(async move {
+        // Such a rollback has several steps in one session.
+        if options.restores_data {
+            session.refresh().await?;
+        }
         let record = DeploymentRecord::read(session, session.stack).await?.unwrap_or_default();
         let number = match version {
             Some(number) => number,
             None => default_target(session, &record, &options).await?,
         };
         let target = &record.versions[position(session.stack, &record.versions, number)?];
-        if options.policy.has_own_output {
+        if options.policy.has_own_output && !options.restores_data {
             session.step(&format!("Restoring version {number}"))?;
         }
         let options = Options { resolve_image: ResolveImage::Never, commit: target.stamp.commit.clone(), ..options };

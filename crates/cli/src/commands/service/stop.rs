@@ -89,7 +89,7 @@ pub(crate) async fn start(ctx: &Context, scope: Scope, args: &StartArgs) -> Resu
 }
 
 /// Waits until the service runs no task, except on nodes that are down.
-async fn wait_until_stopped(ctx: &Context, service: &Service) -> Result<(), CliError> {
+pub(crate) async fn wait_until_stopped(ctx: &Context, service: &Service) -> Result<(), CliError> {
     let (name, filter) = (&service.spec.name, opts::filters_query(&[("service".to_owned(), service.id.clone())]));
     loop {
         let mut tasks: Vec<Task> = ctx.client.get("/tasks", &filter).await?;

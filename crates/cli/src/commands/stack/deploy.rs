@@ -4,6 +4,7 @@
 mod converge;
 mod copy;
 mod follow;
+mod with_data;
 
 use super::files::{self, FileFlags};
 use super::{git, relative_mounts, secret_commands, stack_name};
@@ -26,6 +27,8 @@ use model::DeploymentPolicy;
 use serde::Serialize;
 use stack::{BuildMode, Dialect, Stack};
 use std::cell::RefCell;
+use std::rc::Rc;
+use with_data::{DataRollback, ShownBackup};
 
 /// Arguments of `stack deploy` and `stack rollback`.
 #[derive(Args, Debug)]
@@ -59,6 +62,9 @@ pub(crate) struct DeployArgs {
     flags: DeployFlags,
     #[command(flatten)]
     copy: copy::CopyArgs,
+    /// Back up the stack's volumes before the release, for `rollback --with-data`; a failed backup stops the deployment
+    #[arg(long)]
+    backup: bool,
     /// Build the images of services that have a build section, and push them (default for `swarmlite deploy`)
     #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
@@ -113,6 +119,12 @@ pub(crate) struct RollbackArgs {
     /// Version to restore, as listed by `stack history` (default: the previous one, or the previous good one)
     #[arg(long, value_name = "version")]
     to: Option<u64>,
+    /// Return to the code and the data from just before a `deploy --backup`; the current data stays as stale copies
+    #[arg(long)]
+    with_data: bool,
+    /// Do not prompt before replacing data
+    #[arg(short, long, requires = "with_data")]
+    yes: bool,
 }
 
 /// The user's Docker Engine and registry credentials.
@@ -275,11 +287,17 @@ impl<'a> Invocation<'a> {
         let sends_logins = args.with_registry_auth.or((!self.policy.sends_needed_logins).then_some(false));
         let (prune, resolve_image, consent, variables) =
             (args.prune, args.resolve_image, self.consent(args), Some(variables));
-        let options = Options { prune, resolve_image, sends_logins, commit, consent, variables, ..self.options() };
+        let backup = args.backup.then(|| Rc::new(ShownBackup { ctx: ctx.clone(), quiet: self.flags.quiet }) as _);
+        let options =
+            Options { prune, resolve_image, sends_logins, commit, consent, variables, backup, ..self.options() };
         let images = UserImages { ctx, quiet: self.flags.quiet, built: RefCell::default() };
         let deployment = deploy::deploy(&session, stack, options, &copy, Some(&images));
-        // After a question, Ctrl-C no longer ends the process by itself.
-        let outcome = if consent == Consent::Asked { until_interrupted(deployment).await } else { deployment.await };
+        // After a question or a backup, Ctrl-C no longer ends the process by itself.
+        let outcome = if consent == Consent::Asked || args.backup {
+            until_interrupted(deployment).await
+        } else {
+            deployment.await
+        };
         if matches!(outcome, Err(CliError::Silent(EXIT_INTERRUPTED))) {
             ctx.note("");
         }
@@ -290,7 +308,15 @@ impl<'a> Invocation<'a> {
         let name = files::open(&self.ctx, &FileFlags::default()).await?.name(named, "name the stack")?;
         self.report.progress.stack.clone_from(&name);
         let options = Options { force: args.force, ..self.options() };
-        let outcome = deploy::rollback(&self.open("Rolling back", &name).await?, args.to, options).await?;
+        let session = self.open("Rolling back", &name).await?;
+        let outcome = if args.with_data {
+            let rollback =
+                DataRollback { ctx: &self.ctx, session: &session, stack: &name, options, quiet: self.flags.quiet };
+            rollback.run(args.to, args.yes).await?
+        } else {
+            deploy::rollback(&session, args.to, options).await?
+        };
+        drop(session);
         self.finish(&name, outcome).await
     }
 

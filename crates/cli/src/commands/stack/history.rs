@@ -35,6 +35,7 @@ const VIEW: TableView = TableView {
         ("Outcome", "OUTCOME"),
         ("Cause", "CAUSE"),
         ("Commit", "COMMIT"),
+        ("Backup", "BACKUP"),
         ("Summary", "SUMMARY"),
         ("Changes", "CHANGES"),
     ],
@@ -42,15 +43,16 @@ const VIEW: TableView = TableView {
 
 /// Returns the summary for the default table, whose columns scripts rely on.
 fn with_outcome(version: &StackVersion) -> String {
-    let details = [version.outcome.clone(), super::git::short(&version.commit)];
+    let backup = if version.backup.is_some() { "backed up before" } else { "" };
+    let details = [version.outcome.clone(), super::git::short(&version.commit), backup.to_owned()];
     let details = Vec::from_iter(details.into_iter().filter(|detail| !detail.is_empty())).join(", ");
     if details.is_empty() { version.summary.clone() } else { format!("{} ({details})", version.summary) }
 }
 
-pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliError> {
-    let stack = &args.stack;
+/// Requests the versions of a stack, newest first. Fails if there are none.
+pub(super) async fn request(ctx: &Context, stack: &str) -> Result<Vec<StackVersion>, CliError> {
     let path = format!("/swarmlite/stacks/{}/history", escape(stack));
-    let mut versions: Vec<StackVersion> = match ctx.client.get(&path, &[]).await {
+    let versions: Vec<StackVersion> = match ctx.client.get(&path, &[]).await {
         Err(ClientError::Daemon { status: 404, .. }) => {
             return Err(CliError::text(
                 "the daemon does not support `stack history`: upgrade it to Swarmlite 0.3.0 or later",
@@ -63,6 +65,12 @@ pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliErro
             "no version of stack {stack} is recorded: only `swarmlite stack deploy` and the dashboard record versions"
         )));
     }
+    Ok(versions)
+}
+
+pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliError> {
+    let stack = &args.stack;
+    let mut versions = request(ctx, stack).await?;
     if let Some(number) = args.diff {
         versions.retain(|version| version.version == number);
         let Some(version) = versions.first() else {
@@ -90,6 +98,7 @@ pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliErro
             "Outcome": version.outcome.as_str(),
             "Cause": version.cause.as_str(),
             "Commit": version.commit.as_str(),
+            "Backup": version.backup.as_ref().map(|backup| duration::whole_seconds(backup.time)).unwrap_or_default(),
             "Summary": if args.format.is_none() { with_outcome(version) } else { version.summary.clone() },
             "Changes": version.changes.clone(),
         }
