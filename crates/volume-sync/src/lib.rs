@@ -4,7 +4,7 @@
 //! One node calls [`send`] and the other calls [`receive`], both as root. The receiver keeps an index of its copy,
 //! which lists each file and the hashes of its blocks. The sender walks the source in the order of that index. The
 //! sender skips a file if its change time (ctime) matches the index. For every other file, it sends the 8 KiB blocks
-//! that changed.
+//! that changed. [`copy`] runs both ends on one node.
 //!
 //! The copy preserves owners, modes, access and modification times, extended attributes, holes, hard links, symbolic
 //! links and special files. It does not preserve `security.selinux`, which each host assigns, or `chattr` flags. A
@@ -12,10 +12,10 @@
 //!
 //! # The stream
 //!
-//! All functions block. They start no threads and have no timeouts. After [`Progress::cancel`], or when the peer is
-//! lost, the caller must therefore interrupt any blocked read or write on the stream. When a function returns, the
-//! caller must flush the stream and then close it, because the peer may be waiting. Each pass needs a new stream. The
-//! stream must be authenticated, because the checksums detect only accidental damage.
+//! All functions block. They have no timeouts, and only [`copy`] starts threads. After [`Progress::cancel`], or when the
+//! peer is lost, the caller must therefore interrupt any blocked read or write on the stream. When a function returns,
+//! the caller must flush the stream and then close it, because the peer may be waiting. Each pass needs a new stream.
+//! The stream must be authenticated, because the checksums detect only accidental damage.
 //!
 //! # Limits
 //!
@@ -27,6 +27,7 @@
 mod error;
 mod index;
 mod links;
+mod local;
 mod message;
 mod metadata;
 mod progress;
@@ -40,8 +41,9 @@ mod walk;
 mod wire;
 
 pub use error::{Result, SyncError};
+pub use local::copy;
 pub use message::{Pass, Summary};
 pub use progress::Progress;
 pub use receiver::receive;
-pub use sender::send;
+pub use sender::{send, tracks_mapped_writes};
 pub use tree::{Usage, clear, measure};

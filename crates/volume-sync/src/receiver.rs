@@ -18,7 +18,7 @@ use crate::index::{BlockList, IndexReader, Kind, Pages as _, Record, add_block};
 use crate::message::{Entry, Message, Pass, Request, Summary, TreeDigest};
 use crate::metadata::{BLOCK, BLOCK_BYTES, Handle, Metadata, Stat, open_dir, open_root};
 use crate::progress::Progress;
-use crate::state::State;
+use crate::state::{Lifetime, State};
 use crate::tree::{enter, remove};
 use crate::walk::{MAX_DEPTH, join, list, too_deep};
 use crate::wire::{BUSY, Decoder, MESSAGES, REPLY, REQUEST, Wire, hash, valid_name};
@@ -44,22 +44,32 @@ pub fn receive(
     mut writer: impl Write + Send,
     progress: &Progress,
 ) -> Result<Summary> {
-    let mut wire = Wire::new(&mut reader, &mut writer, progress, "source node");
-    run(root, state_dir, &mut wire, progress).inspect_err(|error| wire.report_at_next_request(error))
+    let wire = Wire::new(&mut reader, &mut writer, progress, "source node");
+    receive_over(wire, root, state_dir, Lifetime::Durable, progress)
+}
+
+pub(crate) fn receive_over(
+    mut wire: Wire<'_>,
+    root: &Path,
+    state_dir: &Path,
+    lifetime: Lifetime,
+    progress: &Progress,
+) -> Result<Summary> {
+    run(root, state_dir, lifetime, &mut wire, progress).inspect_err(|error| wire.report_at_next_request(error))
 }
 
 fn unexpected() -> SyncError {
     SyncError::invalid("a message out of order")
 }
 
-fn run(root: &Path, state_dir: &Path, wire: &mut Wire<'_>, progress: &Progress) -> Result<Summary> {
+fn run(root: &Path, state_dir: &Path, lifetime: Lifetime, wire: &mut Wire<'_>, progress: &Progress) -> Result<Summary> {
     let mut payload = Vec::new();
     if wire.read(&mut payload)? != REQUEST {
         return Err(unexpected());
     }
     let Request::Start { pass, .. } = Request::decode(&payload)? else { return Err(unexpected()) };
     let root = open_root(root)?;
-    let state = State::take(state_dir, &root, progress, &mut || wire.write(BUSY, &[]))?;
+    let state = State::take(state_dir, &root, lifetime, progress, &mut || wire.write(BUSY, &[]))?;
     let index_length = state.old_length()?;
     let mut receiver = Receiver {
         levels: vec![Level::new(open_dir(&root, b".").cannot("open the directory")?, b"")],

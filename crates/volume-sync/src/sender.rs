@@ -25,7 +25,7 @@ use crate::wire::{BUSY, Decoder, MESSAGES, REPLY, REQUEST, Wire, hash};
 
 /// Once a file's change time is this old, the next write is guaranteed to set a different change time. The margin
 /// covers file systems that store whole seconds, and writes that have set the time but not yet copied their data.
-const SETTLE_TIME: Duration = Duration::from_secs(2);
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Messages are collected into frames of at least this size.
 const FRAME_BYTES: usize = 64 << 10;
 /// After this many bytes of messages without a request, the sender sends `Request::Check`. The receiver can report a
@@ -60,7 +60,16 @@ pub(crate) fn send_with(
     progress: &Progress,
     settle_time: Duration,
 ) -> Result<Summary> {
-    let wire = Wire::new(reader, writer, progress, "target node");
+    send_over(Wire::new(reader, writer, progress, "target node"), root, pass, progress, settle_time)
+}
+
+pub(crate) fn send_over(
+    wire: Wire<'_>,
+    root: &Path,
+    pass: Pass,
+    progress: &Progress,
+    settle_time: Duration,
+) -> Result<Summary> {
     let mut peer = Peer { wire, pending: Vec::new(), unchecked: 0 };
     run(root, pass, &mut peer, progress, settle_time).inspect_err(|error| peer.wire.report(error))
 }
@@ -114,14 +123,25 @@ fn add_version(sum: &mut u128, step: &Step) {
 /// file system, which write-protects all such pages, so that the kernel notices the next write. A final pass does not
 /// call this function, because the flush would add to the downtime.
 fn trusted_before(root: &File, settle_time: Duration) -> Result<Option<Timespec>> {
-    let file_system = fs::fstatfs(root).cannot("identify the volume's file system")?.f_type;
-    if !u32::try_from(file_system).is_ok_and(|magic| TRACKS_MAPPED_WRITES.contains(&magic)) {
+    if !is_tracked(root)? {
         return Ok(None);
     }
     #[allow(clippy::disallowed_methods)] // compared with the kernel's file times, so it must be the real clock
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     fs::syncfs(root).cannot("flush the volume to disk")?;
     Ok(now.saturating_sub(settle_time).try_into().ok())
+}
+
+/// Returns true if a write through `mmap` below `root` updates the file's change time, once the file system has been
+/// flushed.
+#[must_use]
+pub fn tracks_mapped_writes(root: &Path) -> bool {
+    open_root(root).and_then(|root| is_tracked(&root)).unwrap_or(false)
+}
+
+fn is_tracked(root: &File) -> Result<bool> {
+    let file_system = fs::fstatfs(root).cannot("identify the volume's file system")?.f_type;
+    Ok(u32::try_from(file_system).is_ok_and(|magic| TRACKS_MAPPED_WRITES.contains(&magic)))
 }
 
 /// The connection to the receiver.

@@ -36,10 +36,19 @@ const WRITE: &str = "write the list of transferred files on the target node";
 
 type Heartbeat<'a> = &'a mut dyn FnMut() -> Result<()>;
 
+/// Whether a copy must survive a power cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    Durable,
+    /// Neither the copy nor its index is flushed, so neither may be used after a restart.
+    Temporary,
+}
+
 /// The index from before this pass, and the one that this pass writes.
 pub(crate) struct State {
     /// Locked for the duration of the pass.
     dir: File,
+    lifetime: Lifetime,
     old_entries: File,
     new_entries: BufWriter<File>,
     /// The block file, which both indexes share. A pass appends a list of block hashes for each file that changed.
@@ -79,7 +88,13 @@ fn header(root: &File, blocks_length: u64) -> Result<[u8; HEADER]> {
 impl State {
     /// Opens the stored index and unlinks its entry file. Builds a new index if the stored one is missing or invalid.
     /// Building reads the whole copy, and calls `heartbeat` regularly.
-    pub(crate) fn take(path: &Path, root: &File, progress: &Progress, heartbeat: Heartbeat<'_>) -> Result<Self> {
+    pub(crate) fn take(
+        path: &Path,
+        root: &File,
+        lifetime: Lifetime,
+        progress: &Progress,
+        heartbeat: Heartbeat<'_>,
+    ) -> Result<Self> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -99,7 +114,9 @@ impl State {
         let stored = open(&dir, ENTRIES, OFlags::empty()).ok();
         let stored = stored.filter(|file| file.read_exact_at(&mut found, 0).is_ok() && found == expected);
         unlink(&dir, ENTRIES)?;
-        dir.sync_all().cannot(WRITE)?;
+        if lifetime == Lifetime::Durable {
+            dir.sync_all().cannot(WRITE)?;
+        }
         let valid = stored.is_some();
         let mut state = Self {
             old_entries: stored.map_or_else(|| create_entries(&dir), Ok)?,
@@ -109,6 +126,7 @@ impl State {
             link_targets: open(&dir, LINK_TARGETS, OFlags::CREATE | OFlags::TRUNC).cannot(WRITE)?,
             buffer: Vec::new(),
             dir,
+            lifetime,
         };
         if !valid {
             state.rebuild(root, progress, heartbeat)?;
@@ -201,14 +219,18 @@ impl State {
         Ok(path)
     }
 
-    /// Flushes the copy to disk, and then durably installs the new index.
+    /// Installs the new index. A durable copy is first flushed to disk.
     pub(crate) fn commit(&mut self, root: &File) -> Result<()> {
         self.blocks.flush().and_then(|()| self.new_entries.flush()).cannot(WRITE)?;
         let entries = self.new_entries.get_ref();
         entries.write_all_at(&header(root, self.blocks_length)?, 0).cannot(WRITE)?;
+        let install = || fs::renameat(&self.dir, NEW_ENTRIES, &self.dir, ENTRIES).cannot(WRITE);
+        if self.lifetime == Lifetime::Temporary {
+            return install();
+        }
         fs::syncfs(root).cannot("flush the transferred files to disk")?;
         self.blocks.get_ref().sync_all().and_then(|()| entries.sync_all()).cannot(WRITE)?;
-        fs::renameat(&self.dir, NEW_ENTRIES, &self.dir, ENTRIES).cannot(WRITE)?;
+        install()?;
         self.dir.sync_all().cannot(WRITE)
     }
 }

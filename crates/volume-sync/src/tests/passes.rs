@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, Xat
 
 use super::{Fixture, Rng, cut_after, settle};
 use crate::index::{IndexReader, Record};
-use crate::state::State;
+use crate::state::{Lifetime, State};
 use crate::{Pass, Progress, Usage, clear, measure};
 
 fn set_times(path: &Path, accessed: i64, modified: i64) {
@@ -137,7 +137,9 @@ fn does_not_record_the_version_of_a_file_that_just_changed() {
         crate::sender::send_with(&f.source, Pass::Live, &mut stream, &mut writer, &Progress::new(), hour)
     };
     f.connect(sender, &mut |_, _| Ok(())).0.unwrap();
-    let mut state = State::take(&f.state, &File::open(&f.target).unwrap(), &Progress::new(), &mut || Ok(())).unwrap();
+    let mut state =
+        State::take(&f.state, &File::open(&f.target).unwrap(), Lifetime::Durable, &Progress::new(), &mut || Ok(()))
+            .unwrap();
     let found = IndexReader::new(state.old_length().unwrap()).find(&mut state, 1, Some(b"file"), |_| Ok(()));
     // Version 0 means that no version was recorded. If `State::take` had rebuilt the index, the record would also have
     // version 0, but no content digest. The nonzero digest proves that the pass wrote this record.
@@ -215,4 +217,19 @@ fn copies_long_paths_up_to_the_depth_limit() {
     rustix::fs::mkdirat(&dir, "deeper", Mode::RWXU).unwrap();
     let error = f.attempt(Pass::Live).1.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("256 levels"), "{error}");
+}
+
+#[test]
+fn local_copy_keeps_its_index_between_passes() {
+    let f = Fixture::new();
+    let copy = |pass| crate::copy(&f.source, &f.target, &f.state, pass, &Progress::new()).map(|summary| summary.bytes);
+    f.write("dir/table", vec![1; 80 << 10]);
+    assert_eq!(copy(Pass::Live).unwrap(), 80 << 10);
+    f.write("dir/table", [vec![1; 72 << 10], vec![2; 8 << 10]].concat());
+    assert_eq!(copy(Pass::Final).unwrap(), 8 << 10);
+    assert_eq!(fs::read(f.target.join("dir/table")).unwrap(), fs::read(f.source.join("dir/table")).unwrap());
+
+    fs::remove_dir_all(&f.target).unwrap();
+    let error = copy(Pass::Live).unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().starts_with("on the temporary copy: "), "{error}");
 }
