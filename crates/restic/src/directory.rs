@@ -41,6 +41,8 @@ pub(crate) struct Scan {
     /// A checksum of the entries' names, sizes and change times. It differs between two scans if anything was written,
     /// created or removed between them.
     pub(crate) version: u64,
+    /// The Unix time of the latest change that an entry had before the scan.
+    pub(crate) changed_at: i64,
 }
 
 // === impl Root ===
@@ -123,6 +125,7 @@ pub(crate) fn prepare(path: &Path, since: Option<i64>, caller: &Weak<()>) -> Res
             }
             let read_stat = || rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW);
             let mut stat = read_stat()?;
+            scan.changed_at = scan.changed_at.max(stat.st_ctime);
             let file_type = FileType::from_raw_mode(stat.st_mode);
             if file_type == FileType::RegularFile && (stat.st_nlink == 1 || linked.insert((stat.st_dev, stat.st_ino))) {
                 scan.count(&stat);

@@ -21,18 +21,19 @@ mod process;
 mod reserve;
 mod sandbox;
 mod snapshot;
+mod upload;
 mod version;
+
+pub use upload::{Survey, Upload};
 
 use backend::MemoryFile;
 use compact::Collect;
-use directory::Root;
 use error::{Cause, Error};
 use model::{BackupInfo, BackupPass, BackupRepository, ClusterId, Timestamp, VolumeFailure, VolumeName};
 use process::{Session, Settings};
-use snapshot::{APPARENT_BYTES, BYTES, CONFIRMS, EMPTY, FILES, PRELIMINARY, SYNCED, Snapshot, VOLUME};
+use snapshot::{APPARENT_BYTES, BYTES, EMPTY, Snapshot, VOLUME};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,18 +41,12 @@ use version::Version;
 
 /// The name of the file in a snapshot of the swarm's state.
 const STATE_FILE: &str = "swarm.bak";
-/// The name of the placeholder file in a snapshot without data.
-const EMPTY_FILE: &str = ".swarmlite-empty";
 /// The time for which a command waits for another process to release its lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between attempts to take the lock.
 const LOCK_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of snapshot IDs on one command line.
 const IDS_MAX: usize = 500;
-/// The maximum size of the tags that describe a volume's root directory.
-const ROOT_TAGS_BYTES_MAX: usize = 64 << 10;
-/// The number of seconds by which a file's modification time can be behind the clock.
-const FILE_TIME_SLACK_SECONDS: i64 = 2;
 
 /// Runs restic. Dropping the future of a method stops the program.
 #[derive(Debug, Clone)]
@@ -111,8 +106,17 @@ impl Restic {
         dir: &Path,
         progress: &AtomicU64,
     ) -> Result<BackupInfo, VolumeFailure> {
-        let result = async { backup(&self.session(repository)?, &options, dir, progress).await };
-        result.await.map_err(|error| error.into_failure(repository))
+        let pass = options.pass;
+        let mut upload = self.begin_upload(repository, options).await?;
+        let survey = upload.survey(dir).await?;
+        let saved = upload.save(&survey, progress).await?;
+        if pass == BackupPass::Preliminary {
+            return Ok(saved);
+        }
+        if pass == BackupPass::Stopped && !upload.is_unchanged(&survey).await? {
+            return Err(Error::new(Cause::Changed, "").into_failure(repository));
+        }
+        upload.confirm(&saved).await
     }
 
     /// Backs up `data` as the file `swarm.bak`, in a single pass, and reads the backup to verify it.
@@ -251,81 +255,6 @@ impl Subject {
             Subject::Images => "--tag=swarmlite,swarm-images".to_owned(),
         }
     }
-}
-
-async fn backup(
-    session: &Session,
-    options: &BackupOptions,
-    dir: &Path,
-    progress: &AtomicU64,
-) -> Result<BackupInfo, Error> {
-    // Choose the parent snapshot explicitly. restic would choose by path, and the path changes when a volume moves.
-    let earlier = open(session, options).await?;
-    let parent = earlier.iter().rfind(|snapshot| snapshot.hostname == options.swarm.as_str() && !snapshot.has(EMPTY));
-    let since = parent.map(|parent| parent.number(SYNCED).unwrap_or(0_i64).saturating_sub(FILE_TIME_SLACK_SECONDS));
-
-    #[expect(clippy::disallowed_methods, reason = "compared with file times, which come from the real clock")]
-    let synced = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
-    let caller = Arc::new(());
-    let weak = Arc::downgrade(&caller);
-    let (root, scan) = on_directory("read", dir, move |dir| {
-        directory::sync(dir)?;
-        Ok((Root::read(dir)?, directory::prepare(dir, since, &weak)?))
-    })
-    .await?;
-
-    let mut tags = snapshot::root_tags(&root);
-    if tags.iter().map(String::len).sum::<usize>() > ROOT_TAGS_BYTES_MAX {
-        let detail = format!("the extended attributes of {} are too large; reduce them to 20 KiB", dir.display());
-        return Err(Error::outside_restic(Cause::Other, detail));
-    }
-    tags.extend([format!("{BYTES}{}", scan.bytes), format!("{APPARENT_BYTES}{}", scan.apparent_bytes)]);
-    // restic saves a snapshot even if it cannot read some files. Every snapshot therefore starts with the `PRELIMINARY`
-    // tag, which prevents a restore until the snapshot is known to be complete.
-    tags.extend([format!("{FILES}{}", scan.files), format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);
-
-    let parent =
-        parent.filter(|_| !scan.is_partial).map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id));
-    let settings = Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() };
-    let mut source = vec![parent.as_str(), "."];
-    // The files of images are new hard links for each backup, which changes their change times but not their content.
-    source.extend((options.subject == Subject::Images).then_some("--ignore-ctime"));
-    let id = match save(session, options, &tags, &source, settings).await {
-        Err(error) if error.cause == Cause::Empty => {
-            tags.push(EMPTY.to_owned());
-            save_file(session, options, &tags, EMPTY_FILE, b"The volume was empty.\n").await?
-        }
-        saved => saved?,
-    };
-    if options.pass == BackupPass::Preliminary {
-        return Ok(BackupInfo {
-            id,
-            time: options.time,
-            swarm: options.swarm.as_str().into(),
-            bytes: Some(scan.bytes),
-            files: scan.files,
-            is_on_own_disk: false,
-        });
-    }
-    if options.pass == BackupPass::Stopped {
-        let weak = Arc::downgrade(&caller);
-        let after = on_directory("read", dir, move |dir| directory::prepare(dir, None, &weak)).await?;
-        if after.version != scan.version {
-            return Err(Error::new(Cause::Changed, ""));
-        }
-    }
-    match session.run(&["tag", "--remove", PRELIMINARY, "--", &id], Settings::default()).await {
-        // `restic tag` needs an exclusive lock, so even a reader's lock or a stale lock blocks it. Do not wait, because
-        // the service's tasks may be stopped for this backup. Instead, save a placeholder snapshot whose `CONFIRMS` tag
-        // marks the backup as complete. `expire` removes the `PRELIMINARY` tag later.
-        Err(error) if error.cause == Cause::Locked => {
-            let tags = [format!("{CONFIRMS}{id}"), PRELIMINARY.to_owned(), EMPTY.to_owned()];
-            let note = format!("This snapshot only marks snapshot {id} as a complete backup.\n");
-            save_file(session, options, &tags, EMPTY_FILE, note.as_bytes()).await?
-        }
-        tagged => tagged?,
-    };
-    saved_backup(session, &options.subject, &id).await
 }
 
 /// Returns the snapshots of the backup's subject. Creates the repository if it is missing and the options allow that.
