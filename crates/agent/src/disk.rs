@@ -7,33 +7,26 @@ use std::time::Duration;
 
 /// How often the disks are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
-/// The lower limit of a disk's [`reserve`]. On a small disk, this limit is capped at a fifth of the disk's size.
-const MIN_RESERVE_BYTES: u64 = 512 << 20;
-/// The upper limit of a disk's [`reserve`].
-const MAX_RESERVE_BYTES: u64 = 5 << 30;
-
-/// Returns the free space below which a disk is nearly full: 5% of the disk's size, within the limits above.
-fn reserve(disk: DiskSpace) -> u64 {
-    (disk.total_bytes / 20).clamp(MIN_RESERVE_BYTES.min(disk.total_bytes / 5), MAX_RESERVE_BYTES)
-}
+/// The upper limit of [`margin_for_loads`].
+const MAX_LOAD_MARGIN_BYTES: u64 = 256 << 20;
 
 /// Returns whether a disk is nearly full. A nearly full disk stays in that state until its free space reaches 1.5 times
 /// the reserve. Without this hysteresis, a disk near the threshold could cause a report to the managers with every
 /// measurement.
 fn is_full(disk: DiskSpace, was_full: bool) -> bool {
-    let reserve = reserve(disk);
+    let reserve = disk.reserve();
     disk.free_bytes < if was_full { reserve + reserve / 2 } else { reserve }
 }
 
 /// Returns whether a disk has so little space that unused images should be removed early.
 fn is_low(disk: DiskSpace) -> bool {
-    disk.free_bytes < 3 * reserve(disk)
+    disk.free_bytes < 3 * disk.reserve()
 }
 
 /// Returns the free space that must remain while the engine loads a pushed image. It is less than the reserve, so that
 /// a nearly full node can still update its tasks.
 pub(crate) fn margin_for_loads(disk: DiskSpace) -> u64 {
-    reserve(disk).min(MIN_RESERVE_BYTES) / 2
+    (disk.reserve() / 2).min(MAX_LOAD_MARGIN_BYTES)
 }
 
 /// Returns whether a pushed image did not fit recently, or any of the disks is low on space (see `is_low`).

@@ -11,7 +11,8 @@
 //!
 //! The agent must never need a manager's permission to keep running. Assignments are on disk, so the agent continues
 //! without managers, and after a restart it adopts its containers instead of restarting them. It never touches a
-//! container that lacks its node's label ([`NODE_LABEL`]), except that `takeover` changes a restart policy.
+//! container that lacks its node's label ([`NODE_LABEL`]), except that `takeover` changes a restart policy, and a backup
+//! briefly pauses every container that can write to its volumes.
 //!
 //! # Components
 //! - `worker` holds the assignment set and every task's status, and writes them to disk before acting on them.

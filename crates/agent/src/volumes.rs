@@ -219,8 +219,12 @@ async fn execute(
             let new = NewBackup { volume, swarm, time, pass, create_repository };
             engine.volume_back_up(access, &new, work).await.map(VolumeResponse::BackedUp)
         }
-        VolumeRequest::BackUpFrozen { .. } => {
-            Err(VolumeFailure::permanent("the node does not support the backup method freeze; upgrade the node"))
+        VolumeRequest::BackUpFrozen { volumes, repository, swarm, time, create_repository } => {
+            let access = RepositoryAccess { repository: &repository, cache_dir };
+            let new =
+                |volume| NewBackup { volume, swarm: swarm.clone(), time, pass: BackupPass::Live, create_repository };
+            let backups: Vec<NewBackup> = volumes.into_iter().map(new).collect();
+            engine.volume_back_up_frozen(access, &backups, work).await.map(VolumeResponse::Backups)
         }
         VolumeRequest::ProbeRepository { repository, create } => {
             let access = RepositoryAccess { repository: &repository, cache_dir };

@@ -82,6 +82,24 @@ async fn follow(context: &AgentContext, worker: &WorkerHandle, log: &mut RetryLo
         biased;
         () = forward => Ok(()),
         error = list_periodically(context, worker, &label) => Err(error),
+        () = clean_up_periodically(context) => Ok(()),
+    }
+}
+
+/// Cleans up after interrupted backups. It starts with each connection, because the end of the daemon or of the engine
+/// can leave containers that the engine shows as paused. Never returns.
+async fn clean_up_periodically(context: &AgentContext) {
+    let mut log = RetryLog::default();
+    loop {
+        match context.engine.clean_up_frozen_backups().await {
+            Ok(()) => _ = log.succeeded(),
+            Err(error) => {
+                if let Some(error) = log.failed(&error) {
+                    tracing::warn!("failed to clean up after an interrupted backup (retrying): {error}");
+                }
+            }
+        }
+        tokio::time::sleep(context.config.resync_period).await;
     }
 }
 

@@ -273,6 +273,22 @@ async fn backup_is_restored_on_another_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn frozen_backup_saves_linked_volumes_while_their_task_runs() {
+    let (node, storage) = (node_with_writer().await, BackupStorage::default());
+    node.engine.set_backup_storage(storage.clone());
+    node.engine.put_volume("uploads", &["photo"]);
+    let (volumes, repository, swarm) = (vec![name("uploads"), name("data")], repository(), testing::id(1));
+    let request =
+        VolumeRequest::BackUpFrozen { volumes, repository, swarm, time: Timestamp(1), create_repository: true };
+    let Ok(VolumeResponse::Backups(backups)) = call(&node, request).await else { panic!() };
+    let stored = storage.backups("/backups");
+    let content =
+        |id: &str| stored.iter().find(|found| found.info.id == id && !found.preliminary).unwrap().writes.clone();
+    assert_eq!(backups.iter().map(|backup| content(&backup.id)).collect::<Vec<_>>(), [["photo"], ["one"]]);
+    assert!(node.engine.write_volume(&writer().name(), "data", "two"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn writer_that_starts_during_a_stopped_backup_fails_it() {
     let (node, storage) = (Fixture::started(1).await, BackupStorage::default());
     node.engine.set_backup_storage(storage.clone());

@@ -36,6 +36,15 @@ pub struct DiskSpace {
     pub free_bytes: u64,
 }
 
+impl DiskSpace {
+    /// Returns the free space below which the disk is nearly full: 5% of its size, from 512 MiB to 5 GiB. On a small
+    /// disk, it is at most a fifth of the size.
+    #[must_use]
+    pub fn reserve(self) -> u64 {
+        (self.total_bytes / 20).clamp((self.total_bytes / 5).min(512 << 20), 5 << 30)
+    }
+}
+
 /// The operations for loading and cleaning up images.
 #[async_trait]
 pub trait Images {

@@ -179,6 +179,18 @@ pub trait Volumes: Send + Sync + 'static {
         backup: &NewBackup,
         work: &VolumeWork,
     ) -> Result<BackupInfo, VolumeFailure>;
+    /// Backs up several volumes as a power cut at one moment would have left them. It may pause the containers that can
+    /// write to them, for a limited time that holds even if this process ends. [`NewBackup::pass`] is ignored.
+    async fn volume_back_up_frozen(
+        &self,
+        access: RepositoryAccess<'_>,
+        backups: &[NewBackup],
+        work: &VolumeWork,
+    ) -> Result<Vec<BackupInfo>, VolumeFailure>;
+    /// Cleans up after interrupted calls of [`Volumes::volume_back_up_frozen`], including those of earlier processes.
+    async fn clean_up_frozen_backups(&self) -> Result<(), VolumeFailure> {
+        Ok(())
+    }
     /// Lists the restorable backups of a volume from any swarm, oldest first. The volume need not exist.
     async fn volume_backups(
         &self,

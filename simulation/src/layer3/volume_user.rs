@@ -63,11 +63,17 @@ impl VolumeUser {
         swarm["Spec"]["Labels"]["swarmlite.policy.backup-secret"] = json!("backups");
         post(&format!("/v1.44/swarm/update?version={}", swarm["Version"]["Index"]), Some(swarm["Spec"].take())).await?;
 
+        let on_node_loss = if self.rand.chance(300) { "restore" } else { "wait" };
+        let method = match self.rand.below(1000) {
+            0..100 => "live",
+            100..300 => "freeze",
+            _ => "stop",
+        };
         let labels = json!({
-            "swarmlite.volume.on-node-loss": if self.rand.chance(300) { "restore" } else { "wait" },
+            "swarmlite.volume.on-node-loss": on_node_loss,
             "swarmlite.volume.restore-after": "3s",
             "com.docker.stack.namespace": STACK,
-            "swarmlite.backup.method": if self.rand.chance(300) { "live" } else { "stop" },
+            "swarmlite.backup.method": method,
             "swarmlite.backup.keep": "all",
             "swarmlite.backup.verify-command": "true",
             "swarmlite.backup.verify-timeout": "5s",

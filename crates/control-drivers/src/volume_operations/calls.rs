@@ -86,6 +86,7 @@ impl Attempt<'_> {
             (Backup(_), CleaningUp) => self.expire(out).await,
             (Backup(BackupMethod::Stop), Copying) => self.back_up(BackupPass::Preliminary, out).await,
             (Backup(BackupMethod::Stop), _) => self.back_up(BackupPass::Stopped, out).await,
+            (Backup(BackupMethod::Freeze), _) => self.back_up_frozen(out).await,
             (Backup(_), _) => self.back_up(BackupPass::Live, out).await,
             (StateBackup, CleaningUp) => self.expire_state(out).await,
             (StateBackup, _) => self.back_up_state(out).await,
@@ -325,6 +326,29 @@ impl Attempt<'_> {
             };
             volume.bytes = backup.bytes.or(volume.bytes);
             volume.backup = (pass != BackupPass::Preliminary).then_some(backup);
+        }
+        result.repository = repository.location;
+        result.secret = secret_version(self.snapshot);
+        Ok(())
+    }
+
+    /// Backs up all volumes in one request, because one freeze has to cover them.
+    async fn back_up_frozen(&self, result: &mut PhaseResult) -> Outcome {
+        let repository = self.repository()?;
+        let request = VolumeRequest::BackUpFrozen {
+            volumes: result.volumes.keys().cloned().collect(),
+            repository: repository.clone(),
+            swarm: self.swarm()?,
+            time: self.now,
+            create_repository: settings::may_create_repository(self.snapshot, &repository.location),
+        };
+        let backups = match self.call(self.source()?, request).await? {
+            VolumeResponse::Backups(backups) if backups.len() == result.volumes.len() => backups,
+            _ => return Err(unexpected_response()),
+        };
+        for (volume, backup) in result.volumes.values_mut().zip(backups) {
+            volume.bytes = backup.bytes.or(volume.bytes);
+            volume.backup = Some(backup);
         }
         result.repository = repository.location;
         result.secret = secret_version(self.snapshot);

@@ -4,7 +4,7 @@
 //! stopped container is only read, and an interrupted copy can be repeated.
 
 mod mounted;
-mod saved;
+pub(super) mod saved;
 mod transfer;
 
 use super::exec::path_segment;
@@ -90,7 +90,11 @@ impl DockerEngine {
         self.flush_containers().await
     }
 
-    async fn inspect_fully(&self, id: &str, with_size: bool) -> Result<ContainerInspectResponse, EngineError> {
+    pub(super) async fn inspect_fully(
+        &self,
+        id: &str,
+        with_size: bool,
+    ) -> Result<ContainerInspectResponse, EngineError> {
         let (client, options) = (self.client().await?, InspectContainerOptionsBuilder::new().size(with_size).build());
         let call = client.inspect_container(path_segment(id)?, Some(options));
         self.call_with_timeout("inspect a container", if with_size { COPY_TIMEOUT } else { READ_TIMEOUT }, call).await

@@ -52,8 +52,18 @@ impl Execs for DockerEngine {
             user: text(&exec.user),
             working_dir: text(&exec.dir),
         };
-        let call = client.create_exec(path_segment(container)?, config);
-        Ok(self.call_with_timeout("create an exec instance", WRITE_TIMEOUT, call).await?.id)
+        let id = path_segment(container)?;
+        let create =
+            || self.call_with_timeout("create an exec instance", WRITE_TIMEOUT, client.create_exec(id, config.clone()));
+        let created = match create().await {
+            // A backup may have paused the container for a moment.
+            Err(EngineError::Conflict(_)) => {
+                drop(self.freezes.write().await);
+                create().await
+            }
+            created => created,
+        };
+        Ok(created?.id)
     }
 
     async fn exec_start(&self, exec: &str, start: ExecStart) -> Result<Option<ExecIo>, EngineError> {

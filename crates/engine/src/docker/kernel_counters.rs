@@ -139,7 +139,7 @@ pub(super) fn working_set(usage: Option<u64>, inactive: Option<u64>) -> u64 {
 /// Both cgroup drivers put the container's ID in the cgroup's name (`ID` or `docker-ID.scope`). A path without the ID
 /// is rejected, because another process may have reused the PID. The container's process may have moved itself to a
 /// child cgroup, as systemd does. To measure the whole container, the returned path ends at the component with the ID.
-fn cgroup_dir(groups: &str, controller: &str, id: &str) -> Option<String> {
+pub(super) fn cgroup_dir(groups: &str, controller: &str, id: &str) -> Option<String> {
     let mut entries = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, path) = entries.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
     let (parent, rest) = path.split_once(id).filter(|(parent, _)| !id.is_empty() && !parent.contains(".."))?;

@@ -103,6 +103,8 @@ pub struct DockerEngine {
     logging_probe: Arc<tokio::sync::Mutex<()>>,
     /// The directories whose free space is measured. `None` if they are not known for this connection.
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
+    /// Each backup holds a read lock while it has paused containers.
+    freezes: Arc<tokio::sync::RwLock<()>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -175,6 +177,7 @@ impl DockerEngine {
             missing_rotation: Arc::default(),
             logging_probe: Arc::default(),
             data_dirs: Arc::default(),
+            freezes: Arc::default(),
         })
     }
 

@@ -9,6 +9,7 @@
 mod changes;
 mod directories;
 pub(super) mod file_link;
+mod frozen;
 mod host;
 mod keeper;
 mod probes;
@@ -22,7 +23,7 @@ use crate::{
     VolumeUser, VolumeWork, Volumes,
 };
 use async_trait::async_trait;
-use bollard::models::{MountPoint, Volume, VolumeCreateRequest};
+use bollard::models::{ContainerSummary as Listed, MountPoint, Volume, VolumeCreateRequest};
 use bollard::query_parameters as query;
 use compact::Collect;
 use model::{BackupInfo, BackupRetention, ClusterId, CopyPass, VolumeFailure, VolumeName};
@@ -123,6 +124,40 @@ impl DockerEngine {
         let Some(dir) = host_dir(&volume) else { return Ok(None) };
         blocking(&VolumeWork::default(), move |_| directories::resolve(&dir)).await.map(Some)
     }
+
+    /// Returns the directory that a backup of the volume reads.
+    async fn backup_dir(&self, name: &VolumeName) -> Result<PathBuf, VolumeFailure> {
+        self.readable_dir(name).await?.ok_or_else(|| {
+            VolumeFailure::permanent(format!(
+                "cannot back up volume {name}: it uses a volume plugin or mounts a separate file system; back it up \
+                 with the tools of that storage"
+            ))
+        })
+    }
+
+    async fn list_all_containers(&self) -> Result<Vec<Listed>, EngineError> {
+        let client = self.client().await?;
+        let call = client.list_containers(Some(query::ListContainersOptionsBuilder::new().all(true).build()));
+        self.call_with_timeout("list containers", READ_TIMEOUT, call).await
+    }
+}
+
+/// Returns whether a container can write to a volume, or `None` if it does not use the volume.
+///
+/// A container that bind-mounts the volume's data directory also counts as a user of the volume. A container that mounts
+/// a parent directory does not count, because monitoring agents commonly mount the whole host.
+fn can_write(container: &Listed, volume: &Volume) -> Option<bool> {
+    let dir = host_dir(volume);
+    let is_of_volume = |mount: &&MountPoint| {
+        let source = Path::new(mount.source.as_deref().unwrap_or_default());
+        mount.name.as_ref() == Some(&volume.name) || dir.as_ref().is_some_and(|dir| source.starts_with(dir))
+    };
+    container.mounts.iter().flatten().filter(is_of_volume).map(|mount| mount.rw != Some(false)).max()
+}
+
+fn backup_options(backup: &NewBackup) -> BackupOptions {
+    let NewBackup { volume, swarm, time, pass, create_repository } = backup.clone();
+    BackupOptions { subject: Subject::Volume(volume), swarm, time, pass, create_repository }
 }
 
 fn state_of(volume: Volume) -> VolumeState {
@@ -229,19 +264,8 @@ impl Volumes for DockerEngine {
 
     async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure> {
         let Some(volume) = self.inspect_volume(name).await? else { return Ok(Vec::new()) };
-        let dir = host_dir(&volume);
-        // A container that bind-mounts the volume's data directory also counts as a user of the volume. A container
-        // that mounts a parent directory does not count, because monitoring agents commonly mount the whole host.
-        let is_of_volume = |mount: &&MountPoint| {
-            let source = Path::new(mount.source.as_deref().unwrap_or_default());
-            mount.name.as_deref() == Some(name.as_str()) || dir.as_ref().is_some_and(|dir| source.starts_with(dir))
-        };
-        let client = self.client().await?;
-        let call = client.list_containers(Some(query::ListContainersOptionsBuilder::new().all(true).build()));
-        let containers = self.call_with_timeout("list containers", READ_TIMEOUT, call).await?;
-        let users = containers.into_iter().filter_map(|listed| {
-            let can_write = listed.mounts.iter().flatten().filter(is_of_volume).map(|m| m.rw != Some(false)).max()?;
-            Some(VolumeUser { container: observe::summary(listed), can_write })
+        let users = self.list_all_containers().await?.into_iter().filter_map(|listed| {
+            Some(VolumeUser { can_write: can_write(&listed, &volume)?, container: observe::summary(listed) })
         });
         Ok(users.filter(|user| !user.container.labels.contains_key(keeper::VOLUME_LABEL)).collect())
     }
@@ -336,15 +360,21 @@ impl Volumes for DockerEngine {
         backup: &NewBackup,
         work: &VolumeWork,
     ) -> Result<BackupInfo, VolumeFailure> {
-        let NewBackup { volume, swarm, time, pass, create_repository } = backup.clone();
-        let dir = self.readable_dir(&volume).await?.ok_or_else(|| {
-            VolumeFailure::permanent(format!(
-                "cannot back up volume {volume}: it uses a volume plugin or mounts a separate file system; back it up \
-                 with the tools of that storage"
-            ))
-        })?;
-        let options = BackupOptions { subject: Subject::Volume(volume), swarm, time, pass, create_repository };
-        restic(access).backup(access.repository, options, &dir, work.counter()).await
+        let dir = self.backup_dir(&backup.volume).await?;
+        restic(access).backup(access.repository, backup_options(backup), &dir, work.counter()).await
+    }
+
+    async fn volume_back_up_frozen(
+        &self,
+        access: RepositoryAccess<'_>,
+        backups: &[NewBackup],
+        work: &VolumeWork,
+    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        frozen::back_up(self, access, backups, work).await
+    }
+
+    async fn clean_up_frozen_backups(&self) -> Result<(), VolumeFailure> {
+        frozen::clean_up(self).await
     }
 
     async fn volume_backups(

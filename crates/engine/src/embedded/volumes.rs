@@ -422,6 +422,25 @@ impl Volumes for EmbeddedEngine {
         .await
     }
 
+    async fn volume_back_up_frozen(
+        &self,
+        access: RepositoryAccess<'_>,
+        backups: &[NewBackup],
+        work: &VolumeWork,
+    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        // One call reads all volumes, so no container can write in between.
+        let read = |table: &mut VolumeTable| -> Result<Vec<Vec<String>>, VolumeFailure> {
+            backups.iter().map(|backup| Ok(table.directory(&backup.volume)?.writes.clone())).collect()
+        };
+        let mut saved = Vec::new();
+        for (backup, writes) in backups.iter().zip(self.volume_call(read).await?) {
+            self.simulate_transfer(&writes, work).await;
+            let bytes = size(&writes);
+            saved.push(self.volume_call(|table| table.backups.add(access.repository, backup, writes, bytes)).await?);
+        }
+        Ok(saved)
+    }
+
     async fn volume_backups(
         &self,
         access: RepositoryAccess<'_>,

@@ -7,10 +7,12 @@
 
 use super::transfer::Sink;
 use super::{accepts_files, within_limit};
-use crate::changed_files::{MountedPaths, select};
+use crate::changed_files::{Change, MountedPaths, Selection, select};
 use crate::docker::archive::{BACKLOG, CHUNK_BYTES, ChunkWriter};
 use crate::docker::{DockerEngine, observe, thread};
 use crate::{ContainerPhase, CopyScope, EngineError};
+use bollard::models::ContainerInspectResponse;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -20,6 +22,16 @@ use tokio::sync::mpsc;
 /// The name of the archive, beside the file in its volume.
 const ARCHIVE_NAME: &str = "swarmlite-companions.tar";
 const PARTIAL_NAME: &str = "swarmlite-companions.partial";
+
+/// The endings of SQLite's companions, which come and go too quickly for a list of a running container's changes.
+const SQLITE_ENDINGS: [&str; 3] = ["-journal", "-shm", "-wal"];
+
+/// The companions that a running container may have beside the file of a volume.
+pub(in crate::docker) struct Companions {
+    pub(in crate::docker) volume: String,
+    container: String,
+    candidates: Selection,
+}
 
 fn failed(file: &Path) -> impl Fn(io::Error) -> EngineError + use<> {
     let archive = file.with_file_name(ARCHIVE_NAME);
@@ -67,6 +79,13 @@ fn open_current(file: &Path) -> io::Result<Option<File>> {
     is_current.then(|| File::open(path)).transpose()
 }
 
+/// Makes `archive` the current one of a file in a temporary copy of its volume. With `None`, the file has no companions.
+pub(in crate::docker) fn install(file: &Path, archive: Option<&Path>) -> io::Result<()> {
+    let Some(archive) = archive else { return remove(file.with_file_name(ARCHIVE_NAME)) };
+    File::open(archive)?.set_modified(file.symlink_metadata()?.modified()?)?;
+    fs::rename(archive, file.with_file_name(ARCHIVE_NAME))
+}
+
 fn have_same_content(first: File, second: File) -> io::Result<bool> {
     let (mut first, mut second) = (BufReader::new(first), BufReader::new(second));
     loop {
@@ -92,10 +111,7 @@ impl DockerEngine {
             }
             let (unchanged, changes) =
                 (self.mounted_files(&container, &container, id).await?, self.list_changes(id).await?);
-            let mut all = Vec::new();
-            for target in container.mounts.iter().flatten().filter_map(|mount| mount.destination.as_ref()) {
-                all.push(self.resolve_target(id, Path::new(target), &changes).await?);
-            }
+            let all = self.resolve_mounts(id, &container, &changes).await?;
             let files = self.files_in_volumes(&container).await?;
             for (target, file) in files.into_iter().filter(|(target, _)| unchanged.get(target) == Some(&true)) {
                 let files = [(self.resolve_target(id, Path::new(&target), &changes).await?, true)].into();
@@ -111,6 +127,70 @@ impl DockerEngine {
             Ok(())
         })
         .await
+    }
+
+    async fn resolve_mounts(
+        &self,
+        id: &str,
+        container: &ContainerInspectResponse,
+        changes: &BTreeMap<PathBuf, Change>,
+    ) -> Result<Vec<PathBuf>, EngineError> {
+        let mut all = Vec::new();
+        for target in container.mounts.iter().flatten().filter_map(|mount| mount.destination.as_ref()) {
+            all.push(self.resolve_target(id, Path::new(target), changes).await?);
+        }
+        Ok(all)
+    }
+
+    /// Prepares [`DockerEngine::capture_companions`] while the container runs, because the engine needs seconds to list
+    /// the changes to a large image.
+    pub(in crate::docker) async fn find_companions(&self, id: &str) -> Result<Vec<Companions>, EngineError> {
+        let container = self.inspect_fully(id, false).await?;
+        let files = self.files_in_volumes(&container).await?;
+        if files.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut changes = self.list_changes(id).await?;
+        let all = self.resolve_mounts(id, &container, &changes).await?;
+        let mut found = Vec::new();
+        for (target, _) in files {
+            let file = self.resolve_target(id, Path::new(&target), &changes).await?;
+            for ending in SQLITE_ENDINGS {
+                changes.insert(format!("{}{ending}", file.display()).into(), Change::Added);
+            }
+            let mounts = MountedPaths { all: all.clone(), files: [(file, true)].into() };
+            let mount = container.mounts.iter().flatten().find(|mount| mount.destination.as_ref() == Some(&target));
+            found.push(Companions {
+                volume: mount.and_then(|mount| mount.name.clone()).unwrap_or_default(),
+                container: id.to_owned(),
+                candidates: select(&changes, &mounts, CopyScope::Companions),
+            });
+        }
+        Ok(found)
+    }
+
+    /// Writes the companions in a paused container to `archive`. Returns false if there are none.
+    pub(in crate::docker) async fn capture_companions(
+        &self,
+        companions: &Companions,
+        archive: &Path,
+    ) -> Result<bool, EngineError> {
+        let Companions { container, candidates, .. } = companions;
+        let mut selection = Selection { copied: candidates.copied.clone(), ..Selection::default() };
+        for root in candidates.roots().into_keys() {
+            if self.stat(container, &root).await?.is_none() {
+                selection.copied.retain(|path, _| !path.starts_with(&root));
+            }
+        }
+        if selection.copied.is_empty() {
+            return Ok(false);
+        }
+        let create = |path: &Path| {
+            remove(path.to_owned())?;
+            File::options().write(true).create_new(true).mode(0o600).open(path)
+        };
+        let file = blocking(archive, create).await?;
+        self.transfer(container, Sink::Archive(&file), &selection).await.map(|()| true)
     }
 
     /// See [`crate::Engine::load_companions`].

@@ -124,17 +124,17 @@ pub(super) fn remove_index(data: &Path) -> Result<(), VolumeFailure> {
     remove_tree(&data.with_file_name(INDEX_DIR))
 }
 
-fn create_private(dir: &Path) -> Result<(), VolumeFailure> {
+pub(super) fn create_private(dir: &Path) -> Result<(), VolumeFailure> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed("create", dir))
 }
 
-fn remove_tree(dir: &Path) -> Result<(), VolumeFailure> {
+pub(super) fn remove_tree(dir: &Path) -> Result<(), VolumeFailure> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", dir)(error)),
         _ => Ok(()),
     }
 }
 
-fn failed<E: Into<io::Error>>(verb: &str, path: &Path) -> impl FnOnce(E) -> VolumeFailure {
+pub(super) fn failed<E: Into<io::Error>>(verb: &str, path: &Path) -> impl FnOnce(E) -> VolumeFailure {
     move |error| VolumeFailure::permanent(format!("failed to {verb} {}: {}", path.display(), error.into()))
 }

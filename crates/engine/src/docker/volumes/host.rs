@@ -108,10 +108,8 @@ fn host_ports(bindings: PortMap) -> Vec<PortConfig> {
 #[async_trait]
 impl Host for DockerEngine {
     async fn foreign_containers(&self) -> Result<Vec<ForeignSummary>, EngineError> {
-        let client = self.client().await?;
-        let call = client.list_containers(Some(query::ListContainersOptionsBuilder::new().all(true).build()));
         let mut found = Vec::new();
-        for mut listed in self.call_with_timeout("list containers", READ_TIMEOUT, call).await? {
+        for mut listed in self.list_all_containers().await? {
             let mut mounts: Vec<_> = listed.mounts.take().into_iter().flatten().filter_map(foreign_mount).collect();
             mounts.sort_compact_by(|a, b| a.target.cmp(&b.target));
             let networks = listed.network_settings.take().and_then(|settings| settings.networks).unwrap_or_default();

@@ -1,0 +1,108 @@
+//! The temporary copies of one backup's volumes. Each is identified by the position of its volume in the backup.
+
+use super::claim::{Claim, Kind};
+use crate::VolumeWork;
+use crate::docker::changed_files::saved;
+use crate::docker::volumes::directories::{create_private, disk_space, failed};
+use crate::docker::volumes::threads::{blocking, sync_failure};
+use model::VolumeFailure;
+use parking_lot::Mutex;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use volume_sync::Pass;
+
+/// The maximum number of passes before a freeze.
+const LIVE_PASSES_MAX: usize = 3;
+/// If a pass copies at most this many bytes, another one would not shorten the freeze.
+const SMALL_PASS_BYTES: u64 = 16 << 20;
+/// The interval at which the free space is measured during a pass.
+const SPACE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The copies. If they are dropped without [`Copies::remove`], [`remove_abandoned`] deletes them.
+pub(super) struct Copies {
+    /// Each thread holds the lock, so that it waits for the end of a canceled one.
+    claim: Arc<Mutex<Claim>>,
+    path: PathBuf,
+    /// The free space below which a pass fails.
+    floor_bytes: u64,
+    work: VolumeWork,
+}
+
+/// Deletes the copies of interrupted backups.
+pub(super) async fn remove_abandoned(area: &Path) -> Result<(), VolumeFailure> {
+    let area = area.to_owned();
+    let remove = move |_: &_| Claim::abandoned(&area, Kind::Copies)?.iter().try_for_each(Claim::remove);
+    blocking(&VolumeWork::default(), remove).await
+}
+
+impl Copies {
+    pub(super) async fn create(area: &Path, floor_bytes: u64, work: &VolumeWork) -> Result<Copies, VolumeFailure> {
+        let area = area.to_owned();
+        let claim = blocking(work, move |_| Claim::create(&area, Kind::Copies)).await?;
+        Ok(Copies { path: claim.path.clone(), claim: Arc::new(Mutex::new(claim)), floor_bytes, work: work.clone() })
+    }
+
+    /// Returns the directory of a copy.
+    pub(super) fn data(&self, position: usize) -> PathBuf {
+        self.path.join(format!("{position}.data"))
+    }
+
+    /// Returns the place for the companions of a copy's single file.
+    pub(super) fn archive(&self, position: usize) -> PathBuf {
+        self.path.join(format!("{position}.tar"))
+    }
+
+    /// Copies a volume that is in use, until little is left for the final pass.
+    pub(super) async fn approach(&self, position: usize, source: &Path) -> Result<(), VolumeFailure> {
+        for _ in 0..LIVE_PASSES_MAX {
+            if self.update(position, source, Pass::Live).await? <= SMALL_PASS_BYTES {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs one pass, and returns the number of bytes that it copied. A failure that is not retryable means that the
+    /// volume cannot be copied.
+    pub(super) async fn update(&self, position: usize, source: &Path, pass: Pass) -> Result<u64, VolumeFailure> {
+        let (claim, source) = (Arc::clone(&self.claim), source.to_owned());
+        let (data, index) = (self.data(position), self.path.join(format!("{position}.index")));
+        let copy = blocking(&self.work, move |progress| {
+            let _claim = claim.lock();
+            create_private(&data)?;
+            volume_sync::copy(&source, &data, &index, pass, progress).map_err(|error| sync_failure(&error))
+        });
+        tokio::select! {
+            biased;
+            summary = copy => Ok(summary?.bytes),
+            () = self.space_runs_out() => Err(VolumeFailure::permanent("it would fill the disk")),
+        }
+    }
+
+    async fn space_runs_out(&self) {
+        loop {
+            tokio::time::sleep(SPACE_INTERVAL).await;
+            let path = self.path.clone();
+            let disk = blocking(&VolumeWork::default(), move |_| Ok(disk_space(&path))).await;
+            if disk.ok().flatten().is_some_and(|disk| disk.free_bytes < self.floor_bytes) {
+                return;
+            }
+        }
+    }
+
+    /// Replaces the companions in a finished copy with those in [`Copies::archive`], or with none.
+    pub(super) async fn install_companions(&self, position: usize, has_archive: bool) -> Result<(), VolumeFailure> {
+        let (file, archive) = (self.data(position).join(model::FILE_SUBPATH), self.archive(position));
+        let install = move |_: &_| {
+            saved::install(&file, has_archive.then_some(archive.as_path()))
+                .map_err(failed("add the companions of", &file))
+        };
+        blocking(&self.work, install).await
+    }
+
+    pub(super) async fn remove(self) -> Result<(), VolumeFailure> {
+        let claim = self.claim;
+        blocking(&self.work, move |_| claim.lock().remove()).await
+    }
+}
