@@ -1,7 +1,7 @@
 //! Volume tests. A client commits numbered rows to a real PostgreSQL server while the server's volume is moved, backed
 //! up and restored. Each test host has its own Docker Engine. `basic` does the same with a single file. The other
-//! modules test stack copies, restore drills, the choices of a restore, debugging across nodes, and the example of a
-//! replicated PostgreSQL.
+//! modules test stack copies, restore drills, the choices of a restore, debugging across nodes, the backup method
+//! `freeze`, and the example of a replicated PostgreSQL.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
@@ -13,10 +13,14 @@ mod basic;
 mod commits;
 #[path = "volumes/copies.rs"]
 mod copies;
+#[path = "volumes/databases.rs"]
+mod databases;
 #[path = "volumes/debugging.rs"]
 mod debugging;
 #[path = "volumes/drills.rs"]
 mod drills;
+#[path = "volumes/freeze.rs"]
+mod freeze;
 #[path = "volumes/inventory.rs"]
 mod inventory;
 #[path = "volumes/moves.rs"]
