@@ -70,6 +70,7 @@ mod probe;
 mod project_files;
 mod proxy_probe;
 mod raft_settings;
+mod recovery;
 mod reference;
 mod rollout;
 mod route_dns;
@@ -177,6 +178,7 @@ pub use probe::{DataPathReport, PeerPath, ProbePeer, ProbeReport, ProbeRequest, 
 pub use project_files::{FILE_SUBPATH, FileVersions, PROJECT_FILES_NAME};
 pub use proxy_probe::{AddressHistory, FaultEffect, ProxyFault, ProxyProbe, ProxyProbeReport};
 pub use raft_settings::{InvalidRaftSettings, RaftSettings, RaftTicks};
+pub use recovery::{HistoryChoice, LostVolume, Recovery};
 pub use reference::{
     ConfigReference, ConfigTarget, DataSelection, DependencyFile, DependencyRef, FileMode, FileTarget, InvalidFileMode,
     InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,

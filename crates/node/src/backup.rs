@@ -1,5 +1,6 @@
 //! Creates a backup of the replicated state, and restores a cluster from one.
 
+pub use crate::recovery::from_repository::RecoveryRequest;
 pub use backup_file::{BACKUP_BYTES_MAX, Backup, BackupError, BackupHeader, BackupKey};
 
 use crate::addr::AddrError;
@@ -9,6 +10,8 @@ use crate::daemon::error::DaemonError;
 use crate::daemon::host_interfaces::HostInterfaces;
 use crate::node::Node;
 use crate::recovery::force_new::{ForceNewError, NewManager, open_offline, write_new_group};
+use crate::recovery::from_repository::{Found, find_state};
+use crate::recovery::lost_nodes::{self, Loss};
 use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::{FORMAT as MEMBERSHIP_FORMAT, KnownManager, Layout, Membership, StateError};
 use crate::threads::ManagerThreads;
@@ -18,11 +21,11 @@ use bytes::Bytes;
 use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
 use futures::future::BoxFuture;
-use model::{AddressFamily, NodeId, Timestamp};
+use model::{AddressFamily, HistoryChoice, NodeId, Timestamp};
 use raft::LogPosition;
 use seal::Key;
 use seams::{Env, RandExt as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Snapshot, Store};
@@ -74,6 +77,12 @@ pub enum RestoreError {
     /// The new manager's certificate could not be saved.
     #[error("cannot save the certificate of the new manager: {0}")]
     SaveCertificate(String),
+    /// The repository has no state that may be recovered, for this reason.
+    #[error("{0}")]
+    Repository(String),
+    /// The state rejected the changes of a recovery.
+    #[error("cannot prepare the state for the new hosts: {0}")]
+    Recovery(String),
     /// The restore failed, and its files could not be removed.
     #[error("{restore}; cleaning up the data directory also failed: {cleanup}")]
     Cleanup {
@@ -95,6 +104,17 @@ pub struct Restored {
     pub node_id: NodeId,
     /// The new manager's advertised address.
     pub advertise_addr: std::net::SocketAddr,
+}
+
+/// The result of [`recover_on_host`].
+pub enum Recovered {
+    /// The data directory has the state.
+    Restored {
+        /// The key with which the manager must be unlocked, if the swarm has one.
+        unlock_key: Option<Key>,
+    },
+    /// Nothing was restored, because the user has to choose one of these backup histories.
+    Choices(Vec<HistoryChoice>),
 }
 
 // === impl Node (backup) ===
@@ -125,8 +145,16 @@ pub fn restore<'a>(
     config: &'a NodeConfig,
     context: &'a NodeContext,
 ) -> BoxFuture<'a, Result<Restored, RestoreError>> {
+    Box::pin(async move { restore_backup(Backup::decrypt(file, key)?, None, config, context).await })
+}
+
+fn restore_backup<'a>(
+    backup: Backup,
+    loss: Option<Loss>,
+    config: &'a NodeConfig,
+    context: &'a NodeContext,
+) -> BoxFuture<'a, Result<Restored, RestoreError>> {
     Box::pin(async move {
-        let backup = Backup::decrypt(file, key)?;
         let layout = Layout::new(&config.data_dir);
         ensure_empty(&layout, &context.env).await?;
         let (listen_addr, advertise_addr) = addr::listen_and_advertise(
@@ -154,7 +182,7 @@ pub fn restore<'a>(
             gossip_keys: Vec::new(),
             raft_ticks: Default::default(),
         };
-        let restored = write_data_dir(backup, &layout, context, member).await;
+        let restored = write_data_dir(backup, loss, &layout, context, member).await;
         if let Err(failed) = &restored
             && let Err(e) = layout.wipe(&*context.env.disk).await
         {
@@ -174,24 +202,51 @@ pub fn restore_on_host<'a>(
     config: &'a NodeConfig,
 ) -> BoxFuture<'a, Result<Restored, RestoreError>> {
     Box::pin(async move {
-        let env = seams::real::env();
-        // The engine is unused, but a context requires one.
-        let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
-        let context = NodeContext {
-            env,
-            engine: Arc::new(engine),
-            engine_api: None,
-            networks: Arc::default(),
-            interfaces: Arc::new(HostInterfaces::subscribe()),
-            raft_logs: Arc::new(SledLogOpener),
-            threads: ManagerThreads::default(),
-            restic: None,
-        };
         // Checks the file and key first, so that a mistake creates nothing on disk.
-        Backup::decrypt(file, key)?;
+        let backup = Backup::decrypt(file, key)?;
         let _lock = lock(&config.data_dir)?;
-        restore(file, key, config, &context).await
+        restore_backup(backup, None, config, &host_context()).await
     })
+}
+
+/// Like [`restore_on_host`], for a swarm that has lost all its nodes. The state comes from the backup repository, and
+/// `work_dir` gets the temporary files.
+///
+/// # Errors
+/// [`RestoreError`]. The directory stays empty, unless the cleanup fails too.
+pub fn recover_on_host<'a>(
+    request: RecoveryRequest,
+    work_dir: &'a Path,
+    config: &'a NodeConfig,
+) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
+    Box::pin(async move {
+        let context = host_context();
+        let (backup, loss) =
+            match find_state(request, work_dir, &context.env).await.map_err(RestoreError::Repository)? {
+                Found::State(found) => *found,
+                Found::Choices(choices) => return Ok(Recovered::Choices(choices)),
+            };
+        let _lock = lock(&config.data_dir)?;
+        let Restored { state, .. } = restore_backup(backup, Some(loss), config, &context).await?;
+        let unlock_key = state.cluster().and_then(|cluster| cluster.security.unlock_key.as_ref());
+        Ok(Recovered::Restored { unlock_key: unlock_key.map(|own| Key::from_bytes(own.key)) })
+    })
+}
+
+fn host_context() -> NodeContext {
+    let env = seams::real::env();
+    // The engine is unused, but a context requires one.
+    let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
+    NodeContext {
+        env,
+        engine: Arc::new(engine),
+        engine_api: None,
+        networks: Arc::default(),
+        interfaces: Arc::new(HostInterfaces::subscribe()),
+        raft_logs: Arc::new(SledLogOpener),
+        threads: ManagerThreads::default(),
+        restic: None,
+    }
 }
 
 async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
@@ -222,6 +277,7 @@ async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
 
 async fn write_data_dir(
     backup: Backup,
+    loss: Option<Loss>,
     layout: &Layout,
     unencrypted: &NodeContext,
     mut member: Membership,
@@ -240,6 +296,10 @@ async fn write_data_dir(
     let manager = NewManager { node_id: node_id.clone(), raft_id: member.raft_id, addr, backup_time };
     let last = LogPosition { term: header.term, index: header.index };
     let store: Arc<Store> = state.into();
+    if let Some(loss) = loss {
+        let config = context.env.rand.id25().parse().expect("id25 returns a valid ID");
+        lost_nodes::forget(&store, loss, &node_id, config).map_err(RestoreError::Recovery)?;
+    }
     let raft = open_offline(layout, &context).await.map_err(ForceNewError::from)?;
     let state = write_new_group(&raft, &store, last, &manager, &context.env).await?;
     // A certificate records the Raft log index at which it was issued. Use the index of the new group's initial state.

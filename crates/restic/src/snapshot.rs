@@ -1,5 +1,7 @@
 //! Parses restic's snapshot list, and defines the snapshot tags in which Swarmlite stores its own metadata.
 
+mod state;
+
 use crate::directory::Root;
 use crate::error::{Cause, Error};
 use compact::Collect;

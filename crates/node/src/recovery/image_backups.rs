@@ -147,9 +147,15 @@ impl ImageBackups {
         let (mut failures, mut log) = (0_u32, RetryLog::default());
         // After a restore, tasks ask for their images before the first search.
         self.images.set_recovering(true);
+        // The only manager has no other to wait for.
+        let is_alone = |view: &RaftView| {
+            view.role == raft::Role::Leader && store.local().nodes().filter(|node| node.manager.is_some()).count() == 1
+        };
+        let mut first_views = views.clone();
+        let elected = async { first_views.wait_for(is_alone).await.is_ok() };
+        drop(tokio::time::timeout(RECOVERY_BACKOFF.initial, elected).await);
         loop {
-            sleep(RECOVERY_BACKOFF.delay(failures)).await;
-            let _working = self.working.lock().await;
+            let working = self.working.lock().await;
             let (state, is_leader) = (store.local(), views.borrow().role == raft::Role::Leader);
             let has_work = is_leader && state.images().next().is_some();
             let repository = has_work.then(|| credentials(&state).ok()).flatten().map(|found| found.repository);
@@ -170,6 +176,8 @@ impl ImageBackups {
                     }
                 }
             }
+            drop((working, state));
+            sleep(RECOVERY_BACKOFF.delay(failures)).await;
         }
     }
 
