@@ -1,13 +1,15 @@
 //! The command tree, and dispatch from a parsed command line to its command.
 
-use crate::client::{Client, Host};
+use crate::client::{Client, DEFAULT_HOST, Host};
 #[cfg(daemon)]
 use crate::commands::restore;
 use crate::commands::{
     access, alert, audit, backup, completion, config, dashboard, dial_stdio, doctor, events, image, info, migrate,
-    network, node, route, secret, service, simulate, stack, swarm, system, verify_release, version, volume, why,
+    network, node, recover, route, secret, service, simulate, stack, swarm, system, verify_release, version, volume,
+    why,
 };
 use crate::context::Context;
+use crate::contexts::Endpoint;
 use crate::error::CliError;
 use crate::target::TargetArgs;
 use crate::tls::{Tls, TlsArgs, TlsFiles};
@@ -143,6 +145,12 @@ enum Command {
     /// Create and verify backups of the swarm state
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Rebuild a lost swarm and its data on new machines, from its recovery file
+    Recover(Box<recover::RecoverArgs>),
+    /// Run a step of `recover` on this host (started over SSH)
+    #[command(hide = true, subcommand)]
+    #[cfg(daemon)]
+    RecoverHost(recover::host::HostCommand),
     /// Restore a lost swarm from a backup onto a new manager
     #[cfg(daemon)]
     Restore(restore::RestoreArgs),
@@ -161,7 +169,7 @@ enum Command {
     Man(completion::ManArgs),
     /// Not available in this build, which is only a client
     #[cfg(not(daemon))]
-    #[command(name = "daemon", aliases = ["data-path", "proxy", "stop-tasks", "dev", "restore"])]
+    #[command(name = "daemon", aliases = ["data-path", "proxy", "stop-tasks", "dev", "restore", "recover-host"])]
     #[command(hide = true, disable_help_flag = true)]
     NeedsDaemon {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
@@ -235,6 +243,8 @@ fn check_target(cli: &Cli, env: impl Fn(&str) -> Option<String>) -> Result<(), C
         Command::Dev(_) => flags.require_local("dev"),
         #[cfg(daemon)]
         Command::Restore(_) => flags.clone().or_env(env).require_local("restore"),
+        #[cfg(daemon)]
+        Command::RecoverHost(_) => flags.clone().or_env(env).require_local("recover-host"),
         #[cfg(not(daemon))]
         Command::NeedsDaemon { .. } => Err(CliError::text(
             "this build of swarmlite is only a client: run this command on a Linux host with the full build",
@@ -314,7 +324,11 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         Command::Man(args) => return completion::man(&args, self::command()).map(|()| ExitCode::SUCCESS),
         _ => {}
     }
-    let endpoint = target.endpoint(node_command(&command)).await?;
+    let endpoint = match command {
+        // It uses only the machines that it names.
+        Command::Recover(_) => Endpoint::at(DEFAULT_HOST),
+        _ => target.endpoint(node_command(&command)).await?,
+    };
     let context_files = endpoint.tls_directory.as_deref().map(TlsFiles::in_directory);
     let files = context_files.or_else(|| global.tls.files(|name| std::env::var(name).ok()));
     let host = Host::parse(&endpoint.host, files.is_some()).map_err(|e| CliError::text(e.to_string()))?;
@@ -379,6 +393,9 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Dashboard(args) => dashboard::run(ctx, args).await,
         Command::Events(args) => events::run(ctx, args).await,
         Command::Backup(command) => backup::run(ctx, command).await,
+        Command::Recover(args) => recover::run(ctx, &args).await,
+        #[cfg(daemon)]
+        Command::RecoverHost(command) => recover::host::run(ctx, command).await,
         #[cfg(daemon)]
         Command::Restore(args) => restore::run(ctx, args).await,
         Command::System(system::SystemCommand::Info(args)) => info::run(ctx, args).await,

@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Essential commands", &["node add", "deploy", "status", "logs", "rollback"]),
     ("Other ways to start", &["dev", "init", "join", "migrate"]),
     ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
-    ("Cluster management", &["swarm", "node", "leave", "backup", "restore"]),
+    ("Cluster management", &["swarm", "node", "leave", "backup", "recover", "restore"]),
     ("Teams", &["access", "audit"]),
     ("Monitoring and planning", &["doctor", "dashboard", "alert", "info", "events", "system", "simulate", "debug"]),
     ("Daemon and tools", &["daemon", "version", "verify-release", "completion"]),

@@ -27,7 +27,7 @@ const MAX_MACHINES: usize = 100;
 /// The default port of the control plane.
 const CONTROL_PORT: u16 = 2377;
 /// The advice for an error before the first change.
-const UNCHANGED: &str = "No machine was changed.";
+pub(crate) const UNCHANGED: &str = "No machine was changed.";
 /// The advice for an error after the first change.
 pub const RESUMABLE: &str = "Correct the problem, and run the same command again to continue.";
 
@@ -39,10 +39,10 @@ pub struct Options<'a> {
     pub encryption: Encryption,
     /// The treatment of missing firewall rules.
     pub firewall: FirewallMode,
-    /// Whether the machines join as managers.
-    pub manager: bool,
-    /// The name of the context to save, unless the user has selected a swarm.
-    pub context: &'a str,
+    /// The machines join as managers until this many of them are managers.
+    pub managers: usize,
+    /// The name of the context to save, unless the user has selected a swarm. `None` leaves all contexts unchanged.
+    pub context: Option<&'a str>,
     /// The nodes of a new swarm that run the reverse proxy.
     pub route_nodes: &'a str,
     /// The user for existing nodes that have no stored SSH destination.
@@ -73,9 +73,9 @@ pub enum FirewallMode {
 
 /// The inspected machines, with open connections and the software for them.
 pub struct Survey {
-    machines: Vec<Machine>,
-    facts: Vec<Facts>,
-    target: Target,
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) facts: Vec<Facts>,
+    pub(crate) target: Target,
     software: Vec<Software>,
     /// Whether the user chose the software.
     is_explicit: bool,
@@ -126,12 +126,15 @@ pub fn encrypts_all(labels: &BTreeMap<String, String>) -> bool {
 fn plan_jobs<'a>(options: &Options<'_>, survey: &'a Survey) -> Result<Vec<Job<'a>>, CommandError> {
     let Survey { machines, facts, target, software, is_explicit } = survey;
     let (mut jobs, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut managers = facts.iter().filter_map(Facts::membership).filter(|swarm| swarm.control_available).count();
     for (index, (machine, facts)) in machines.iter().zip(facts).enumerate() {
         if let Some(other) = seen.insert(&facts.boot_id, &machine.destination) {
             errors.push(machine.error(format!("it is the same machine as {other}: name it only once")).to_string());
         }
         let creates_swarm = index == 0 && matches!(target, Target::New);
-        let is_manager = facts.membership().map_or(options.manager || creates_swarm, |swarm| swarm.control_available);
+        let becomes_manager = facts.membership().is_none() && (creates_swarm || managers < options.managers);
+        managers += usize::from(becomes_manager);
+        let is_manager = facts.membership().map_or(becomes_manager, |swarm| swarm.control_available);
         match Setup::plan(facts, target, software, *is_explicit) {
             Ok(setup) => jobs.push(Job {
                 machine,
@@ -257,7 +260,7 @@ async fn set_up_all(
     target: &Target,
     options: &Options<'_>,
 ) -> Result<(), CommandError> {
-    let Options { context: name, route_nodes, .. } = *options;
+    let Options { context, route_nodes, .. } = *options;
     run_all(MAX_PARALLEL, jobs.iter().map(|job| job.machine.set_up(ctx, &job.setup))).await?;
     if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
         if first.creates_swarm {
@@ -272,11 +275,13 @@ async fn set_up_all(
             let (flag, pool) = (first.address_flag(), address_pool(jobs));
             first.machine.run("create the swarm", &script, &[flag.as_str(), route_nodes, pool.as_str()], b"").await?;
         }
-        add_to_context(ctx, name, &first.machine.destination).await?;
-        ctx.step(&format!("Saved the swarm as context {name}."))?;
+        if let Some(name) = context {
+            add_to_context(ctx, name, &first.machine.destination).await?;
+            ctx.step(&format!("Saved the swarm as context {name}."))?;
+        }
     }
     let mut names = Vec::new();
-    if let Some(current) = ctx.ssh_destination() {
+    if let Some(current) = ctx.ssh_destination().filter(|_| context.is_some()) {
         for name in ctx.saved_contexts().await {
             names.extend(
                 ctx.saved_managers(&name).await.is_some_and(|managers| managers.contains(&current)).then_some(name),
@@ -337,12 +342,33 @@ impl Survey {
         let mut jobs = plan_jobs(options, self).map_err(&unchanged)?;
         choose_addresses(options, &mut jobs, target).await.map_err(&unchanged)?;
         choose_encryption(ctx, options.encryption, &mut jobs);
-        if target.first_manager().is_some() {
-            check_context_is_free(ctx, options.context, &jobs).await.map_err(&unchanged)?;
+        if let Some(name) = options.context.filter(|_| target.first_manager().is_some()) {
+            check_context_is_free(ctx, name, &jobs).await.map_err(&unchanged)?;
         }
         let firewalls = firewall::Plan::new(ctx, options, &jobs, target).await.map_err(&unchanged)?;
         firewalls.report(ctx)?;
         Ok(Plan { options, target, jobs, firewalls })
+    }
+
+    /// Checks the machines for a new swarm, and only installs their software. Returns the first one's address.
+    pub(crate) async fn set_up(
+        &self,
+        ctx: &dyn Context,
+        options: &Options<'_>,
+    ) -> Result<Option<IpAddr>, CommandError> {
+        let unchanged = with_advice(UNCHANGED);
+        let mut jobs = plan_jobs(options, self).map_err(&unchanged)?;
+        choose_addresses(options, &mut jobs, &self.target).await.map_err(&unchanged)?;
+        let setups = jobs.iter().map(|job| job.machine.set_up(ctx, &job.setup));
+        run_all(MAX_PARALLEL, setups).await.map_err(with_advice(RESUMABLE))?;
+        Ok(jobs.first().and_then(|job| job.address))
+    }
+
+    /// Inspects the machines after a change, and looks for a swarm among them.
+    pub(crate) async fn inspect_again(&mut self, ctx: &dyn Context) -> Result<(), CommandError> {
+        self.facts = run_all(MAX_PARALLEL, self.machines.iter().map(|machine| machine.inspect(ctx))).await?;
+        self.target = Target::among(&self.facts);
+        Ok(())
     }
 
     /// Returns a paragraph for each Compose project on the machines, on how to move it into the swarm.
@@ -367,6 +393,11 @@ impl Plan<'_> {
     /// Returns the machine through which to manage the swarm, unless the user has selected a swarm.
     pub fn first_manager(&self) -> Option<&Destination> {
         Some(&self.jobs.get(self.target.first_manager()?)?.machine.destination)
+    }
+
+    /// Returns the machines that are or become managers.
+    pub(crate) fn managers(&self) -> Vec<Destination> {
+        self.jobs.iter().filter(|job| job.is_manager).map(|job| job.machine.destination.clone()).collect()
     }
 
     /// Changes the machines. If there is a [`Plan::first_manager`], `ctx` must log in to it with its first request: the

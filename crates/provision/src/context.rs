@@ -23,6 +23,9 @@ pub trait Context: deploy::Context {
     /// Reads a small text file.
     async fn read_text(&self, path: &Path) -> Result<String, CommandError>;
 
+    /// Returns whether there is a user to ask.
+    fn is_interactive(&self) -> bool;
+
     /// Asks the user for a confirmation. Returns false if there is no user to ask.
     async fn agrees(&self, question: &str) -> Result<bool, CommandError>;
 

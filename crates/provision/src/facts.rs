@@ -22,6 +22,8 @@ const PORTS: [&str; 4] = ["2377/tcp", "7946/udp", "4789/udp", "4790/udp"];
 pub(crate) struct Facts {
     /// The output of `uname -m`.
     pub(crate) architecture: String,
+    /// The output of `uname -n`, which becomes the name of the node.
+    pub(crate) hostname: String,
     glibc: Option<(u32, u32)>,
     /// The kernel's boot ID, used to identify the machine. Unlike `/etc/machine-id`, it differs between machines that
     /// were cloned from one disk image.
@@ -64,6 +66,7 @@ impl Facts {
             let (first, second) = value.split_once(' ').unwrap_or((value, ""));
             match key {
                 "architecture" => facts.architecture = value.into(),
+                "hostname" => facts.hostname = value.into(),
                 "libc" => facts.glibc = major_minor(second),
                 "boot-id" => facts.boot_id = value.into(),
                 "has" => facts.present.extend([value.to_owned()]),

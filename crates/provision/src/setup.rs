@@ -68,7 +68,8 @@ impl Target {
         }
     }
 
-    fn includes(&self, member: &SwarmInfo) -> bool {
+    /// Returns whether a machine with this membership is in the swarm.
+    pub(crate) fn includes(&self, member: &SwarmInfo) -> bool {
         match self {
             Target::Selected(nodes) => nodes.iter().any(|node| node.id == member.node_id),
             // A worker does not report the ID of its swarm, so compare the managers.

@@ -21,6 +21,7 @@ pub(crate) mod node;
 pub(crate) mod plan;
 mod provisioning;
 pub(crate) mod rebalance;
+pub(crate) mod recover;
 #[cfg(daemon)]
 pub(crate) mod restore;
 pub(crate) mod route;

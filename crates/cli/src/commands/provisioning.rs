@@ -1,4 +1,4 @@
-//! The flags that `node add`, `node upgrade` and `migrate` share, and the CLI's side of the crate `provision`.
+//! The flags that `node add`, `node upgrade`, `migrate` and `recover` share, and the CLI's side of the crate `provision`.
 
 use super::swarm::unlock;
 use crate::client::Host;
@@ -7,8 +7,8 @@ use crate::contexts::{self, Store};
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use crate::terminal::stdin_is_terminal;
 use async_trait::async_trait;
-use provision::SourceOptions;
 use provision::ssh::Destination;
+use provision::{SourceOptions, add};
 use seal::{Key, KeyFormat};
 use seams::Disk;
 use std::path::{Path, PathBuf};
@@ -39,6 +39,22 @@ pub(crate) struct KeyFlag {
     pub(crate) release_key: Option<String>,
 }
 
+/// The `--firewall` flag.
+#[derive(clap::Args, Debug)]
+pub(crate) struct FirewallFlag {
+    /// What to do if a host's firewall lacks rules for the swarm: ask on a terminal, add them, or skip the check
+    #[arg(long, value_enum, default_value = "ask", value_name = "string")]
+    firewall: FirewallMode,
+}
+
+/// The value of `--firewall`.
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+enum FirewallMode {
+    Ask,
+    Add,
+    Skip,
+}
+
 /// Parses the value of `--new-swarm`.
 pub(crate) fn context_name(name: &str) -> Result<String, &'static str> {
     let is_valid = contexts::is_valid_name(name);
@@ -57,6 +73,18 @@ impl SourceFlags {
             release: self.release.clone(),
             key: self.key.release_key.clone(),
             has_daemon: cfg!(daemon),
+        }
+    }
+}
+
+// === impl FirewallFlag ===
+
+impl FirewallFlag {
+    pub(crate) fn mode(&self) -> add::FirewallMode {
+        match self.firewall {
+            FirewallMode::Ask => add::FirewallMode::Ask,
+            FirewallMode::Add => add::FirewallMode::Add,
+            FirewallMode::Skip => add::FirewallMode::Skip,
         }
     }
 }
@@ -81,8 +109,12 @@ impl provision::Context for Context {
         Context::read_text(self, path).await
     }
 
+    fn is_interactive(&self) -> bool {
+        stdin_is_terminal() && self.is_terminal()
+    }
+
     async fn agrees(&self, question: &str) -> Result<bool, CliError> {
-        Ok(stdin_is_terminal() && self.is_terminal() && self.confirm(question).await?)
+        Ok(self.is_interactive() && self.confirm(question).await?)
     }
 
     async fn ask_key(&self, name: &str, format: KeyFormat) -> Result<Key, CliError> {

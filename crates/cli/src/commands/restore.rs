@@ -33,6 +33,13 @@ pub(crate) struct RestoreArgs {
     file: PathBuf,
 }
 
+/// Adds the flag that corrects the error, if there is one.
+pub(super) fn explain(error: RestoreError) -> CliError {
+    let needs_address = matches!(error, RestoreError::Addr(AddrError::Ambiguous(_) | AddrError::NoAddress));
+    let hint = if needs_address { " - specify one with --advertise-addr" } else { "" };
+    CliError::text(format!("{error}{hint}"))
+}
+
 /// Prepares a data directory from a backup. This command does not need a daemon. The directory must not be in use.
 pub(crate) async fn run(ctx: &Context, args: RestoreArgs) -> Result<(), CliError> {
     let key = args.key.read(ctx).await?;
@@ -45,12 +52,7 @@ pub(crate) async fn run(ctx: &Context, args: RestoreArgs) -> Result<(), CliError
         data_path_port: DATA_PATH_PORT,
         ..NodeConfig::new(&data_dir)
     };
-    let restored = node::backup::restore_on_host(&file, &key, &config).await;
-    let restored = restored.map_err(|e| {
-        let needs_address = matches!(e, RestoreError::Addr(AddrError::Ambiguous(_) | AddrError::NoAddress));
-        let hint = if needs_address { " - specify one with --advertise-addr" } else { "" };
-        CliError::text(format!("{e}{hint}"))
-    })?;
+    let restored = node::backup::restore_on_host(&file, &key, &config).await.map_err(explain)?;
     // Decrypt the file again to list the former managers. The restored state lists only the new manager.
     let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
     ctx.line(describe(&backup))?;

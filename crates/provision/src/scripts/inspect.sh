@@ -18,6 +18,7 @@ compose_projects() {
 }
 
 echo "architecture=$(uname -m)"
+echo "hostname=$(uname -n)"
 echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"
 ! ldd --version 2>&1 | grep -q '^musl' || echo "has=musl"
 # The 32-bit Raspberry Pi OS has a 64-bit kernel, which is what uname reports.

@@ -44,6 +44,11 @@ impl Destination {
         Destination { host: host.to_string(), ..self.clone() }
     }
 
+    /// Returns the host if it is an IP address.
+    pub(crate) fn address(&self) -> Option<std::net::IpAddr> {
+        self.host.parse().ok()
+    }
+
     /// Returns the `ssh://` URL. It always includes the socket, because the `docker` CLI defaults to the Docker
     /// Engine's socket.
     pub fn url(&self) -> String {

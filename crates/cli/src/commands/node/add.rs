@@ -3,7 +3,7 @@
 use crate::client::{ClientError, DEFAULT_HOST};
 use crate::commands::doctor;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
-use crate::commands::provisioning::{CONTEXT_NAME, SourceFlags, context_name};
+use crate::commands::provisioning::{CONTEXT_NAME, FirewallFlag, SourceFlags, context_name};
 use crate::commands::swarm::Info;
 use crate::context::Context;
 use crate::contexts::Store;
@@ -28,9 +28,8 @@ pub(crate) struct AddArgs {
     /// Encryption policy of a new swarm; "auto" encrypts all traffic if a node advertises a public address
     #[arg(long, value_enum, default_value = "auto", value_name = "string")]
     encryption: Encryption,
-    /// What to do if a host's firewall lacks rules for the swarm: ask on a terminal, add them, or skip the check
-    #[arg(long, value_enum, default_value = "ask", value_name = "string")]
-    firewall: FirewallMode,
+    #[command(flatten)]
+    firewall: FirewallFlag,
     /// Add the machines as managers instead of workers
     #[arg(long)]
     manager: bool,
@@ -60,14 +59,6 @@ enum Encryption {
     Auto,
     All,
     PerNetwork,
-}
-
-/// The value of `--firewall`.
-#[derive(ValueEnum, Clone, Copy, Debug)]
-enum FirewallMode {
-    Ask,
-    Add,
-    Skip,
 }
 
 /// The flags of `node add` for cloud-init.
@@ -173,13 +164,9 @@ impl AddArgs {
                 Encryption::All => add::Encryption::All,
                 Encryption::PerNetwork => add::Encryption::PerNetwork,
             },
-            firewall: match self.firewall {
-                FirewallMode::Ask => add::FirewallMode::Ask,
-                FirewallMode::Add => add::FirewallMode::Add,
-                FirewallMode::Skip => add::FirewallMode::Skip,
-            },
-            manager: self.manager,
-            context: self.new_swarm.as_deref().unwrap_or(CONTEXT_NAME),
+            firewall: self.firewall.mode(),
+            managers: if self.manager { usize::MAX } else { 0 },
+            context: Some(self.new_swarm.as_deref().unwrap_or(CONTEXT_NAME)),
             route_nodes: &self.route_nodes,
             ssh_user: self.ssh_user.as_deref(),
         }
