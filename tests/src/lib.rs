@@ -21,6 +21,7 @@ pub mod history;
 pub mod http;
 pub mod image;
 pub mod laptop;
+pub mod machine;
 pub mod network;
 pub mod node;
 pub mod panics;

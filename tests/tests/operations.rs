@@ -1,4 +1,5 @@
-//! Operations tests: usage metrics, autoscaling, deployments, canaries and alerts, on hosts with their own engines.
+//! Operations tests: usage metrics, autoscaling, deployments, canaries, alerts and recovery, on hosts with their own
+//! engines.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
@@ -16,6 +17,8 @@ mod deploy;
 mod deploy_servers;
 #[path = "operations/maintenance.rs"]
 mod maintenance;
+#[path = "operations/recover.rs"]
+mod recover;
 #[path = "operations/support.rs"]
 mod support;
 #[path = "operations/usage.rs"]

@@ -96,7 +96,11 @@ pub(crate) const EXTENDED: &[Step] = &[
     }),
     step("postgres-ha", "the replicated PostgreSQL example loses each machine", Foreground, 30, postgres_ha),
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
-        on_hosts(c, "operations", &skip(&[DEPLOY_TESTS, COMPOSE_TESTS].concat()))
+        on_hosts(c, "operations", &skip(&[DEPLOY_TESTS, COMPOSE_TESTS, RECOVER_TESTS].concat()))
+    }),
+    step("recover", "the example shop returns after the loss of all servers", Foreground, 30, |c| {
+        tools::ensure(&[("mmdebstrap", "mmdebstrap")]).map_err(Outcome::failed)?;
+        on_hosts(c, "operations", RECOVER_TESTS)
     }),
     step("deploy", "`swarmlite deploy` with bad releases under traffic", Foreground, 35, |c| {
         tools::ensure(tools::SERVERS).map_err(Outcome::failed)?;
@@ -140,6 +144,8 @@ const DEPLOY_TESTS: &[&str] = &["deploy::", "deploy_servers::"];
 const BROWSER_RELEASE_TESTS: &[&str] = &["release::"];
 /// The tests of the `compose` step. The `operations` step skips them.
 const COMPOSE_TESTS: &[&str] = &["compose::"];
+/// The tests of the `recover` step. The `operations` step skips them.
+const RECOVER_TESTS: &[&str] = &["recover::"];
 /// The volume tests of the `postgres-ha` step. The `volumes` step skips them.
 const POSTGRES_HA_TESTS: &[&str] = &["postgres_ha::"];
 /// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.
