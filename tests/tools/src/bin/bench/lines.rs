@@ -241,6 +241,16 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(36, "upload-caddy", "upload rate: Swarmlite ÷ Caddy", Unit::Times, Target::AtLeast(Unit::Times, 2.0)),
     at_most(36, "upload-memory", "peak memory of the proxy with 100 stalled uploads", Unit::Megabytes, 256.0),
     line(37, "leader-host", "leader's host loses power, until its tasks serve elsewhere", Unit::Seconds, Target::None),
+    at_most(38, "protect-commands", "commands to protect all data", Unit::Count, 1.0),
+    at_most(38, "rebuild-commands", "commands to rebuild the swarm on a new server", Unit::Count, 1.0),
+    at_most(39, "first-backup-failed", "first backup of a 1 GB PostgreSQL: failed requests", Unit::Count, 0.0),
+    at_most(39, "first-backup-slowest", "first backup of a 1 GB PostgreSQL: slowest request", Unit::Seconds, 5.0),
+    at_most(39, "backup-failed", "next backup of a 1 GB PostgreSQL: failed requests", Unit::Count, 0.0),
+    at_most(39, "backup-slowest", "next backup of a 1 GB PostgreSQL: slowest request", Unit::Seconds, 5.0),
+    line(40, "recover", "`recover` with 2 GB, until the site answers", Unit::Seconds, Target::None),
+    line(40, "recover-returned", "`recover` with 2 GB, until the command returns", Unit::Seconds, Target::None),
+    line(40, "recover-restic", "`restic restore` of the same backups", Unit::Seconds, Target::None),
+    at_most(40, "recover-extra", "until the site answers: `recover` − `restic restore`", Unit::Seconds, 30.0),
 ];
 
 // === impl Unit ===
@@ -338,7 +348,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=37).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=40).collect::<Vec<_>>());
     }
 
     #[test]

@@ -33,6 +33,7 @@ mod plan;
 mod power_loss;
 mod proxies;
 mod rates;
+mod recovery;
 mod report;
 mod rolling;
 mod settle;
@@ -188,6 +189,9 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.lite && plan.rows.contains(&deploy::ROW) {
         deploy::measure(&plan.lite_rounds(), table).await;
+    }
+    if plan.lite {
+        recovery::measure(plan, table).await;
     }
 }
 

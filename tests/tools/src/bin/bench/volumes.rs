@@ -36,9 +36,9 @@ const DATABASE_MEGABITS_PER_SECOND: u32 = 1000;
 /// The content of a volume for the throughput benchmark.
 pub(crate) struct FileSet {
     /// The name of the volume and its service, and the prefix of the benchmark IDs.
-    name: &'static str,
-    files: u32,
-    file_bytes: u64,
+    pub(crate) name: &'static str,
+    pub(crate) files: u32,
+    pub(crate) file_bytes: u64,
 }
 
 pub(crate) const LARGE_FILES: FileSet = FileSet { name: "copy-large", files: 4, file_bytes: 500_000_000 };
