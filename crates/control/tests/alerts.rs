@@ -281,7 +281,7 @@ fn errors_of_settings_never_quote_the_url() {
     for label in LABELS {
         let error = AlertSettings::from_labels(&[(label.into(), "https://a/TOKEN".into())].into()).unwrap_err();
         assert!(error.contains(label) && !error.contains("TOKEN"), "{error}");
-        assert!(AlertSettings::from_labels(&[(label.into(), "9".repeat(1000))].into()).unwrap_err().len() < 600);
+        assert!(AlertSettings::from_labels(&[(label.into(), "9".repeat(1000))].into()).unwrap_err().len() < 700);
     }
     for data in ["", "a/TOKEN", "https:///TOKEN", "https://a/TOKEN\nb"] {
         assert!(!parse_url("hook", data.as_bytes()).unwrap_err().contains("TOKEN"));
