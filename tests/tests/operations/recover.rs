@@ -42,6 +42,8 @@ struct World {
     operator: Operator,
     storage: S3Server,
     layers: PathBuf,
+    /// The directory that has the project.
+    parent: tempfile::TempDir,
     cluster: Cluster,
 }
 
@@ -72,7 +74,7 @@ async fn deploy(world: &World, machines: &[Machine]) -> Outcome<()> {
     world
         .ok(&format!(
             "SWARMLITE_CONTEXT= swarmlite node add --new-swarm swarmlite --manager {}
-             swarmlite swarm update --autolock --acme-email ops@example.org --acme-server {server} --acme-ca ../ca.pem
+             swarmlite swarm update --autolock --acme-email ops@example.org --acme-server {server} --acme-ca ~/ca.pem
              swarmlite node update --label-add disk=ssd h3
              docker import '{}/python.tar' python:3.13-alpine
              openssl rand -hex 16 >db-password.txt
@@ -92,7 +94,7 @@ async fn protect(world: &World, machines: &[Machine]) -> Outcome<String> {
     let credentials = s3::credentials("");
     let variables = Vec::from_iter(credentials.lines().filter(|line| line.starts_with("AWS_"))).join(" ");
     let repository = &world.storage.repository;
-    world.ok(&format!("{variables} swarmlite backup setup {repository} --recovery-file ../recovery.env")).await?;
+    world.ok(&format!("{variables} swarmlite backup setup {repository} --recovery-file ~/recovery.env")).await?;
 
     log_step("a rollback undoes a destructive migration");
     world.order(&machines[1], "Coffee").await?;
@@ -114,14 +116,14 @@ async fn protect(world: &World, machines: &[Machine]) -> Outcome<String> {
 
 async fn rehearse(world: &World, live: &[Machine], spare: &Machine, data: &str) -> Outcome<()> {
     log_step("a recovery refuses a server of the live swarm, and stops while an old manager answers");
-    let command = format!("swarmlite recover ../recovery.env {}", spare.destination());
+    let command = format!("swarmlite recover ~/recovery.env {}", spare.destination());
     for flag in ["", "--rehearsal"] {
         let refused = world.run(&format!("{command} {} {flag}", live[1].destination()), 1).await?;
         check_contains(&refused.stderr, "a swarm that this command did not create")?;
     }
     world.run(&format!("ssh {} test -e /usr/local/bin/swarmlite", spare.destination()), 1).await?;
     // Without the context, only the spare server can find the old managers.
-    for variable in ["", "DOCKER_CONFIG=../empty"] {
+    for variable in ["", "DOCKER_CONFIG=~/empty"] {
         check_contains(&world.run(&format!("{variable} {command}"), 1).await?.stderr, "still answers")?;
     }
 
@@ -133,7 +135,7 @@ async fn rehearse(world: &World, live: &[Machine], spare: &Machine, data: &str) 
     let sources = Vec::from_iter(live.iter().map(|machine| machine.address.as_str())).join(", ");
     let chain = "add table ip live; add chain ip live in { type filter hook input priority 0; }";
     world.ok(&format!("nft '{chain}; add rule ip live in ip saddr {{ {sources} }} tcp dport 9000 drop'")).await?;
-    let list_files = format!("find {buckets} ../.docker/contexts -type f -exec sha256sum {{}} + | sort");
+    let list_files = format!("find {buckets} ~/.docker/contexts -type f -exec sha256sum {{}} + | sort");
     let before = world.ok(&list_files).await?;
     let output = world.ok(&format!("{command} --rehearsal")).await?;
     ensure(output.contains("The rehearsal has succeeded.") && !output.contains("DNS"), &output)?;
@@ -146,12 +148,11 @@ async fn rehearse(world: &World, live: &[Machine], spare: &Machine, data: &str) 
 }
 
 async fn recover(world: &World, machines: &[Machine], data: &str) -> Outcome<()> {
-    let command = format!("swarmlite recover ../recovery.env {}", destinations(machines));
+    let command = format!("swarmlite recover ~/recovery.env {}", destinations(machines));
     for step in ["joining the swarm", "Restoring volume"] {
         log_step(&format!("recover is killed at the step {step:?}"));
-        let wait =
-            format!("until grep -q '{step}' ../log; do kill -0 $! || {{ cat ../log; exit 1; }}; sleep 0.1; done");
-        world.ok(&format!(": >../log; {command} >../log 2>&1 & {wait}; kill -KILL $!")).await?;
+        let wait = format!("until grep -q '{step}' ~/log; do kill -0 $! || {{ cat ~/log; exit 1; }}; sleep 0.1; done");
+        world.ok(&format!(": >~/log; {command} >~/log 2>&1 & {wait}; kill -KILL $!")).await?;
     }
 
     log_step("recover completes, and the shop has every order and upload of the last backup");
@@ -188,7 +189,7 @@ async fn recover(world: &World, machines: &[Machine], data: &str) -> Outcome<()>
     log_step("the same file now leads to the continued history");
     world.ok("swarmlite backup run").await?;
     let spare = world.boot(&[8]).await?;
-    world.ok(&format!("swarmlite recover --rehearsal ../recovery.env {}", destinations(&spare))).await?;
+    world.ok(&format!("swarmlite recover --rehearsal ~/recovery.env {}", destinations(&spare))).await?;
     world.check_data(&format!("SWARMLITE_HOST=ssh://{}", destinations(&spare)), &current).await
 }
 
@@ -216,10 +217,12 @@ impl World {
         let mut laptop = Laptop::start(&cluster, &[]).await?;
         laptop.timeout = COMMAND_TIMEOUT;
         let operator = Operator::new(&node::binary())?;
-        let project = operator.home().join("shop");
+        // Each machine has its own `/run`, so none can see the project.
+        let parent = tempfile::tempdir_in("/run").map_err(|error| error.to_string())?;
+        let project = parent.path().join("shop");
         programs::run(std::process::Command::new("cp").arg("-rT").arg(source("../examples/shop")).arg(&project))?;
         std::fs::write(project.join("uploads.yml"), OVERRIDE).map_err(|error| error.to_string())?;
-        Ok(World { laptop, operator, storage: S3Server::start(&cluster).await?, layers, cluster })
+        Ok(World { laptop, operator, storage: S3Server::start(&cluster).await?, layers, parent, cluster })
     }
 
     /// Boots machines that have the image which they would pull from a registry.
@@ -237,7 +240,8 @@ impl World {
 
     /// Runs a shell script in the project's directory. It must exit with `code`.
     async fn run(&self, script: &str, code: i32) -> Outcome<CommandOutput> {
-        let mut command = self.operator.command(self.cluster.network(), OUTSIDE, &format!("cd shop\n{script}"));
+        let mut command = self.operator.command(self.cluster.network(), OUTSIDE, script);
+        command.current_dir(self.parent.path().join("shop"));
         command.env("DOCKER_HOST", self.laptop.engine.address()).env("COMPOSE_FILE", "compose.yml:uploads.yml");
         // The saved context is not the default if this machine has a daemon of its own.
         command.env("SWARMLITE_CONTEXT", "swarmlite");
@@ -250,7 +254,7 @@ impl World {
 
     /// Requests a path from the shop on a machine, which must have a certificate from the ACME server.
     async fn request(&self, machine: &Machine, flags: &str, path: &str) -> Outcome<String> {
-        let curl = "curl --silent --show-error --fail --max-time 60 --cacert ../root.pem";
+        let curl = "curl --silent --show-error --fail --max-time 60 --cacert ~/root.pem";
         self.ok(&format!("{curl} --resolve {HOST}:443:{} {flags} https://{HOST}{path}", machine.address)).await
     }
 
