@@ -150,7 +150,8 @@ async fn scope_groups_linked_volumes_and_names_the_other_mounts() {
     world.add_task("a", 2, model::TaskState::Running, model::TaskState::Running).await;
     let scope = world.get("/swarmlite/backup/volumes?stack=shop").await.ok(200).json();
     assert_eq!(scope["Groups"], json!([{"Volumes": ["pages", "wal"], "HasData": true}]));
-    let omitted = Vec::from_iter(scope["Omitted"].as_array().unwrap().iter().map(|mount| mount["Name"].clone()));
+    let mut omitted = Vec::from_iter(scope["Omitted"].as_array().unwrap().iter().filter_map(|m| m["Name"].as_str()));
+    omitted.sort_unstable();
     assert_eq!(omitted, ["host path /srv/files", "volume cache", "volume tmp"]);
     assert_eq!(world.get("/swarmlite/backup/volumes").await.ok(200).json()["Groups"].as_array().unwrap().len(), 2);
     world.get("/swarmlite/backup/volumes?stack=none").await.ok(409);

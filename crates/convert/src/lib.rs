@@ -11,6 +11,7 @@ pub mod access;
 mod acme_settings;
 mod alert_settings;
 mod allow_from;
+pub mod backup_scope;
 mod backup_settings;
 pub mod backup_setup;
 pub mod body_size;

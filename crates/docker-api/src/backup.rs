@@ -76,7 +76,7 @@ bodies! {
     pub struct OmittedMount {
         /// The mount, such as `volume shop_cache`.
         "Name" name: String;
-        /// The reason, and how to include it.
+        /// The reason.
         "Reason" reason: String;
     }
 }

@@ -22,7 +22,6 @@ pub(crate) mod records;
 pub(crate) mod remove;
 pub mod repository_check;
 mod revert;
-pub mod scope;
 pub mod settings;
 pub mod staging;
 mod staleness;

@@ -6,9 +6,9 @@ use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use control::backup_settings::credentials;
 use control::change::stop::services_of;
-use docker_api::{BackupScope, Failure, OmittedMount, VolumeGroup};
+use convert::backup_scope::Scope;
+use docker_api::{BackupScope, Failure};
 use features::access::Purpose;
-use features::volume_operations::scope::{Omission, Scope};
 use model::Service;
 use store::Snapshot;
 
@@ -18,14 +18,10 @@ pub(crate) async fn inspect(api: &Api, request: &Request) -> Result<Reply, Failu
     let services = services(&state, stack)?;
     let credentials = credentials(&state).map_err(Failure::bad_request)?;
     let scope = Scope::of(&state, services.into_iter()).map_err(failure)?;
-    let groups = scope.groups.iter().map(|group| VolumeGroup {
-        volumes: group.volumes.iter().map(ToString::to_string).collect(),
-        has_data: group.node.is_some(),
-    });
     let target = if stack.is_empty() { None } else { scope.common_target(&state, &new_id(api), api.now()) };
     Ok(json(&BackupScope {
-        groups: groups.collect(),
-        omitted: scope.omitted.iter().map(|(source, omission)| describe(source, omission)).collect(),
+        groups: scope.groups(),
+        omitted: scope.omitted(),
         has_state_key: api.is_admin().then_some(credentials.state_key.is_some()),
         restore_node: target.map(|node| node.to_string()).unwrap_or_default(),
     }))
@@ -34,7 +30,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request) -> Result<Reply, Failu
 /// Returns the services of a stack, or without a name all services whose data is meant to last.
 fn services<'a>(state: &'a Snapshot, stack: &'a str) -> Result<Vec<&'a Service>, Failure> {
     if stack.is_empty() {
-        let all = state.services().filter(|s| s.progress.one_off.is_none() && !state.is_of_stack_copy(s));
+        let all = state.services().filter(|service| !state.is_of_stack_copy(service));
         return Ok(all.map(AsRef::as_ref).collect());
     }
     let services = Vec::from_iter(services_of(state, stack));
@@ -45,25 +41,4 @@ fn services<'a>(state: &'a Snapshot, stack: &'a str) -> Result<Vec<&'a Service>,
         }
         Some(_) => Ok(services),
     }
-}
-
-fn describe(source: &str, omission: &Omission) -> OmittedMount {
-    let volume = || format!("volume {source}");
-    let (name, reason) = match omission {
-        Omission::HostPath => {
-            (format!("host path {source}"), "only volumes have backups; mount a volume instead".into())
-        }
-        Omission::Anonymous(service) => {
-            (format!("{source} in service {service}"), "it is an anonymous volume; give it a name".into())
-        }
-        Omission::NotLocal => (volume(), "it is not on a node's disk; back it up where it is stored".into()),
-        Omission::NotPinned(service) => (
-            volume(),
-            format!(
-                "service {service} has separate data on each node; run one replica, or put {{{{.Task.Slot}}}} in the name"
-            ),
-        ),
-        Omission::OptedOut => (volume(), format!("its service has the label {}=off", labels::BACKUP_SCHEDULE)),
-    };
-    OmittedMount { name, reason }
 }
