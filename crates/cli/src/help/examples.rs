@@ -207,6 +207,12 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Return the project's data to the newest backup that is at least two hours old",
         "--at 2h",
     ),
+    example(
+        "recover",
+        "Bring back a lost swarm on three new machines",
+        "swarmlite-recovery.env root@203.0.113.1 root@203.0.113.2 root@203.0.113.3",
+    ),
+    example("recover", "Rehearse that on a spare machine", "--rehearsal swarmlite-recovery.env root@203.0.113.9"),
     example("backup check", "Read all data in the backup repository to find damage", ""),
     example("backup create", "Back up the swarm, and print a new key that you need to restore it", "swarm.bak"),
     example("backup generate-key", "Print a key for scheduled backups of the swarm's state", ""),
