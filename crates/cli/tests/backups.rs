@@ -1,4 +1,4 @@
-//! Tests of the backups of a whole project, with a real daemon and the embedded engine.
+//! Tests of the backups of a whole project, with a real daemon and the embedded engine, or with a fake daemon.
 #![allow(clippy::disallowed_methods)] // The recovery file is the user's, not state of a node.
 
 use crate::stack_copies::Swarm;
@@ -8,6 +8,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 const DEPLOY: &str = "deploy --resolve-image never --quiet -c -";
+const BUCKET: &str = "s3:https://s3.test/backups";
+const SWARM: &str = "aaaaaaaaaaaaaaaaaaaaaaaaa";
+const FILE: &str = "swarmlite-recovery.env";
 
 /// Returns a stack with two volumes that are not linked, and one that has opted out.
 fn shop(image: &str) -> String {
@@ -21,22 +24,40 @@ fn shop(image: &str) -> String {
     )
 }
 
-async fn set_up(swarm: &Swarm, home: &Path, arguments: &str, variables: &[(&str, &str)]) -> RunOutput {
-    let mut command = swarm.command(&format!("backup setup {arguments}"));
-    for name in ["RESTIC_PASSWORD", "SWARM_BACKUP_KEY", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] {
-        command.env_remove(name);
-    }
-    command.env("HOME", home).envs(variables.iter().copied());
-    finish_with_input(command, b"").await
+/// Returns a swarm that runs the stack `shop`, and has its first backup. The embedded engine cannot back up the state.
+async fn protected(ip: &str) -> Swarm {
+    let swarm = Swarm::start(ip).await;
+    swarm.ok(&format!("{DEPLOY} shop"), &shop("db:1")).await;
+    swarm.ok("secret create backup -", "RESTIC_PASSWORD=password").await;
+    swarm.ok("swarm update --policy backup-repository=/backups --policy backup-secret=backup", "").await;
+    let run = swarm.ok("backup run shop", "").await;
+    assert!(run.stderr.contains("Not backed up: volume shop_cache") && run.stderr.contains("has no key"), "{run:?}");
+    swarm
 }
 
-/// Returns a swarm that runs the stack `shop`, and has its first backup.
-async fn protected(ip: &str) -> (Swarm, tempfile::TempDir, RunOutput) {
-    let (swarm, home) = (Swarm::start(ip).await, tempfile::tempdir().unwrap());
-    swarm.ok(&format!("{DEPLOY} shop"), &shop("db:1")).await;
-    let run = set_up(&swarm, home.path(), "/backups", &[]).await;
-    assert_eq!(run.code, Some(0), "{run:?}");
-    (swarm, home, run)
+fn recovery_file(swarm: &str, password: &str, access_key: &str) -> String {
+    format!(
+        "RESTIC_REPOSITORY={BUCKET}\nSWARM_ID={swarm}\nRESTIC_PASSWORD={password}\nSWARM_BACKUP_KEY=SWMBAK-1-k\n\
+         AWS_ACCESS_KEY_ID={access_key}\n"
+    )
+}
+
+/// Returns a daemon without volumes whose password is `own`, and which answers the second request with `setup`.
+fn setup_daemon(setup: Reply) -> FakeDaemon {
+    let prepared =
+        json!({"Credentials": {"RESTIC_PASSWORD": "own"}, "RecoveryFile": recovery_file(SWARM, "own", "new")});
+    FakeDaemon::start()
+        .on("GET /swarm", Reply::json(json!({"ID": SWARM})))
+        .on("POST /swarmlite/backup/prepare", Reply::json(prepared))
+        .on("POST /swarmlite/backup/setup", setup)
+        .on("GET /swarmlite/backup/volumes", Reply::json(json!({})))
+}
+
+async fn set_up(daemon: &FakeDaemon, home: &Path) -> RunOutput {
+    let mut command = daemon.command(&["backup", "setup", BUCKET]);
+    let host = format!("unix://{}", daemon.socket.display());
+    command.env_clear().env("SWARMLITE_HOST", host).env("HOME", home).env("AWS_ACCESS_KEY_ID", "new");
+    finish_with_input(command, b"").await
 }
 
 #[track_caller]
@@ -45,35 +66,53 @@ fn assert_fails(run: &RunOutput, expected: &str) {
 }
 
 #[tokio::test]
-async fn setup_backs_up_everything_and_keeps_its_keys() {
-    let (swarm, home, run) = protected("127.67.107.1").await;
-    for part in ["Backed up volume shop_rows", "Backed up volume shop_files", "Backed up the swarm's state"] {
-        assert!(run.stdout.contains(part), "{run:?}");
-    }
-    assert!(run.stderr.contains("Not backed up: volume shop_cache"), "{run:?}");
-    let (home, path) = (home.path(), home.path().join("swarmlite-recovery.env"));
+async fn password_is_saved_before_the_setup_and_credentials_only_after_it() {
+    let home = tempfile::tempdir().unwrap();
+    let (home, path) = (home.path(), home.path().join(FILE));
+    let failing = setup_daemon(Reply::error(502, "node h2 cannot use the repository"));
+    assert_fails(&set_up(&failing, home).await, "node h2");
+    assert_eq!(
+        failing.body_of("POST /v1.52/swarmlite/backup/prepare")["Credentials"],
+        json!({"AWS_ACCESS_KEY_ID": "new"})
+    );
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    let text = std::fs::read_to_string(&path).unwrap();
 
-    let other = text.replace("RESTIC_PASSWORD='", "RESTIC_PASSWORD='other");
-    for (content, error) in [(other.as_str(), "another RESTIC_PASSWORD"), ("my notes", "not a valid recovery file")] {
-        std::fs::write(&path, content).unwrap();
-        assert_fails(&set_up(&swarm, home, "/backups", &[]).await, error);
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), content);
+    std::fs::write(&path, recovery_file(SWARM, "own", "old")).unwrap();
+    for (daemon, code, access_key) in [(failing, 1, "old"), (setup_daemon(Reply::json(json!({}))), 0, "new")] {
+        let run = set_up(&daemon, home).await;
+        assert_eq!(run.code, Some(code), "{run:?}");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), recovery_file(SWARM, "own", access_key));
     }
-    std::fs::remove_file(&path).unwrap();
-    assert_fails(&set_up(&swarm, home, "/backups", &[("RESTIC_PASSWORD", "new")]).await, "unset RESTIC_PASSWORD");
-    assert_fails(&set_up(&swarm, home, "s3:https://s3.test/b", &[]).await, "needs AWS_ACCESS_KEY_ID and AWS_SECRET");
-    assert_eq!(set_up(&swarm, home, "/backups", &[]).await.code, Some(0));
-    assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
+}
 
+#[tokio::test]
+async fn setup_overwrites_no_other_file() {
+    let home = tempfile::tempdir().unwrap();
+    let (home, path) = (home.path(), home.path().join(FILE));
+    for (content, error) in [
+        (recovery_file(SWARM, "other", "old"), Some("another RESTIC_PASSWORD")),
+        ("my notes".to_owned(), Some("not a valid recovery file")),
+        (recovery_file(&"b".repeat(25), "lost", "old"), None),
+    ] {
+        std::fs::write(&path, &content).unwrap();
+        let daemon = setup_daemon(Reply::json(json!({})));
+        let run = set_up(&daemon, home).await;
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), content);
+        if let Some(error) = error {
+            assert_fails(&run, error);
+        } else {
+            let defaults = daemon.body_of("POST /v1.52/swarmlite/backup/prepare")["Defaults"].take();
+            assert_eq!(defaults, json!({"RESTIC_PASSWORD": "lost", "AWS_ACCESS_KEY_ID": "old"}));
+            assert!(home.join("swarmlite-recovery-aaaaaaaaaaaa.env").exists(), "{run:?}");
+        }
+    }
     std::fs::create_dir(home.join(".git")).unwrap();
-    assert_fails(&set_up(&swarm, home, "/backups", &[]).await, "--recovery-file");
+    assert_fails(&set_up(&setup_daemon(Reply::json(json!({}))), home).await, "--recovery-file");
 }
 
 #[tokio::test]
 async fn listed_time_restores_all_volumes_after_a_confirmation() {
-    let (swarm, ..) = protected("127.67.107.2").await;
+    let swarm = protected("127.67.107.2").await;
     swarm.ok("backup run --quiet shop", "").await;
     assert_eq!(swarm.stdout("backup ls --format {{.Volumes}} shop").await, "files, rows\nfiles, rows\n");
     let first = swarm.stdout("backup ls -q shop").await.lines().next().unwrap().to_owned();
@@ -97,7 +136,7 @@ async fn listed_time_restores_all_volumes_after_a_confirmation() {
 
 #[tokio::test]
 async fn rollback_with_data_returns_to_the_moment_before_the_release() {
-    let (swarm, ..) = protected("127.67.107.3").await;
+    let swarm = protected("127.67.107.3").await;
     assert_fails(&swarm.run("rollback --with-data --yes shop", "").await, "no recorded version was deployed with");
     let plan = swarm.run(&format!("{DEPLOY} --backup --plan shop"), &shop("db:2")).await;
     assert!(plan.code == Some(2) && !plan.stdout.contains("Back"), "{plan:?}");

@@ -159,6 +159,11 @@ impl Setup {
         required.filter(|key| !self.values.contains_key(**key)).map(|key| (*key).to_owned()).collect()
     }
 
+    /// Returns true if the swarm has a backup secret already.
+    pub fn has_secret(&self) -> bool {
+        self.secret.is_some()
+    }
+
     /// Returns the keys whose stored values the setup replaces.
     pub fn replaced(&self) -> Vec<String> {
         let changed = self.stored.iter().filter(|(key, value)| self.values.get(*key) != Some(*value));

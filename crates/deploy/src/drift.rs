@@ -117,6 +117,7 @@ impl LiveStack {
         record: &DeploymentRecord,
         target: &RecordedVersion,
         is_forced: bool,
+        restores_data: bool,
     ) -> Result<(), CommandError> {
         let ([now, before], restored) = (record.last_two(), target.specs.by_name());
         let all: Vec<_> = record.versions.iter().map(|version| version.specs.by_name()).collect();
@@ -143,7 +144,8 @@ impl LiveStack {
                 Vec::from_iter(changed).join(", ")
             )));
         }
-        if now.keys().chain(restored.keys()).all(|name| self.matches(name, restored.get(name).copied(), false)) {
+        let is_restored = |name: &&str| self.matches(name, restored.get(name).copied(), false);
+        if !restores_data && now.keys().chain(restored.keys()).all(is_restored) {
             let number = target.stamp.number;
             let is_previous = record.versions.get(1).is_some_and(|previous| previous.stamp.number == number);
             let version = if is_previous { "the previous deployment".to_owned() } else { format!("version {number}") };

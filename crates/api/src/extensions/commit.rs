@@ -12,7 +12,7 @@ use compact::Collect;
 use control::change::stop::services_of;
 use convert::rollout::{progress, removed_routes, revision};
 use convert::validate::AppliedChanges;
-use docker_api::{CommitResponse, Failure, StackChanges};
+use docker_api::{CommitResponse, DeploymentRequest, Failure, StackChanges};
 use features::access::Purpose;
 use model::{AccessRole, PackedAuditEntry};
 use store::{Change, Check, Kind, Object, ProposeError, Snapshot, Transaction};
@@ -93,7 +93,7 @@ async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -
             return Err(Failure::new(503, control::outdated_state::MESSAGE));
         }
         match api.propose(&*store, tx).await {
-            Ok(()) => return describe(api, applied, stack).await,
+            Ok(()) => return describe(api, applied, changes.deployment.as_ref()).await,
             Err(ProposeError::TooLarge(_)) => {
                 return Ok(CommitResponse { is_too_large: true, ..CommitResponse::default() });
             }
@@ -139,7 +139,14 @@ fn audit_entries(api: &Api, applied: &AppliedChanges) -> Vec<PackedAuditEntry> {
 }
 
 /// Describes committed changes.
-async fn describe(api: &Api, applied: AppliedChanges, stack: Option<&str>) -> Result<CommitResponse, Failure> {
+async fn describe(
+    api: &Api,
+    applied: AppliedChanges,
+    deployment: Option<&DeploymentRequest>,
+) -> Result<CommitResponse, Failure> {
+    let stack = deployment.map(|deployment| deployment.stack.as_str());
+    // Such a rollback stops the services itself, and returns to specs and data that have run before.
+    let restores_data = deployment.is_some_and(|deployment| deployment.restores_data);
     let (steps, before) = (change_set::visible_steps(&applied, stack), applied.draft.base().clone());
     let after = api.view(applied.draft.snapshot(), Purpose::Diagnosis).await?;
     let is_new =
@@ -165,7 +172,7 @@ async fn describe(api: &Api, applied: AppliedChanges, stack: Option<&str>) -> Re
             let second_writer = diagnostics::alerts::second_writer::condition(&after, service);
             warnings.extend(second_writer.map(|condition| condition.message(&after, now)));
             let old = before.service(&service.id);
-            if old.is_none_or(|old| old.spec_version != service.spec_version) {
+            if !restores_data && old.is_none_or(|old| old.spec_version != service.spec_version) {
                 warnings.extend(warnings_about(&after, &service.id));
                 warnings.extend(old.into_iter().flat_map(|_| data_warnings(&before, &after, service)));
             }

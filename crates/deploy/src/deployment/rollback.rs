@@ -150,7 +150,15 @@ impl Deployment<'_> {
         let record = DeploymentRecord::read(ctx, stack).await?.unwrap_or_default();
         let at = position(stack, &record.versions, number)?;
         let target = &record.versions[at];
-        LiveStack::read(ctx, &self.existing).await?.check_rollback(ctx, stack, &record, target, self.options.force)?;
+        let Options { force, restores_data, .. } = self.options;
+        LiveStack::read(ctx, &self.existing).await?.check_rollback(
+            ctx,
+            stack,
+            &record,
+            target,
+            force,
+            restores_data,
+        )?;
         check_references(ctx, stack, target).await?;
         let mut to_remove = &added_later(&record.versions[..=at]) - &names(&target.specs.services);
         to_remove.retain(|name| self.existing.contains_key(name));

@@ -26,6 +26,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
 const LOCK_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The maximum number of nodes that a message names.
 const NAMED_NODES_MAX: usize = 10;
+/// The advice after a failure that wrong credentials can cause. The node's message names the backup secret.
+const CREDENTIALS_ADVICE: &str = "`swarmlite backup setup` takes the storage's credentials from the environment.";
 /// The advice after a failure that a wrong password can cause.
 const EXISTING_REPOSITORY_ADVICE: &str = "If the repository already has backups, it needs its password: set \
     RESTIC_PASSWORD, or name its recovery file with --recovery-file. To bring back the swarm that took those backups, \
@@ -40,7 +42,7 @@ pub(crate) async fn prepare(api: &Api, request: Request) -> Result<Reply, Failur
     if !missing.is_empty() {
         return Ok(json(&BackupPreparation { missing, ..BackupPreparation::default() }));
     }
-    let (rand, is_password_new) = (&*api.deps().env.rand, !setup.values.contains_key(PASSWORD));
+    let rand = &*api.deps().env.rand;
     setup.values.entry(PASSWORD.to_owned()).or_insert_with(|| Secret(text::hex(Key::generate(rand).as_bytes())));
     setup.values.entry(STATE_KEY.to_owned()).or_insert_with(|| Secret(Key::generate(rand).to_text(KeyFormat::Backup)));
     let repository = setup.credentials()?.repository;
@@ -48,8 +50,12 @@ pub(crate) async fn prepare(api: &Api, request: Request) -> Result<Reply, Failur
     let (nodes, _) = nodes_to_test(api, &state)?;
     for (node, result) in probe_all(api, &nodes, &repository, false).await {
         let Some(error) = result.err().filter(|error| !(error.repository_damaged && may_be_absent)) else { continue };
-        let advice = if is_password_new && !error.retryable { EXISTING_REPOSITORY_ADVICE } else { "" };
-        return Err(failed(&state, &node, &error.message, advice));
+        let advice = match (error.retryable || error.repository_damaged, setup.has_secret()) {
+            (true, _) => String::new(),
+            (false, true) => CREDENTIALS_ADVICE.to_owned(),
+            (false, false) => format!("{CREDENTIALS_ADVICE}\n{EXISTING_REPOSITORY_ADVICE}"),
+        };
+        return Err(failed(&state, &node, &error.message, &advice));
     }
     let recovery_file = Secret(setup.recovery_file().to_text());
     Ok(json(&BackupPreparation { missing, credentials: setup.values, recovery_file }))

@@ -1,10 +1,12 @@
 //! The `backup run`, `backup ls` and `backup restore` commands, which act on all data of a stack.
 
-use super::restore::{confirm, restore_all, show_plans};
+use super::restore::{confirm, request_plan, restore_all, show_plans};
 use super::run::back_up_all;
+use crate::client::ClientError;
 use crate::commands::ShowArgs;
 use crate::commands::stack::{project_name, required_project_name};
 use crate::commands::volume::backups::{parse_time, selecting_time};
+use crate::commands::volume::operation::Output;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::{ago, lowercase_first, whole_seconds};
@@ -12,10 +14,10 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{short_id, size};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use deploy::backup::points::{self, Point};
+use deploy::backup::points::{self, Point, Restore};
 use deploy::project::short_name;
 use deploy::stack_name;
-use docker_api::BackupScope;
+use docker_api::{BackupScope, VolumeRestoreRequest};
 use std::collections::BTreeSet;
 
 /// Arguments of `backup run`.
@@ -62,7 +64,7 @@ const VIEW: TableView = TableView {
 };
 
 pub(super) async fn run(ctx: &Context, args: &RunArgs) -> Result<(), CliError> {
-    back_up_all(ctx, project_name(ctx, args.stack.as_deref()).await?.as_deref(), args.quiet).await
+    back_up_all(ctx, project_name(ctx, args.stack.as_deref()).await?.as_deref(), &mut Output::new(args.quiet)).await
 }
 
 /// Lists the points in time to which the stack's data can return, oldest first.
@@ -103,9 +105,13 @@ pub(super) async fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), Cli
         )),
     })?;
     let plan = point.restore(&scope, &backups);
+    if at.is_none() && point.other_swarm().is_none() {
+        require_no_hidden_backups(ctx, &stack, &points, &plan).await?;
+    }
     let (time, age) = (whole_seconds(point.time()), lowercase_first(&ago(point.time(), ctx.now())));
     ctx.line(format_args!("Restoring the data of stack {stack} to {time} ({age}):"))?;
-    show_plans(ctx, &plan.requests).await?;
+    let output = &mut Output::new(false);
+    show_plans(ctx, &plan.requests, output).await?;
     for name in &plan.without_backup {
         ctx.line(format_args!("  volume {name}: stays as it is, because it has no backup from that time or earlier"))?;
     }
@@ -120,7 +126,29 @@ pub(super) async fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), Cli
         let question = format!("This replaces the data of stack {stack}. The current data stays as stale copies.");
         confirm(ctx, &question, "--force").await?;
     }
-    restore_all(ctx, &plan.requests, false).await
+    restore_all(ctx, &plan.requests, output).await
+}
+
+/// Fails if the manager finds that this swarm's newest backups may be those of volumes that started empty.
+async fn require_no_hidden_backups(
+    ctx: &Context,
+    stack: &str,
+    points: &[Point<'_>],
+    plan: &Restore,
+) -> Result<(), CliError> {
+    let Some(other) = points.iter().rfind(|point| point.other_swarm().is_some()) else { return Ok(()) };
+    for (volume, request) in &plan.requests {
+        let newest = VolumeRestoreRequest { backup: String::new(), ..request.clone() };
+        if let Err(CliError::Client(ClientError::Daemon { status: 404, .. })) = request_plan(ctx, volume, &newest).await
+        {
+            return Err(CliError::text(format!(
+                "this swarm's backups of volume {volume} may lack the data of an earlier swarm: choose a time from \
+                 `swarmlite backup ls {stack}`, such as the other swarm's last with --at {}\nNothing was changed.",
+                whole_seconds(other.time())
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn no_backups(stack: &str, scope: &BackupScope) -> String {

@@ -1,12 +1,12 @@
 //! The steps that `backup restore` and `rollback --with-data` share.
 
 use crate::commands::volume;
-use crate::commands::volume::operation::Started;
+use crate::commands::volume::operation::{Output, Started};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::terminal;
 use deploy::Context as _;
-use docker_api::VolumeRestoreRequest;
+use docker_api::{DryRunReport, VolumeRestoreRequest};
 
 /// Restores, each with the volume to which it is addressed.
 type Requests = [(String, VolumeRestoreRequest)];
@@ -18,12 +18,20 @@ fn path(volume: &str) -> String {
     format!("{}/restore", volume::path(volume))
 }
 
+pub(super) async fn request_plan(
+    ctx: &Context,
+    volume: &str,
+    request: &VolumeRestoreRequest,
+) -> Result<DryRunReport, CliError> {
+    deploy::plan::request(ctx, &path(volume), &[], request, &[]).await
+}
+
 /// Prints what the restores replace. Fails if one of them would, so that no part of the data returns alone.
-pub(super) async fn show_plans(ctx: &Context, requests: &Requests) -> Result<(), CliError> {
+pub(super) async fn show_plans(ctx: &Context, requests: &Requests, output: &mut Output) -> Result<(), CliError> {
     for (volume, request) in requests {
-        let report = deploy::plan::request(ctx, &path(volume), &[], request, &[]).await?;
+        let report = request_plan(ctx, volume, request).await?;
         report.objects.iter().try_for_each(|line| ctx.line(format_args!("  {line}")))?;
-        report.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
+        output.warn(ctx, &report.warnings);
         if report.ends != PLAN_SETTLED {
             return Err(CliError::text(format!("cannot restore volume {volume}: see above\nNothing was changed.")));
         }
@@ -45,14 +53,14 @@ pub(crate) async fn confirm(ctx: &Context, consequence: &str, flag: &str) -> Res
 }
 
 /// Starts all restores, so that they finish even if this command does not, and waits for them.
-pub(crate) async fn restore_all(ctx: &Context, requests: &Requests, quiet: bool) -> Result<(), CliError> {
+pub(crate) async fn restore_all(ctx: &Context, requests: &Requests, output: &mut Output) -> Result<(), CliError> {
     let mut started = Vec::new();
     for (volume, request) in requests {
         started.push((volume, Started::post(ctx, &path(volume), request).await));
     }
     let mut failed = Vec::new();
     for (volume, started) in started {
-        match async { started?.wait(ctx, quiet).await }.await {
+        match async { started?.wait(ctx, output).await }.await {
             Ok(_) => {}
             Err(error @ CliError::Silent(_)) => return Err(error),
             Err(error) => {

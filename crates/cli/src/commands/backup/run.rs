@@ -2,7 +2,7 @@
 
 use crate::client::ClientError;
 use crate::commands::volume;
-use crate::commands::volume::operation::{self, Started};
+use crate::commands::volume::operation::{self, Output, Started};
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use docker_api::{BackupScope, VolumeOperation};
@@ -12,16 +12,16 @@ use serde_json::json;
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Backs up the volumes of a stack or of all services, and then the swarm's state.
-pub(super) async fn back_up_all(ctx: &Context, stack: Option<&str>, quiet: bool) -> Result<(), CliError> {
+pub(super) async fn back_up_all(ctx: &Context, stack: Option<&str>, output: &mut Output) -> Result<(), CliError> {
     let scope = deploy::backup::scope(ctx, stack).await?;
-    let volumes = back_up_volumes(ctx, &scope, quiet).await;
+    let volumes = back_up_volumes(ctx, &scope, output).await;
     if matches!(volumes, Err(CliError::Silent(EXIT_INTERRUPTED))) {
         return volumes.map(drop);
     }
     if scope.has_state_key == Some(false) {
         ctx.note("Warning: the swarm's state has no backup, because it has no key; run `swarmlite backup setup`");
     }
-    let state = if scope.has_state_key == Some(true) { back_up_state(ctx, quiet).await } else { Ok(()) };
+    let state = if scope.has_state_key == Some(true) { back_up_state(ctx, output).await } else { Ok(()) };
     if let (Err(error), Err(_)) = (&state, &volumes) {
         ctx.note(error);
     }
@@ -32,7 +32,7 @@ pub(super) async fn back_up_all(ctx: &Context, stack: Option<&str>, quiet: bool)
 pub(crate) async fn back_up_volumes(
     ctx: &Context,
     scope: &BackupScope,
-    quiet: bool,
+    output: &mut Output,
 ) -> Result<Vec<VolumeOperation>, CliError> {
     let (with_data, unused): (Vec<_>, Vec<_>) = scope.groups.iter().partition(|group| group.has_data);
     // The managers run the backups one after the other, even if this command is interrupted.
@@ -45,7 +45,7 @@ pub(crate) async fn back_up_volumes(
     }
     let (mut finished, mut failed) = (Vec::new(), Vec::new());
     for (group, started) in started {
-        match async { started?.wait(ctx, quiet).await }.await {
+        match async { started?.wait(ctx, output).await }.await {
             Ok(operation) => finished.push(operation),
             Err(error @ CliError::Silent(_)) => return Err(error),
             Err(error) => {
@@ -55,9 +55,9 @@ pub(crate) async fn back_up_volumes(
         }
     }
     for name in unused.iter().flat_map(|group| &group.volumes) {
-        ctx.note(format_args!("Not backed up: volume {name}: no task has used it yet"));
+        ctx.note(format_args!("Not backed up: volume {name} (no task has used it yet)"));
     }
-    scope.omitted.iter().for_each(|mount| ctx.note(format_args!("Not backed up: {}: {}", mount.name, mount.reason)));
+    scope.omitted.iter().for_each(|mount| ctx.note(format_args!("Not backed up: {} ({})", mount.name, mount.reason)));
     if failed.is_empty() {
         return Ok(finished);
     }
@@ -80,7 +80,7 @@ async fn start(ctx: &Context, name: &str) -> Result<Started, CliError> {
 }
 
 /// Backs up the swarm's state. The leader does that by itself after a volume's backup, and only one can run at a time.
-async fn back_up_state(ctx: &Context, quiet: bool) -> Result<(), CliError> {
+async fn back_up_state(ctx: &Context, output: &mut Output) -> Result<(), CliError> {
     let mut attempts = 0;
     let started = loop {
         attempts += 1;
@@ -93,5 +93,5 @@ async fn back_up_state(ctx: &Context, quiet: bool) -> Result<(), CliError> {
             result => break result?,
         }
     };
-    started.wait(ctx, quiet).await.map(drop)
+    started.wait(ctx, output).await.map(drop)
 }

@@ -3,6 +3,7 @@
 use super::absolute;
 use super::run::back_up_all;
 use crate::commands::swarm::unlock;
+use crate::commands::volume::operation::Output;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::format::count;
@@ -39,8 +40,8 @@ struct Destination {
 
 pub(super) async fn setup(ctx: &Context, args: &SetupArgs) -> Result<(), CliError> {
     let path = until_interrupted(configure(ctx, args)).await?;
-    ctx.line("\nTaking the first backup")?;
-    let backup = back_up_all(ctx, None, false).await;
+    ctx.line("\nBacking up all volumes and the swarm's state")?;
+    let backup = back_up_all(ctx, None, &mut Output::new(false)).await;
     ctx.line(format_args!(
         "\nThe recovery file is {0}.\nKeep a copy of it elsewhere, such as in a password manager: nothing can be \
          restored without it.\nIf all servers are lost, run `swarmlite recover {0} HOST…`.",

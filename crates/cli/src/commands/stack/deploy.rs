@@ -122,8 +122,8 @@ pub(crate) struct RollbackArgs {
     /// Return to the code and the data from just before a `deploy --backup`; the current data stays as stale copies
     #[arg(long)]
     with_data: bool,
-    /// Do not prompt before replacing data
-    #[arg(short, long, requires = "with_data")]
+    /// With --with-data, do not prompt before replacing data
+    #[arg(short, long)]
     yes: bool,
 }
 
@@ -301,7 +301,12 @@ impl<'a> Invocation<'a> {
         if matches!(outcome, Err(CliError::Silent(EXIT_INTERRUPTED))) {
             ctx.note("");
         }
-        self.finish(&name, outcome?).await
+        match self.finish(&name, outcome?).await {
+            Err(error) if args.backup => {
+                Err(with_data::with_remedy(&self.ctx, &name, self.report.progress.version, error).await)
+            }
+            result => result,
+        }
     }
 
     async fn rollback(&mut self, args: &RollbackArgs, named: Option<&str>) -> Result<(), CliError> {

@@ -52,6 +52,14 @@ pub(crate) struct Started {
     before: Option<Vec<Task>>,
 }
 
+/// What a command shows of its operations.
+pub(crate) struct Output {
+    quiet: bool,
+    awaits_tasks: bool,
+    /// The warnings so far.
+    warnings: BTreeSet<String>,
+}
+
 // === impl Started ===
 
 impl Started {
@@ -64,9 +72,29 @@ impl Started {
         Ok(Started { operation: decode(&format!("POST {path}"), &response)?, before })
     }
 
-    /// Waits for the operation and for the tasks that it stops, prints its outcome, and returns its last state.
-    pub(crate) async fn wait(self, ctx: &Context, quiet: bool) -> Result<VolumeOperation, CliError> {
-        wait_with_tasks(ctx, self.operation, WaitFlags { detach: false, quiet }, self.before.as_deref()).await
+    /// Waits for the operation, prints its outcome, and returns its last state.
+    pub(crate) async fn wait(self, ctx: &Context, output: &mut Output) -> Result<VolumeOperation, CliError> {
+        wait_with_tasks(ctx, self.operation, output, self.before.as_deref()).await
+    }
+}
+
+// === impl Output ===
+
+impl Output {
+    /// Returns the output of a command that also waits until the stopped tasks run again.
+    pub(crate) fn new(quiet: bool) -> Output {
+        Output { quiet, awaits_tasks: true, warnings: BTreeSet::new() }
+    }
+
+    /// Returns the output of a command that keeps the services stopped.
+    pub(crate) fn without_tasks(quiet: bool) -> Output {
+        Output { awaits_tasks: false, ..Output::new(quiet) }
+    }
+
+    /// Prints the warnings that have not been printed yet.
+    pub(crate) fn warn(&mut self, ctx: &Context, warnings: &[String]) {
+        let new = warnings.iter().filter(|warning| self.warnings.insert((*warning).clone()));
+        new.for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
     }
 }
 
@@ -82,7 +110,7 @@ pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flag
         let response = ctx.client.post(path, &[], body).await?;
         return wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await.map(drop);
     }
-    Started::post(ctx, path, body).await?.wait(ctx, flags.quiet).await.map(drop)
+    Started::post(ctx, path, body).await?.wait(ctx, &mut Output::new(flags.quiet)).await.map(drop)
 }
 
 /// Returns the operations of a volume, or all operations for an empty name. The newest is first.
@@ -111,28 +139,28 @@ pub(super) async fn wait(
     started: VolumeOperation,
     flags: WaitFlags,
 ) -> Result<VolumeOperation, CliError> {
-    wait_with_tasks(ctx, started, flags, None).await
+    let output = &mut Output::new(flags.quiet);
+    if flags.detach {
+        output.warn(ctx, &started.warnings);
+        return ctx.line(&started.id).map(|()| started);
+    }
+    wait_with_tasks(ctx, started, output, None).await
 }
 
 /// Waits for an operation and prints its outcome. If it stopped tasks, also waits until they run again. `before` has
 /// the swarm's tasks from before the operation, if they are known.
 async fn wait_with_tasks(
     ctx: &Context,
-    started: VolumeOperation,
-    flags: WaitFlags,
+    mut operation: VolumeOperation,
+    output: &mut Output,
     before: Option<&[Task]>,
 ) -> Result<VolumeOperation, CliError> {
-    started.warnings.iter().for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
-    if flags.detach {
-        return ctx.line(&started.id).map(|()| started);
-    }
+    output.warn(ctx, &operation.warnings);
     let columns = || terminal::size().map_or(DEFAULT_COLUMNS, |[_, columns]| usize::from(columns));
-    let mut progress = (!flags.quiet).then(|| Progress::new(ctx.is_terminal().then(columns)));
-    let mut operation = started.clone();
+    let mut progress = (!output.quiet).then(|| Progress::new(ctx.is_terminal().then(columns)));
     let followed = until_interrupted(follow(ctx, &mut operation, progress.as_mut())).await;
     ctx.out(&progress.as_mut().map(Progress::erase_bar).unwrap_or_default())?;
-    let later = operation.warnings.iter().filter(|warning| !started.warnings.contains(warning));
-    later.for_each(|warning| ctx.note(format_args!("Warning: {warning}")));
+    output.warn(ctx, &operation.warnings);
     let name = describe::operation_name(&operation);
     match operation.outcome.as_str() {
         "" => {
@@ -148,7 +176,7 @@ async fn wait_with_tasks(
             ));
             followed
         }
-        "succeeded" => until_interrupted(report_success(ctx, &operation, before, flags.quiet)).await.and(followed),
+        "succeeded" => until_interrupted(report_success(ctx, &operation, before, output)).await.and(followed),
         "canceled" => Err(CliError::text(format!("the {name} was canceled"))),
         _ => {
             let failure = CliError::text(format!("the {name} failed: {}", operation.error));
@@ -157,7 +185,7 @@ async fn wait_with_tasks(
             }
             ctx.note(failure);
             let back = get_with_retries(ctx, &format!("{OPERATIONS_PATH}/{}", operation.return_id), &[]).await?;
-            Box::pin(wait_with_tasks(ctx, back, flags, before)).await.and(Err(CliError::Silent(1)))
+            Box::pin(wait_with_tasks(ctx, back, output, before)).await.and(Err(CliError::Silent(1)))
         }
     }?;
     Ok(operation)
@@ -244,7 +272,7 @@ async fn report_success(
     ctx: &Context,
     operation: &VolumeOperation,
     before: Option<&[Task]>,
-    quiet: bool,
+    output: &Output,
 ) -> Result<(), CliError> {
     let mut volumes: Vec<SwarmVolume> = Vec::new();
     for volume in operation.volumes.iter().filter(|_| operation.kind != "remove") {
@@ -258,12 +286,12 @@ async fn report_success(
         let context = if operation.kind == "backup" { "old backups were not deleted: " } else { "" };
         ctx.note(format_args!("Warning: {context}{}", failure.error));
     }
-    let Some(node) = node_of_tasks(operation) else { return Ok(()) };
+    let Some(node) = node_of_tasks(operation).filter(|_| output.awaits_tasks) else { return Ok(()) };
     let copies = volumes.iter().flat_map(|volume| &volume.copies).filter(|copy| copy.node.id == node.id);
     let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect_set();
     let deadline = Instant::now() + TASK_START_TIMEOUT;
     for name in names {
-        let waiting = wait_for_service(ctx, name, operation, before, quiet);
+        let waiting = wait_for_service(ctx, name, operation, before, output.quiet);
         tokio::time::timeout_at(deadline, waiting).await.map_err(|_| {
             CliError::text(format!(
                 "the {} succeeded, but service {name} is not running after {}; run `swarmlite service why {name}`",

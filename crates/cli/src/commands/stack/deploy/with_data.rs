@@ -6,7 +6,7 @@ use crate::client::escape;
 use crate::commands::backup::{back_up_volumes, confirm, restore_all};
 use crate::commands::service::stop::wait_until_stopped;
 use crate::commands::stack::history;
-use crate::commands::volume::operation;
+use crate::commands::volume::operation::{self, Output};
 use crate::context::Context;
 use crate::error::{CliError, until_interrupted};
 use crate::format::duration::{human, lowercase_first, whole_seconds};
@@ -35,7 +35,7 @@ pub(super) struct DataRollback<'a> {
 impl StackBackup for ShownBackup {
     async fn back_up(&self, stack: &str) -> Result<Vec<String>, CliError> {
         let scope = deploy::backup::scope(&self.ctx, Some(stack)).await?;
-        let operations = back_up_volumes(&self.ctx, &scope, self.quiet).await?;
+        let operations = back_up_volumes(&self.ctx, &scope, &mut Output::new(self.quiet)).await?;
         Ok(operations.into_iter().map(|operation| operation.id).collect())
     }
 }
@@ -55,7 +55,10 @@ impl DataRollback<'_> {
         self.describe(moment, &versions).await?;
         if let (true, Outcome::Planned(plan)) = (self.options.plan, plan) {
             let objects = plan.objects.iter().cloned().chain(restored_lines(moment)).collect();
-            return Ok(Outcome::Planned(Box::new(DryRunReport { changes: true, objects, ..*plan })));
+            // The plan's steps are those of a stack that keeps running.
+            let DryRunReport { ends, warnings, .. } = *plan;
+            let plan = DryRunReport { changes: true, objects, ends, warnings, ..DryRunReport::default() };
+            return Ok(Outcome::Planned(Box::new(plan)));
         }
         if !is_confirmed {
             confirm(ctx, &format!("Stack {stack} is stopped until its data is restored."), "--yes").await?;
@@ -146,7 +149,12 @@ impl DataRollback<'_> {
             Outcome::Applied(applied) => applied.committed.map(|response| response.changes).unwrap_or_default(),
             Outcome::Planned(_) => Vec::new(),
         };
-        restore_all(ctx, &missing, self.quiet).await?;
+        restore_all(ctx, &missing, &mut Output::without_tasks(self.quiet)).await?;
+        ctx.line(format_args!(
+            "To return to version {0} with its data, stop the stack, revert the volumes, run `swarmlite rollback --to \
+             {0} {stack}`, and start the stack.",
+            moment.before_version
+        ))?;
         ctx.line(format_args!("Starting stack {stack}"))?;
         self.post("start").await?;
         Ok(changes)
@@ -177,6 +185,19 @@ impl DataRollback<'_> {
         let all: Vec<Service> = deploy::list_in_stack(self.ctx, "/services", self.stack).await?;
         Ok(all.into_iter().filter(|service| service.one_off_of.is_empty()).collect())
     }
+}
+
+/// Adds the way back to the error of a deployment, if its version has a backup.
+pub(super) async fn with_remedy(ctx: &Context, stack: &str, version: u64, error: CliError) -> CliError {
+    let CliError::Text(message) = &error else { return error };
+    let versions = history::request(ctx, stack).await.unwrap_or_default();
+    if !choose(stack, &versions, None).is_ok_and(|moment| moment.before_version == version) {
+        return error;
+    }
+    CliError::text(format!(
+        "{message}\n\nIf the release has changed the data, `swarmlite rollback --with-data {stack}` returns to the code \
+         and the data from before it."
+    ))
 }
 
 fn restored_lines(moment: Moment<'_>) -> impl Iterator<Item = String> {
