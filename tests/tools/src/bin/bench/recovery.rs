@@ -199,18 +199,14 @@ impl RecoveryBench {
     /// Returns the time that `restic restore` needs to write these backups to disk, one after the other.
     async fn time_restic(&self, cluster: &Cluster, backups: &[String]) -> Outcome<Duration> {
         let target = tempfile::tempdir().map_err(|error| error.to_string())?;
-        let file = std::fs::read_to_string(self.operator.home().join("recovery.env")).map_err(|e| e.to_string())?;
-        let password = file.lines().find_map(|line| line.strip_prefix("RESTIC_PASSWORD="));
-        let password = password.ok_or("the recovery file has no password")?;
+        let restore = |id: &String| {
+            format!("restic restore --no-cache --no-lock {id} --target '{}/{id}'", target.path().display())
+        };
+        let script = format!("set -a; . ./recovery.env; {}", Vec::from_iter(backups.iter().map(restore)).join("; "));
         flush()?;
         settle().await;
         let started = Instant::now();
-        for id in backups {
-            let mut restic = self.storage.restic(cluster);
-            restic.env("RESTIC_PASSWORD", password).args(["restore", "--no-lock", id, "--target"]);
-            // The error would otherwise quote the command's environment.
-            programs::run(restic.arg(target.path().join(id))).map_err(|error| error.replace(password, "…"))?;
-        }
+        self.run(cluster, &script).await?;
         flush().map(|()| started.elapsed())
     }
 
