@@ -31,7 +31,7 @@ pub(crate) async fn check(now: &Snapshot, swarm: &Swarm) -> Checked {
 }
 
 fn is_about_volume(alert: &serde_json::Value) -> bool {
-    ["volume-stuck", "backup-failing", "drill-failing"].iter().any(|kind| alert["Kind"] == *kind)
+    ["volume-stuck", "backup-failing", "drill-failing", "writes-lost"].iter().any(|kind| alert["Kind"] == *kind)
 }
 
 /// Checks a step that has no command to stop or start a service.
