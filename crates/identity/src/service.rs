@@ -404,3 +404,21 @@ fn not_committed(e: ProposeError) -> Status {
         ProposeError::TooLarge(_) => Status::internal(e.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_release_cannot_join_a_rehearsal() {
+        let current = Feature::Rehearsals.format();
+        for (is_rehearsal, format, joins) in
+            [(false, current - 1, true), (true, current - 1, false), (true, current, true)]
+        {
+            let (store, mut tx) = (store::Store::new(), store::Transaction::default());
+            tx.create(model::Cluster { is_rehearsal, ..model::testing::cluster() });
+            store.apply(1, &tx).unwrap();
+            assert_eq!(check_release(&store.snapshot(), Role::Worker, format).is_ok(), joins);
+        }
+    }
+}
