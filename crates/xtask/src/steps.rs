@@ -89,11 +89,12 @@ pub(crate) const EXTENDED: &[Step] = &[
         end_to_end(c, "chaos", SLOW_CHAOS_TESTS)
     }),
     step("volumes", "moves, backups and restores of a real PostgreSQL", Foreground, 20, |c| {
-        on_hosts(c, "volumes", &skip(&[BASIC_VOLUME_TESTS, COPY_TESTS, POSTGRES_HA_TESTS].concat()))
+        on_hosts(c, "volumes", &skip(&[BASIC_VOLUME_TESTS, COPY_TESTS, FREEZE_TESTS, POSTGRES_HA_TESTS].concat()))
     }),
     step("copies", "stack copies, restore drills and debugging across nodes", Foreground, 20, |c| {
         on_hosts(c, "volumes", COPY_TESTS)
     }),
+    step("freeze", "restores of four databases from backups under writes", Foreground, 20, freeze),
     step("postgres-ha", "the replicated PostgreSQL example loses each machine", Foreground, 30, postgres_ha),
     step("operations", "usage, autoscaling, canaries and alerts under load", Foreground, 20, |c| {
         on_hosts(c, "operations", &skip(&[DEPLOY_TESTS, COMPOSE_TESTS, RECOVER_TESTS].concat()))
@@ -146,6 +147,8 @@ const BROWSER_RELEASE_TESTS: &[&str] = &["release::"];
 const COMPOSE_TESTS: &[&str] = &["compose::"];
 /// The tests of the `recover` step. The `operations` step skips them.
 const RECOVER_TESTS: &[&str] = &["recover::"];
+/// The volume tests of the `freeze` step. The `volumes` step skips them.
+const FREEZE_TESTS: &[&str] = &["freeze::"];
 /// The volume tests of the `postgres-ha` step. The `volumes` step skips them.
 const POSTGRES_HA_TESTS: &[&str] = &["postgres_ha::"];
 /// The migration tests in the `package` test target. The `package` step skips them; see the `migrate` step.
@@ -230,6 +233,15 @@ fn on_hosts(context: Context, target: &str, filters: &[&str]) -> StepResult {
     docker::ensure_installed().map_err(Outcome::failed)?;
     command.args(end_to_end::test_args(target)).args(filters);
     Ok(context.tests(end_to_end::set_test_env(&mut command, None)))
+}
+
+/// Runs on a current Docker Engine, because the volume of a single file needs one.
+fn freeze(context: Context) -> StepResult {
+    let mut command = context.test_command("volumes")?;
+    docker::ensure_installed().map_err(Outcome::failed)?;
+    let install_root = newer_engine::ensure_unpacked().map_err(Outcome::failed)?;
+    end_to_end::set_test_env(command.args(end_to_end::test_args("volumes")).args(FREEZE_TESTS), None);
+    Ok(context.tests(command.env("PATH", docker::path_with(&install_root))))
 }
 
 fn postgres_ha(context: Context) -> StepResult {

@@ -88,7 +88,7 @@ impl Databases {
                 // A single failed check would replace the task.
                 "healthcheck": {
                     "test": ["CMD", "/usr/bin/test", "-S", format!("/sockets/{name}")],
-                    "interval": "1s", "retries": 1, "start_period": "2m", "start_interval": "1s",
+                    "interval": "1s", "retries": 1, "start_period": "2m",
                 },
                 "deploy": { "labels": { "swarmlite.backup.method": "freeze", "swarmlite.backup.keep": "all" } },
             });

@@ -1,4 +1,6 @@
 //! The backup method `freeze`: restores of real databases from backups under writes, and failures during a freeze.
+//!
+//! The volume of a single file needs Docker Engine 26 or later.
 
 use crate::databases::{Databases, PROJECT, Writer};
 use crate::support::{ensure, hosts, items, only_container, running_container, text, use_directory_repository};
