@@ -253,6 +253,8 @@ impl Backup<'_> {
         let names = self.names();
         let Backup { engine, work, area, parts, copies: Some(copies) } = self else { return Ok(()) };
         let (engine, work) = (*engine, *work);
+        // A wait after the early passes would leave more for the last one.
+        freeze::started_writers(engine, volumes).await?;
         for part in parts.iter_mut() {
             if part.way == Way::Hold {
                 // This snapshot only shortens the next one.
@@ -265,7 +267,7 @@ impl Backup<'_> {
                 copies.approach(position, &part.dir).await.map_err(Setback::of_copy(position))?;
             }
         }
-        let (writers, mut companions) = (freeze::writers(engine, volumes).await?, Vec::new());
+        let (writers, mut companions) = (freeze::started_writers(engine, volumes).await?, Vec::new());
         for writer in &writers {
             companions.extend(engine.find_companions(&writer.id).await?);
         }

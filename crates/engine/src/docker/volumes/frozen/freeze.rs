@@ -9,12 +9,15 @@ use crate::docker::volumes::can_write;
 use crate::docker::volumes::threads::blocking;
 use crate::docker::{DockerEngine, Endpoint, observe};
 use crate::{EngineError, VolumeWork};
-use bollard::models::{ContainerStateStatusEnum as Status, ContainerSummaryStateEnum as ListedStatus, Volume};
+use bollard::models::{
+    ContainerInspectResponse, ContainerStateStatusEnum as Status, ContainerSummaryStateEnum as ListedStatus,
+    HealthStatusEnum, Volume,
+};
 use futures::future::join_all;
 use model::VolumeFailure;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::OwnedRwLockReadGuard;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,6 +25,9 @@ use tokio::time::{Instant, timeout_at};
 const THAW_TIME: Duration = Duration::from_millis(500);
 /// The timeout for pausing or unpausing a container, and the time limit of a freeze that repairs the engine's state.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a freeze waits for containers to leave the start period of their health check.
+const START_TIMEOUT: Duration = Duration::from_mins(15);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running or paused container that can write to one of the volumes.
 #[derive(Debug, Clone)]
@@ -62,7 +68,42 @@ pub(super) struct Freeze<'a> {
     _turn: OwnedRwLockReadGuard<()>,
 }
 
-pub(super) async fn writers(engine: &DockerEngine, volumes: &[Volume]) -> Result<Vec<Writer>, EngineError> {
+/// Returns the writers, once none is starting. A pause ends the start period of a health check (moby daemon/health.go),
+/// so a database that is still recovering would become unhealthy and be replaced.
+pub(super) async fn started_writers(engine: &DockerEngine, volumes: &[Volume]) -> Result<Vec<Writer>, VolumeFailure> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let (found, mut starting) = (writers(engine, volumes).await?, None);
+        #[allow(clippy::disallowed_methods)] // compared with a time of the engine, which has the real clock
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        for writer in &found {
+            match engine.inspect_fully(&writer.id, false).await {
+                Ok(container) if is_in_start_period(&container, now) => starting = Some(writer.name.clone()),
+                Ok(_) | Err(EngineError::NotFound(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let Some(name) = starting else { return Ok(found) };
+        if Instant::now() >= deadline {
+            return Err(VolumeFailure::permanent(format!(
+                "cannot freeze container {name} for a backup: it has not passed its health check within {} minutes; \
+                 try again when it has",
+                START_TIMEOUT.as_secs() / 60
+            )));
+        }
+        tokio::time::sleep(START_POLL_INTERVAL).await;
+    }
+}
+
+fn is_in_start_period(container: &ContainerInspectResponse, now: Duration) -> bool {
+    let Some(state) = &container.state else { return false };
+    let period = observe::state(container.clone()).health_check.map(|check| check.start_period).unwrap_or_default();
+    let started_at = state.started_at.as_deref().and_then(observe::since_epoch).unwrap_or_default();
+    state.health.as_ref().is_some_and(|health| health.status == Some(HealthStatusEnum::STARTING))
+        && now.saturating_sub(started_at) < period
+}
+
+async fn writers(engine: &DockerEngine, volumes: &[Volume]) -> Result<Vec<Writer>, EngineError> {
     let mut found = Vec::new();
     for listed in engine.list_all_containers().await? {
         let is_paused = listed.state == Some(ListedStatus::PAUSED);
@@ -245,5 +286,23 @@ impl<'a> Freeze<'a> {
         let Freeze { watchdog, record, .. } = self;
         watchdog.dismiss();
         blocking(&VolumeWork::default(), move |_| record.remove()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_period_ends_with_its_time_or_a_result() {
+        let is_starting = |health: &str, now: u64| {
+            let json = format!(
+                r#"{{"State":{{"StartedAt":"1970-01-01T00:01:40Z","Health":{{"Status":"{health}"}}}},
+                "Config":{{"Healthcheck":{{"Test":["CMD","x"],"StartPeriod":60000000000}}}}}}"#
+            );
+            is_in_start_period(&serde_json::from_str(&json).unwrap(), Duration::from_secs(now))
+        };
+        assert!(is_starting("starting", 159));
+        assert!(!is_starting("starting", 160) && !is_starting("healthy", 110));
     }
 }
