@@ -5,6 +5,7 @@
 
 mod mounted;
 pub(super) mod saved;
+mod stand_ins;
 mod transfer;
 
 use super::exec::path_segment;
@@ -18,11 +19,13 @@ use bytes::Bytes;
 use compact::Collect;
 use http::Method;
 use http_body_util::Full;
+use stand_ins::StandIns;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use transfer::Sink;
+use volume_sync::Progress;
 
 /// The time limit for a whole copy.
 const COPY_TIMEOUT: Duration = Duration::from_mins(10);
@@ -81,8 +84,9 @@ impl DockerEngine {
             return Ok(());
         }
         if scope == CopyScope::All {
-            self.check_space(from).await?;
+            self.check_space(from, &old).await?;
         }
+        let _stand_ins = StandIns::create(&self.run_dir, &old, &new);
         self.transfer(from, Sink::Container(to), &selection).await?;
         for path in &selection.deleted {
             self.delete_path(to, path).await?;
@@ -112,8 +116,21 @@ impl DockerEngine {
         Ok(changes.into_iter().flatten().map(|change| (change.path.into(), convert(change.kind))).collect_map())
     }
 
-    async fn check_space(&self, id: &str) -> Result<(), EngineError> {
-        let bytes = self.inspect_fully(id, true).await?.size_rw.and_then(|size| u64::try_from(size).ok()).unwrap_or(0);
+    /// Returns the size of a container's changed files. The engine may read the whole image for that, so the container's
+    /// own directory is measured if the storage driver names one.
+    #[allow(clippy::disallowed_methods)] // this crate is the I/O boundary to the engine
+    async fn changed_bytes(&self, id: &str, container: &ContainerInspectResponse) -> Result<u64, EngineError> {
+        let upper = container.graph_driver.as_ref().and_then(|driver| driver.data.get("UpperDir")).map(PathBuf::from);
+        if let Some(dir) = upper.filter(|_| matches!(self.endpoint, Endpoint::Unix(_)))
+            && let Ok(Ok(usage)) = seams::spawn_blocking(move || volume_sync::measure(&dir, &Progress::new())).await
+        {
+            return Ok(usage.bytes);
+        }
+        Ok(self.inspect_fully(id, true).await?.size_rw.and_then(|size| u64::try_from(size).ok()).unwrap_or(0))
+    }
+
+    async fn check_space(&self, id: &str, container: &ContainerInspectResponse) -> Result<(), EngineError> {
+        let bytes = self.changed_bytes(id, container).await?;
         if bytes <= SMALL_COPY_BYTES {
             return Ok(());
         }

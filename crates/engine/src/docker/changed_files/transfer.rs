@@ -1,7 +1,7 @@
 //! Streams selected files from the archives of one container into another container.
 //!
 //! A few paths are read one by one. Otherwise, the container's export is filtered, which takes time in proportion to its
-//! image. The export also works if the source of a mount is gone, as the secrets of a finished task are.
+//! image. The export also works if the source of a mount is gone.
 
 use crate::changed_files::Selection;
 use crate::docker::archive::{BACKLOG, CHUNK_BYTES, ChunkWriter, data_frame, require_end_marker};
