@@ -237,3 +237,21 @@ async fn revert_undoes_a_restore_of_linked_volumes() {
         assert!(swarm.state().data.values().any(|data| *data == 2000), "the restored data stays");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn volume_that_several_replicas_also_mount_is_restored_in_place_or_after_its_loss() {
+    let swarm = database(&[]).await;
+    swarm.create("web", &["rows"], &[]).await;
+    let mut web = swarm.service("web");
+    web.spec.mode = Mode::Replicated { replicas: 2 };
+    swarm.update(web).await;
+    sleep(MINUTE).await;
+    assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
+    assert_eq!(swarm.finish(&restore(&swarm, None).await).await, Succeeded);
+    let elsewhere =
+        start_restore(&swarm.snapshot(), &name("rows"), None, Some(&node("c")), testing::id(5), swarm.now());
+    assert!(elsewhere.unwrap_err().to_string().contains("has several replicas"));
+    swarm.set_state("a", NodeState::Down).await;
+    assert_eq!(swarm.finish(&restore(&swarm, Some(node("c"))).await).await, Succeeded);
+    assert_eq!(swarm.running_on("db"), Some(node("c")));
+}

@@ -7,6 +7,7 @@
 //! otherwise. A task is pinned if it must run on the node that has its current copy.
 
 use super::error::OperationError;
+use crate::eligibility::is_down;
 use crate::volume_location::{Evidence, host, node_name, observe};
 use compact::Collect;
 use model::{Mode, NodeId, Service, Task, TemplateValue, Volume, VolumeCopy, VolumeName, VolumeOperation};
@@ -99,6 +100,18 @@ impl<'a> Group<'a> {
             }
         }
         Ok(all)
+    }
+
+    /// Like [`Group::require_pinned`], for a restore. It also allows a restore that takes the data away from no task:
+    /// one in place, or one of a lost copy. Whatever can be backed up can therefore be restored.
+    pub fn require_restorable(
+        &self,
+        snapshot: &Snapshot,
+        source: Option<&NodeId>,
+        target: &NodeId,
+    ) -> Result<(), OperationError> {
+        let leaves_no_task = source.is_some_and(|source| source == target || is_down(snapshot.node(source)));
+        if leaves_no_task { Ok(()) } else { self.require_pinned() }
     }
 
     /// Fails if a service mounts one of the volumes but its tasks are not pinned to that volume's node.

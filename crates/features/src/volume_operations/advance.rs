@@ -409,7 +409,10 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
                  task's volumes must be on the same node"
             ));
         }
-        group.require_pinned().map_err(|error| error.to_string())?;
+        let source = operation.source.as_ref();
+        let pinned =
+            if is_restore { group.require_restorable(snapshot, source, target) } else { group.require_pinned() };
+        pinned.map_err(|error| error.to_string())?;
         // A return takes the volumes to the node on which their services last ran, even if that node is drained.
         if operation.details.undoes.is_none() {
             let targets = Targets::new(snapshot, &group, operation.source.as_ref(), VolumeOperation::holds_tasks);

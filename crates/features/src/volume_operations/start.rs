@@ -280,7 +280,6 @@ pub fn start_restore_with(
     };
     let source = source.map(|copy| &copy.node);
     let group = Group::with_new_volumes(snapshot, name, source, |linked| backup_names.contains_key(linked))?;
-    group.require_pinned()?;
     if trigger == OperationTrigger::Copy
         && let Some(shared) = group.volumes.iter().find(|linked| !backup_names.contains_key(*linked))
     {
@@ -302,6 +301,7 @@ pub fn start_restore_with(
         Some(target) => targets.validate(&target).map(|()| target),
         None => targets.choose(&failed_targets(snapshot, name)),
     }?;
+    group.require_restorable(snapshot, source, &target)?;
     if node.is_none() {
         foreign::check_choice(snapshot, &group, &target).map_err(Conflict)?;
     }
