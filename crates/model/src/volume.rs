@@ -56,7 +56,7 @@ pub struct Volume {
     /// When an operation took the services off their adopted copy, on which Docker Compose can still run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parted_at: Option<Timestamp>,
-    /// Whether the volume's data goes back to a backup.
+    /// Whether the volume continues the data of another swarm.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub first_data: FirstData,
 }
@@ -67,9 +67,9 @@ pub enum FirstData {
     /// The volume has been neither backed up nor restored, or an earlier release did that.
     #[default]
     Unknown,
-    /// The volume was backed up, but never restored.
+    /// The volume was backed up, and has only had data of this swarm.
     New,
-    /// The volume was restored from a backup.
+    /// The volume was restored from another swarm's backup.
     Restored,
 }
 

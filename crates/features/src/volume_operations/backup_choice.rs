@@ -91,7 +91,7 @@ fn require_no_hidden_backup(snapshot: &Snapshot, volume: &Volume, backups: &[Bac
         format!("`swarmlite volume restore --backup {:.12} {}` ({size})", backup.id, volume.id)
     };
     Err(format!(
-        "volume {} was never restored in this swarm, but an earlier swarm has left backups of it; for the earlier \
+        "volume {} started without the backups that an earlier swarm has left of it; for the earlier \
          swarm's last backup, run {}, or for this swarm's, run {}",
         volume.id,
         choice(hidden),

@@ -143,7 +143,8 @@ pub(super) fn record_arrival(
         exchange(snapshot, &mut volume, target, &staging_name(operation, name), replaced.contains(name), now);
         note_parting(snapshot, &mut volume, now);
         staleness::record(snapshot, &read(snapshot, name), &mut volume, operation, now);
-        if progress.backup.is_some() && snapshot.supports(Feature::BackupHistories) {
+        let is_foreign = |backup| snapshot.cluster().is_some_and(|cluster| !cluster.has_in_history(backup));
+        if progress.backup.as_ref().is_some_and(is_foreign) && snapshot.supports(Feature::BackupHistories) {
             volume.first_data = FirstData::Restored;
         }
         write(snapshot, transaction, volume);

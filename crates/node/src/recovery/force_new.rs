@@ -102,7 +102,7 @@ pub(crate) fn new_cluster_transaction(
         }
     }
     // The old cluster may still run, and write to the same repository.
-    if SwarmBackup::requested_location(&cluster.spec).is_some() {
+    if new_manager.backup_time.is_some() || SwarmBackup::requested_location(&cluster.spec).is_some() {
         let history = format!("{:016x}{seconds:09x}", new_manager.raft_id);
         cluster.fork_history(history.parse().expect("25 hexadecimal digits are a valid ID"), now);
     }
