@@ -39,7 +39,7 @@ pub enum Obstacle {
     Plugin,
     /// It writes to network storage, which is mounted at this path.
     #[error(
-        "not started in a rehearsal, because the volume at {0} is on storage that the live swarm may use; to try it, \
+        "not started in a rehearsal, because the mount at {0} is on storage that the live swarm may use; to try it, \
          make that mount read-only or use a local volume"
     )]
     SharedVolume(String),
@@ -54,7 +54,8 @@ pub fn obstacle(snapshot: &Snapshot, spec: &TaskSpec) -> Option<Obstacle> {
     } else if requests(spec, &NetworkTarget::Host) {
         Some(Obstacle::HostNetwork)
     } else {
-        spec.mounts().iter().find(|mount| writes_outside(mount)).map(|m| Obstacle::SharedVolume(m.target.clone()))
+        let outside = spec.mounts().iter().find(|mount| writes_outside(mount) || writes_shared_path(snapshot, mount));
+        outside.map(|m| Obstacle::SharedVolume(m.target.clone()))
     }
 }
 
@@ -109,6 +110,12 @@ fn writes_outside(mount: &Mount) -> bool {
     let (driver, options) = (&mount.volume_driver, &mount.volume_driver_opts);
     let is_in_memory = options.get("type").is_some_and(|kind| kind == "tmpfs");
     mount.kind == MountKind::Volume && !mount.read_only && !is_in_memory && !Mount::is_on_local_disk(driver, options)
+}
+
+fn writes_shared_path(snapshot: &Snapshot, mount: &Mount) -> bool {
+    let is_shared =
+        |service: &Arc<Service>| service.progress.data.paths.get(&mount.source).is_some_and(|at| at.is_shared);
+    mount.kind == MountKind::Bind && !mount.read_only && snapshot.services().any(is_shared)
 }
 
 fn must_not_run(snapshot: &Snapshot, task: &Task) -> bool {

@@ -110,7 +110,7 @@ pub(crate) async fn find_state(request: RecoveryRequest, work_dir: &Path, env: &
         notes,
         ..Recovery::default()
     };
-    let loss = Loss { hostnames, backed_up: backed_up.collect_set(), recovery };
+    let loss = Loss { hostnames, backed_up: backed_up.collect_set(), file: file.clone(), recovery };
     Ok(Found::State(Box::new((backup, loss))))
 }
 

@@ -8,6 +8,7 @@
 use super::lost_volumes;
 use super::successors::Successors;
 use compact::Collect;
+use control::backup_settings::{REPOSITORY_LABEL, RecoveryFile, SwarmBackup, credentials};
 use control::change::{Rejection, node, secret, stop};
 use control::volume_location::bound_paths;
 use model::{
@@ -27,6 +28,8 @@ pub(crate) struct Loss {
     pub(crate) hostnames: Vec<String>,
     /// The volumes that have a backup.
     pub(crate) backed_up: BTreeSet<VolumeName>,
+    /// The recovery file. Its location and credentials can be newer than those of the state.
+    pub(crate) file: RecoveryFile,
     /// The beginning of the record.
     pub(crate) recovery: Recovery,
 }
@@ -41,13 +44,14 @@ pub(crate) fn forget(
     manager: &model::NodeId,
     config: model::ConfigId,
 ) -> Result<(), String> {
-    let Loss { hostnames, backed_up, mut recovery } = loss;
+    let Loss { hostnames, backed_up, file, mut recovery } = loss;
     let now = recovery.started_at;
     let apply = |tx: Result<Transaction, Rejection>| {
         let tx = tx.map_err(|rejection| format!("{rejection:?}"))?;
         store.apply(store.snapshot().index() + 1, &tx).map_err(|conflict| conflict.to_string())
     };
     apply(end_earlier_recovery(&store.snapshot(), now))?;
+    apply(use_repository(&store.snapshot(), &file, now))?;
 
     let state = store.snapshot();
     let successors = Successors::new(&state, &hostnames, manager);
@@ -61,6 +65,7 @@ pub(crate) fn forget(
             tx.remove(&service.id, service.meta.version);
         } else {
             note_host_paths(&state, service, &mut recovery);
+            note_unpinned_volumes(&state, service, &mut recovery);
             tx.update(prepare_service(&state, Service::clone(service), &successors, &mut recovery));
         }
     }
@@ -122,6 +127,25 @@ fn end_earlier_recovery(state: &Snapshot, now: Timestamp) -> Result<Transaction,
     Ok(tx)
 }
 
+/// Points the swarm at the repository that the state came from. The team may have revoked the lost servers' access key,
+/// or may be recovering from a mirror.
+fn use_repository(state: &Snapshot, file: &RecoveryFile, now: Timestamp) -> Result<Transaction, Rejection> {
+    let mut tx = Transaction::new(now);
+    let Some((cluster, settings)) = state.cluster().zip(SwarmBackup::of(state)) else { return Ok(tx) };
+    if credentials(state) == file.credentials() {
+        return Ok(tx);
+    }
+    if let Some(old) = state.named(Kind::Secret, &settings.secret).and_then(|object| object.dependency()) {
+        let (version, labels) = (old.meta.version, old.spec.labels.clone());
+        let data = Data::of_secret(file.secret.as_bytes()).ok();
+        tx = secret::update(state, &old, secret::SecretUpdate { version, labels, data }, now)?;
+    }
+    let mut cluster = Cluster::clone(cluster);
+    cluster.spec.labels.insert(REPOSITORY_LABEL.into(), file.location.clone());
+    tx.update(cluster);
+    Ok(tx)
+}
+
 fn stack_of(service: &Service) -> Option<&String> {
     service.spec.labels.get(STACK_LABEL)
 }
@@ -163,6 +187,21 @@ fn note_host_paths(state: &Snapshot, service: &Service, recovery: &mut Recovery)
     }
 }
 
+/// Each node has separate data for such a volume, so at most one of them gets a backup.
+fn note_unpinned_volumes(state: &Snapshot, service: &Service, recovery: &mut Recovery) {
+    let name = &service.spec.name;
+    for mount in service.local_mounts(1).filter(|mount| !mount.is_pinned_in(&service.spec.mode)) {
+        let volume = &mount.name;
+        if recovery.volumes.iter().any(|lost| lost.name == *volume) {
+            recovery.notes.push(format!(
+                "Volume {volume} was restored on one node. The tasks of service {name} on other nodes start without it."
+            ));
+        } else if !mount.read_only && state.volume(volume).is_none() {
+            recovery.notes.push(format!("Volume {volume} has no backup, and starts empty for {name}."));
+        }
+    }
+}
+
 fn list(constraints: &[Constraint]) -> String {
     Vec::from_iter(constraints.iter().map(ToString::to_string)).join(",")
 }
@@ -171,7 +210,15 @@ fn prepare_service(state: &Snapshot, mut service: Service, hosts: &Successors, r
     service.progress.data.project_node = None;
     let name = service.spec.name.clone();
     let constraints = service.spec.task.placement.as_ref().map_or(&[][..], |placement| &placement.constraints);
-    if let Some(adapted) = hosts.adapt(constraints) {
+    if !constraints.is_empty() && !bound_paths(state, &service).is_empty() {
+        // With any constraint, the scheduler would assume that the user has copied the files.
+        recovery.notes.push(format!(
+            "Service {name} no longer has the constraints `{}`, so that it does not start without its host paths. Copy \
+             their files to a node before you deploy it.",
+            list(constraints)
+        ));
+        Arc::make_mut(&mut service.spec.task).placement.get_or_insert_default().constraints.clear();
+    } else if let Some(adapted) = hosts.adapt(constraints) {
         let new = if adapted.is_empty() { "has none".to_owned() } else { format!("has `{}`", list(&adapted)) };
         recovery.notes.push(format!(
             "No new host meets the constraints `{}` of service {name}, so it now {new}. Make the same change in its \
@@ -195,6 +242,11 @@ fn prepare_service(state: &Snapshot, mut service: Service, hosts: &Successors, r
 
 fn prepare_cluster(state: &Snapshot, mut cluster: Cluster, hosts: &Successors, recovery: &mut Recovery) -> Cluster {
     cluster.is_rehearsal = recovery.is_rehearsal;
+    if cluster.security.unlock_key.is_some() {
+        let note =
+            "A manager needs the unlock key after each restart. Save it now: `swarmlite swarm unlock-key` prints it.";
+        recovery.notes.push(note.to_owned());
+    }
     for node in state.nodes() {
         node.manager.iter().for_each(|manager| cluster.retire_raft_id(manager.raft_id, &node.id));
     }

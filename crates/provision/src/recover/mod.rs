@@ -25,8 +25,12 @@ use model::{HistoryChoice, Recovery};
 
 /// Restores the state, and starts the daemon on it.
 const RECOVER: &str = include_str!("../scripts/recover.sh");
-/// Prints the config that the argument names, or nothing if the manager does not have it or does not respond.
-const READ_RECORD: &str = r#"timeout 60 swarmlite config inspect --format '{{json .}}' "$1" 2>/dev/null || true"#;
+/// Prints the config that the argument names, or nothing if the manager does not have it. Fails if the manager does
+/// not respond, because the swarm may then be the recovered one, with new data.
+const READ_RECORD: &str = r#"
+id=$(timeout 60 swarmlite config ls --quiet --filter "name=$1") || fail "its manager does not respond: try again"
+[ -z "$id" ] || timeout 60 swarmlite config inspect --format '{{json .}}' "$1"
+"#;
 
 /// The user's choices.
 pub struct Options<'a> {

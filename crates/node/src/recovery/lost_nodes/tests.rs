@@ -46,8 +46,9 @@ fn swarm(services: &[(&str, &str, &[&str])]) -> Store {
 /// Recovers the swarm on a host that also has the name `old`, and returns the record.
 fn recover(store: &Store, backed_up: &[&str]) -> Recovery {
     let recovery = Recovery { started_at: NOW, is_rehearsal: true, ..Recovery::default() };
-    let loss =
-        Loss { hostnames: vec!["old".into()], backed_up: backed_up.iter().map(|own| name(own)).collect(), recovery };
+    let file = RecoveryFile { location: "/mirror".into(), swarm: id(1), secret: "RESTIC_PASSWORD=new\n".into() };
+    let backed_up = backed_up.iter().map(|own| name(own)).collect();
+    let loss = Loss { hostnames: vec!["old".into()], backed_up, file, recovery };
     forget(store, loss, &id(9), id(store.snapshot().index())).unwrap();
     let state = store.snapshot();
     let config = state.named(Kind::Config, Recovery::CONFIG).unwrap().dependency().unwrap();
@@ -97,4 +98,36 @@ fn volume_without_a_backup_is_named_with_its_fate() {
         "Volume pages has no backup, so its services wait: wiki",
     ];
     assert_eq!(notes, expected);
+}
+
+#[test]
+fn repository_of_the_recovery_file_replaces_that_of_the_state() {
+    let (store, mut tx, secret) = (swarm(&[]), Transaction::new(Timestamp(2)), testing::secret("backup"));
+    let mut cluster = Cluster::clone(store.snapshot().cluster().unwrap());
+    cluster.spec.labels.insert(REPOSITORY_LABEL.into(), "/lost".into());
+    cluster.spec.labels.insert(labels::POLICY_BACKUP_SECRET.into(), "backup".into());
+    let payload = model::PayloadId { of: secret.id.clone().into(), version: secret.data_version };
+    tx.update(cluster).create(secret).create(testing::payload(payload, b"RESTIC_PASSWORD=old".to_vec()));
+    store.apply(2, &tx).unwrap();
+    recover(&store, &[]);
+    let repository = credentials(&store.snapshot()).unwrap().repository;
+    assert_eq!((repository.location.as_str(), repository.password.as_str()), ("/mirror", "new"));
+}
+
+#[test]
+fn constrained_service_waits_for_its_host_path() {
+    let (store, mut tx, mut db) = (swarm(&[]), Transaction::new(Timestamp(2)), testing::service("db"));
+    let task = Arc::make_mut(&mut db.spec.task);
+    task.placement.get_or_insert_default().constraints = vec!["node.role==manager".parse().unwrap()];
+    let mount =
+        Mount { kind: model::MountKind::Bind, source: "/srv/pg".into(), target: "/data".into(), ..Mount::default() };
+    task.container_mut().unwrap().mounts = vec![mount];
+    let location = model::PathLocation { with_data: [testing::node("old").id].into(), ..Default::default() };
+    db.progress.data.paths.insert("/srv/pg".into(), location);
+    db.progress.data.is_compose = true;
+    tx.create(db.clone());
+    store.apply(2, &tx).unwrap();
+    assert!(recover(&store, &[]).waiting.contains(&db.spec.name));
+    let state = store.snapshot();
+    assert_eq!(bound_paths(&state, state.service(&db.id).unwrap()), ["/srv/pg"]);
 }
