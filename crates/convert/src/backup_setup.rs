@@ -164,10 +164,11 @@ impl Setup {
         self.secret.is_some()
     }
 
-    /// Returns the keys whose stored values the setup replaces.
-    pub fn replaced(&self) -> Vec<String> {
+    /// Returns the keys of the recovery file whose values the setup replaces.
+    pub fn replaced(&self, state: &Snapshot) -> Vec<String> {
+        let has_moved = SwarmBackup::of(state).is_some_and(|before| before.location != self.location());
         let changed = self.stored.iter().filter(|(key, value)| self.values.get(*key) != Some(*value));
-        changed.map(|(key, _)| key.clone()).collect()
+        changed.map(|(key, _)| key.clone()).chain(has_moved.then(|| "RESTIC_REPOSITORY".to_owned())).collect()
     }
 
     /// Returns the credentials as the nodes will read them.

@@ -47,11 +47,15 @@ impl Restic {
     }
 }
 
-/// Returns the ID of the key that the password opens, which differs between any two repositories.
+/// Returns the ID of the key that the password opens, which differs between any two repositories. Older
+/// releases of restic abbreviate it.
 async fn key_id(session: &Session) -> Result<String, Error> {
     let output = run_with_lock(session, &["key", "list", "--json"], Settings::default()).await?;
     let keys: Vec<Key> = serde_json::from_str(&output).map_err(|error| snapshot::unexpected(&error))?;
-    keys.into_iter().find(|key| key.current).map(|key| key.id).ok_or_else(|| snapshot::unexpected(&"no current key"))
+    keys.into_iter()
+        .find(|key| key.current)
+        .map(|key| format!("{:.8}", key.id))
+        .ok_or_else(|| snapshot::unexpected(&"no current key"))
 }
 
 /// Returns true if the repository is a directory that is not known to be on another machine.

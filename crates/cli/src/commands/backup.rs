@@ -5,7 +5,7 @@ mod restore;
 mod run;
 mod setup;
 
-pub(super) use restore::{confirm, restore_all};
+pub(super) use restore::{confirm, plan as plan_restore, restore_all};
 pub(super) use run::back_up_volumes;
 
 use super::volume::{self, WaitFlags};

@@ -28,6 +28,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_secs(2);
 const NAMED_NODES_MAX: usize = 10;
 /// The advice after a failure that wrong credentials can cause. The node's message names the backup secret.
 const CREDENTIALS_ADVICE: &str = "`swarmlite backup setup` takes the storage's credentials from the environment.";
+/// Describes a node that can neither test the repository nor freeze its tasks.
+const OUTDATED: &str = "earlier release, which stops services for each backup until you run `swarmlite node upgrade`";
 /// The advice after a failure that a wrong password can cause.
 const EXISTING_REPOSITORY_ADVICE: &str = "If the repository already has backups, it needs its password: set \
     RESTIC_PASSWORD, or name its recovery file with --recovery-file. To bring back the swarm that took those backups, \
@@ -82,7 +84,7 @@ pub(crate) async fn setup(api: &Api, request: Request) -> Result<Reply, Failure>
     Ok(json(&BackupSetupResponse {
         nodes: nodes.iter().map(|node| hostname(&state, node)).collect(),
         secret: setup.secret_name.clone(),
-        replaced: setup.replaced(),
+        replaced: setup.replaced(&state),
         volume_schedule: setup.policy(labels::POLICY_BACKUP_VOLUMES).to_owned(),
         state_schedule: setup.policy(labels::POLICY_BACKUP_SCHEDULE).to_owned(),
         check_schedule: setup.policy(labels::POLICY_BACKUP_CHECK).to_owned(),
@@ -116,7 +118,7 @@ fn nodes_to_test(api: &Api, state: &Snapshot) -> Result<(Vec<NodeId>, Vec<String
     if nodes.is_empty() {
         return Err(Failure::new(409, "cannot test the repository: no node is ready; see `swarmlite node ls`"));
     }
-    let untested = [(down, "down"), (outdated, "earlier release")].into_iter().filter(|(all, _)| !all.is_empty());
+    let untested = [(down, "down"), (outdated, OUTDATED)].into_iter().filter(|(all, _)| !all.is_empty());
     let warnings = untested.map(|(all, reason)| {
         format!("access from {} was not tested ({reason}); run this command again later", named(state, &all))
     });

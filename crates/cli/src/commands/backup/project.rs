@@ -1,6 +1,6 @@
 //! The `backup run`, `backup ls` and `backup restore` commands, which act on all data of a stack.
 
-use super::restore::{confirm, request_plan, restore_all, show_plans};
+use super::restore::{confirm, request_plan, restore_together, show_plans};
 use super::run::back_up_all;
 use crate::client::ClientError;
 use crate::commands::ShowArgs;
@@ -126,7 +126,7 @@ pub(super) async fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), Cli
         let question = format!("This replaces the data of stack {stack}. The current data stays as stale copies.");
         confirm(ctx, &question, "--force").await?;
     }
-    restore_all(ctx, &plan.requests, output).await
+    restore_together(ctx, &stack, &plan.requests, output).await
 }
 
 /// Fails if the manager finds that this swarm's newest backups may be those of volumes that started empty.

@@ -1,12 +1,13 @@
 //! The steps that `backup restore` and `rollback --with-data` share.
 
+use crate::client::escape;
 use crate::commands::volume;
 use crate::commands::volume::operation::{Output, Started};
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{CliError, until_interrupted};
 use crate::terminal;
 use deploy::Context as _;
-use docker_api::{DryRunReport, VolumeRestoreRequest};
+use docker_api::{DryRunReport, Service, StopRequest, VolumeRestoreRequest};
 
 /// Restores, each with the volume to which it is addressed.
 type Requests = [(String, VolumeRestoreRequest)];
@@ -29,14 +30,68 @@ pub(super) async fn request_plan(
 /// Prints what the restores replace. Fails if one of them would, so that no part of the data returns alone.
 pub(super) async fn show_plans(ctx: &Context, requests: &Requests, output: &mut Output) -> Result<(), CliError> {
     for (volume, request) in requests {
-        let report = request_plan(ctx, volume, request).await?;
+        let report = plan(ctx, volume, request).await?;
         report.objects.iter().try_for_each(|line| ctx.line(format_args!("  {line}")))?;
         output.warn(ctx, &report.warnings);
-        if report.ends != PLAN_SETTLED {
-            return Err(CliError::text(format!("cannot restore volume {volume}: see above\nNothing was changed.")));
-        }
     }
     Ok(())
+}
+
+/// Returns the plan of a restore. Fails if the restore would.
+pub(crate) async fn plan(
+    ctx: &Context,
+    volume: &str,
+    request: &VolumeRestoreRequest,
+) -> Result<DryRunReport, CliError> {
+    let report = request_plan(ctx, volume, request).await?;
+    if report.ends != PLAN_SETTLED {
+        let causes = report.warnings.join("\n");
+        return Err(CliError::text(format!("cannot restore volume {volume}:\n{causes}\nNothing was changed.")));
+    }
+    Ok(report)
+}
+
+/// Like [`restore_all`], but keeps the stack stopped until all its data is back. Each restore on its own restarts its
+/// services, which would then write to data of two different times.
+pub(super) async fn restore_together(
+    ctx: &Context,
+    stack: &str,
+    requests: &Requests,
+    output: &mut Output,
+) -> Result<(), CliError> {
+    if requests.len() == 1 {
+        return restore_all(ctx, requests, output).await;
+    }
+    let services: Vec<Service> = deploy::list_in_stack(ctx, "/services", stack).await?;
+    let (stopped, running): (Vec<_>, Vec<_>) =
+        services.iter().filter(|service| service.one_off_of.is_empty()).partition(|service| service.is_stopped);
+    // A stack starts in the order of its dependencies, but would also start the services that the user has stopped.
+    let targets = match stopped.is_empty() {
+        true => vec![format!("stacks/{}", escape(stack))],
+        false => running.iter().map(|service| format!("services/{}", service.id)).collect(),
+    };
+    let post = async |verb: &str| {
+        for target in &targets {
+            ctx.client.post(&format!("/swarmlite/{target}/{verb}"), &[], &StopRequest::default()).await?;
+        }
+        Ok::<_, CliError>(())
+    };
+    let steps = async {
+        ctx.line(format_args!("Stopping stack {stack}"))?;
+        post("stop").await?;
+        restore_all(ctx, requests, &mut output.for_stopped_services()).await?;
+        if running.is_empty() {
+            return ctx.line(format_args!("The stack stays stopped until you run `swarmlite stack start {stack}`."));
+        }
+        ctx.line(format_args!("Starting stack {stack}"))?;
+        post("start").await
+    };
+    until_interrupted(steps).await.inspect_err(|_| {
+        ctx.note(format_args!(
+            "The restore has not finished, and stack {stack} may be stopped. Run the same command again, and then \
+             `swarmlite stack start {stack}`."
+        ));
+    })
 }
 
 /// Fails unless the user agrees in a terminal. `flag` skips the question.

@@ -85,7 +85,7 @@ async fn back_up_state(ctx: &Context, output: &mut Output) -> Result<(), CliErro
     let started = loop {
         attempts += 1;
         let mut all = operation::list(ctx, "").await?.into_iter();
-        if let Some(running) = all.find(|other| other.kind == "state-backup" && other.phase != "finished") {
+        if let Some(running) = all.find(|other| other.kind == "state-backup" && other.outcome.is_empty()) {
             break Started::from(running);
         }
         match Started::post(ctx, "/swarmlite/backup/upload", &json!({})).await {

@@ -91,6 +91,11 @@ impl Output {
         Output { awaits_tasks: false, ..Output::new(quiet) }
     }
 
+    /// Continues this output in a command that now keeps the services stopped.
+    pub(crate) fn for_stopped_services(&self) -> Output {
+        Output { warnings: self.warnings.clone(), ..Output::without_tasks(self.quiet) }
+    }
+
     /// Prints the warnings that have not been printed yet.
     pub(crate) fn warn(&mut self, ctx: &Context, warnings: &[String]) {
         let new = warnings.iter().filter(|warning| self.warnings.insert((*warning).clone()));

@@ -2,8 +2,8 @@
 //!
 //! The swarm's state tells how far an interrupted rollback has come, so every step can be repeated.
 
-use crate::client::escape;
-use crate::commands::backup::{back_up_volumes, confirm, restore_all};
+use crate::client::{ClientError, escape};
+use crate::commands::backup::{back_up_volumes, confirm, plan_restore, restore_all};
 use crate::commands::service::stop::wait_until_stopped;
 use crate::commands::stack::history;
 use crate::commands::volume::operation::{self, Output};
@@ -13,7 +13,7 @@ use crate::format::duration::{human, lowercase_first, whole_seconds};
 use async_trait::async_trait;
 use deploy::backup::rollback::{Moment, choose, is_restored};
 use deploy::{Context as _, Options, Outcome, StackBackup, StackSession};
-use docker_api::{DryRunReport, Service, StackVersion, StopRequest};
+use docker_api::{DryRunReport, Service, StackVersion, StopRequest, VolumeRestoreRequest};
 use std::time::Duration;
 
 /// The backup of `deploy --backup`.
@@ -51,6 +51,7 @@ impl DataRollback<'_> {
         let moment = choose(stack, &versions, to)?;
         // Whatever can fail must do so before the stack stops.
         self.check_backups(moment).await?;
+        let missing = self.missing_restores(moment).await?;
         let plan = self.commit(moment, true).await?;
         self.describe(moment, &versions).await?;
         if let (true, Outcome::Planned(plan)) = (self.options.plan, plan) {
@@ -63,7 +64,7 @@ impl DataRollback<'_> {
         if !is_confirmed {
             confirm(ctx, &format!("Stack {stack} is stopped until its data is restored."), "--yes").await?;
         }
-        let changes = until_interrupted(self.switch(moment)).await.inspect_err(|_| {
+        let changes = until_interrupted(self.switch(moment, &missing)).await.inspect_err(|_| {
             ctx.note(format_args!(
                 "The rollback has not finished, and stack {stack} may be stopped. Run the same command again to finish \
                  it. Do not start the stack before that, because its code and its data may not match."
@@ -95,6 +96,25 @@ impl DataRollback<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the restores that no earlier attempt has made. Fails if one cannot work, for example for lack of space.
+    async fn missing_restores(&self, moment: Moment<'_>) -> Result<Vec<(String, VolumeRestoreRequest)>, CliError> {
+        let (ctx, mut missing) = (self.ctx, Vec::new());
+        for (volume, request) in moment.restores() {
+            operation::wait_until_idle(ctx, &volume).await?;
+            if is_restored(&request.backup, &operation::list(ctx, &volume).await?, &self.services().await?) {
+                continue;
+            }
+            match plan_restore(ctx, &volume, &request).await {
+                // The present version can link a newer volume, which has no such backup. The earlier version does not.
+                Ok(_) | Err(CliError::Client(ClientError::Daemon { status: 404, .. })) => {
+                    missing.push((volume, request))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(missing)
     }
 
     /// Shows the period that the rollback undoes, and what it leaves as it is.
@@ -133,15 +153,12 @@ impl DataRollback<'_> {
     }
 
     /// Replaces the code and the data while the stack is stopped. Returns the changes of the code.
-    async fn switch(&self, moment: Moment<'_>) -> Result<Vec<String>, CliError> {
+    async fn switch(
+        &self,
+        moment: Moment<'_>,
+        missing: &[(String, VolumeRestoreRequest)],
+    ) -> Result<Vec<String>, CliError> {
         let (ctx, stack) = (self.ctx, self.stack);
-        let mut missing = Vec::new();
-        for (volume, request) in moment.restores() {
-            operation::wait_until_idle(ctx, &volume).await?;
-            if !is_restored(&request.backup, &operation::list(ctx, &volume).await?, &self.services().await?) {
-                missing.push((volume, request));
-            }
-        }
         ctx.line(format_args!("Stopping stack {stack}"))?;
         self.stop().await?;
         // The earlier version decides which volumes are linked, so it comes before the restore.
@@ -149,7 +166,7 @@ impl DataRollback<'_> {
             Outcome::Applied(applied) => applied.committed.map(|response| response.changes).unwrap_or_default(),
             Outcome::Planned(_) => Vec::new(),
         };
-        restore_all(ctx, &missing, &mut Output::without_tasks(self.quiet)).await?;
+        restore_all(ctx, missing, &mut Output::without_tasks(self.quiet)).await?;
         ctx.line(format_args!(
             "To return to version {0} with its data, stop the stack, revert the volumes, run `swarmlite rollback --to \
              {0} {stack}`, and start the stack.",
