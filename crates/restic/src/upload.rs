@@ -65,6 +65,11 @@ impl Restic {
 // === impl Upload ===
 
 impl Upload {
+    /// Changes the time that later snapshots are labeled with.
+    pub fn set_time(&mut self, time: model::Timestamp) {
+        self.options.time = time;
+    }
+
     /// Examines a directory, and ensures that [`Upload::save`] skips none of its changed files.
     pub async fn survey(&self, dir: &Path) -> Result<Survey, VolumeFailure> {
         let since = self.parent.as_ref().map(|parent| parent.synced.saturating_sub(FILE_TIME_SLACK_SECONDS));

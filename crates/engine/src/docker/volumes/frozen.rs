@@ -24,7 +24,7 @@ use bollard::models::Volume;
 use copies::Copies;
 use freeze::{Breach, Freeze};
 use futures::future::maybe_done;
-use model::{BackupInfo, VolumeFailure, VolumeName};
+use model::{BackupInfo, Timestamp, VolumeFailure, VolumeName};
 use plan::{Facts, Way};
 use restic::{Survey, Upload};
 use std::path::PathBuf;
@@ -36,6 +36,8 @@ use volume_sync::Pass;
 /// The end of every error about a volume that this method cannot save.
 const OTHER_METHODS: &str = "give the service a backup command or the label swarmlite.backup.method=stop";
 
+const DISK_FULL: &str = "the disk became too full to keep the backup's temporary copy; free some space";
+
 /// One backup of linked volumes.
 struct Backup<'a> {
     engine: &'a DockerEngine,
@@ -43,6 +45,10 @@ struct Backup<'a> {
     /// See [`claim::AREA`].
     area: PathBuf,
     parts: Vec<Part>,
+    /// The leader's time at the request, and when that arrived.
+    requested: (Timestamp, Instant),
+    /// Whether the repository is a directory, which can be on the disk of the copies.
+    may_share_disk: bool,
     /// `None` until the ways of the parts are chosen.
     copies: Option<Copies>,
 }
@@ -85,6 +91,8 @@ pub(super) async fn back_up(
     backups: &[NewBackup],
     work: &VolumeWork,
 ) -> Result<Vec<BackupInfo>, VolumeFailure> {
+    let requested = (backups.first().map(|backup| backup.time).unwrap_or_default(), Instant::now());
+    let may_share_disk = access.repository.location.starts_with('/');
     let area = engine.volumes_dir().await?.with_file_name(claim::AREA);
     clean_up(engine).await?;
     let (mut parts, mut volumes) = (Vec::new(), Vec::new());
@@ -92,7 +100,7 @@ pub(super) async fn back_up(
         parts.push(Part::open(engine, access, backup).await?);
         volumes.push(engine.inspect_volume(&backup.volume).await?.ok_or_else(|| no_such_volume(&backup.volume))?);
     }
-    let mut backup = Backup { engine, work, area, parts, copies: None };
+    let mut backup = Backup { engine, work, area, parts, requested, may_share_disk, copies: None };
     let result = backup.run(&volumes).await;
     if let Err(error) = backup.remove_copies().await {
         tracing::warn!("failed to delete the temporary copy of a backup (retrying): {error}");
@@ -155,7 +163,12 @@ impl Backup<'_> {
             }
             // The copy's files have new inodes and change times, so restic reads all of them.
             part.survey = part.upload.survey(&copies.data(position)).await?;
-            if !part.save(self.work).await? {
+            let is_unchanged = tokio::select! {
+                saved = part.save(self.work) => saved?,
+                // The next attempt measures the room again.
+                () = copies.space_runs_out() => return Err(VolumeFailure::transient(DISK_FULL)),
+            };
+            if !is_unchanged {
                 let (name, dir) = (&part.name, self.area.display());
                 let message = format!("the temporary copy of volume {name} was changed; let no program write to {dir}");
                 return Err(VolumeFailure::permanent(message));
@@ -229,7 +242,9 @@ impl Backup<'_> {
         };
         let (disk, free) = blocking(self.work, measure).await?;
         let room = disk.map(|disk| plan::room(disk, free)).unwrap_or_default();
-        let ways = plan::choose(&self.parts.iter().map(|part| part.facts).collect::<Vec<_>>(), room);
+        // The upload can take as much space as the copy.
+        let for_copies = VolumeSize { bytes: if self.may_share_disk { room.bytes / 2 } else { room.bytes }, ..room };
+        let ways = plan::choose(&self.parts.iter().map(|part| part.facts).collect::<Vec<_>>(), for_copies);
         for (part, way) in self.parts.iter_mut().zip(ways) {
             part.way = way;
             if part.facts.can_copy {
@@ -251,7 +266,7 @@ impl Backup<'_> {
     /// Finishes the copies, and saves the volumes that are held.
     async fn freeze(&mut self, volumes: &[Volume], limit: Duration) -> Result<(), Setback> {
         let names = self.names();
-        let Backup { engine, work, area, parts, copies: Some(copies) } = self else { return Ok(()) };
+        let Backup { engine, work, area, parts, requested, copies: Some(copies), .. } = self else { return Ok(()) };
         let (engine, work) = (*engine, *work);
         // A wait after the early passes would leave more for the last one.
         freeze::started_writers(engine, volumes).await?;
@@ -276,6 +291,9 @@ impl Backup<'_> {
 
         let mut freeze = Freeze::prepare(engine, area, volumes, &writers, limit).await?;
         let since = Instant::now();
+        // The early passes can take long, and `restore --at` must not return data from after its time.
+        let frozen_at = requested.0.plus(requested.1.elapsed());
+        parts.iter_mut().for_each(|part| part.upload.set_time(frozen_at));
         let captured = match freeze.begin().await {
             Ok(()) => freeze.hold(capture(engine, parts, copies, &companions)).await,
             Err(breach) => Err(breach),

@@ -80,7 +80,8 @@ impl Copies {
         }
     }
 
-    async fn space_runs_out(&self) {
+    /// Returns once the copies endanger the other users of their disk.
+    pub(super) async fn space_runs_out(&self) {
         loop {
             tokio::time::sleep(SPACE_INTERVAL).await;
             let path = self.path.clone();

@@ -283,6 +283,14 @@ impl<'a> Freeze<'a> {
         if self.is_in_doubt {
             return Err(failure("a request to pause a container has no answer"));
         }
+        // If another unpause has overtaken `thaw_abandoned`, the engine no longer knows that the container is frozen.
+        let freezers = self.members.iter().filter(|member| member.is_own).filter_map(|member| member.freezer.as_ref());
+        for freezer in freezers.filter(|freezer| !freezer.is_thawed()) {
+            match freezer.thaw() {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failure(&error.to_string())),
+                _ => {}
+            }
+        }
         let Freeze { watchdog, record, .. } = self;
         watchdog.dismiss();
         blocking(&VolumeWork::default(), move |_| record.remove()).await

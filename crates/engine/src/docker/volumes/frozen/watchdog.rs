@@ -100,6 +100,10 @@ impl Freezer {
     pub(super) fn freeze(&self) -> io::Result<()> {
         fs::write(&self.file, self.frozen)
     }
+
+    pub(super) fn thaw(&self) -> io::Result<()> {
+        fs::write(&self.file, self.thawed)
+    }
 }
 
 #[cfg(test)]
