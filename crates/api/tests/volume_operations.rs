@@ -355,7 +355,8 @@ async fn backups_of_an_unknown_volume_are_listed() {
     let world = swarm().await;
     set_repository(&world).await;
     respond(&world, 1, VolumeResponse::Backups(vec![backup()]));
-    let expected = json!([{"ID": "f00d", "Time": "2023-11-14T20:13:20Z", "SwarmID": "other", "Size": 5}]);
+    let expected =
+        json!([{"ID": "f00d", "Time": "2023-11-14T20:13:20Z", "SwarmID": "other", "Foreign": true, "Size": 5}]);
     assert_eq!(world.get("/swarmlite/volumes/lost/backups").await.ok(200).json(), expected);
     let (_, request) = world.swarm.volume_requests.lock().remove(0);
     assert!(matches!(request, VolumeRequest::ListBackups { repository, .. } if repository.password == "hunter2"));
@@ -369,7 +370,7 @@ async fn backups_of_an_unknown_volume_are_listed() {
 #[tokio::test]
 async fn repository_check_is_validated_started_and_reported() {
     let world = swarm().await;
-    fails(&world.call("POST", "/swarmlite/backup/check", None).await, 400, "backup-repository");
+    fails(&world.call("POST", "/swarmlite/backup/check", None).await, 400, "backup setup");
     set_repository(&world).await;
     let labels = |schedule: &str| json!({REPOSITORY: "/srv/backups", SECRET: "backup", "swarmlite.policy.backup-check": schedule});
     fails(&set_labels(&world, labels("often")).await, 400, "swarmlite.policy.backup-check");

@@ -269,7 +269,7 @@ fn volume_is_listed_moved_and_removed() {
 
     expect("volume move nothing manager1", 1, &["nothing"]);
     expect("volume move rows nowhere", 1, &["nowhere"]);
-    expect("volume backup rows", 1, &["backup-repository"]);
+    expect("volume backup rows", 1, &["backup setup"]);
     expect("volume move --plan rows manager1", 2, &["TO COPY", "worker1 -> manager1"]);
     assert_eq!(listed(), "rows|worker1|db|\n");
 

@@ -1,6 +1,6 @@
 //! Tests that backups count as healthy only while there is evidence that they can be restored.
 
-use crate::volume_operations::{MINUTE, assert_failed, back_up, database, restore};
+use crate::volume_operations::{MINUTE, assert_failed, back_up, database, keyless_database, restore};
 use crate::volume_operations_swarm::{Swarm, node};
 use features::backup_health;
 use features::volume_operations::start_state_backup;
@@ -37,13 +37,15 @@ async fn damage_concerns_every_backup_until_it_is_verified() {
         swarm.finish(&id).await;
         assert_eq!(health(&swarm), ["failed", "failed"], "{request}");
 
-        swarm.state().failing = [("verify-and-expire", VolumeFailure::permanent("locked"))].into();
+        swarm.state().failing =
+            ["verify-and-expire", "expire-state"].map(|call| (call, VolumeFailure::permanent("locked"))).into();
         assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
         assert_eq!(health(&swarm), ["failed", "failed"], "{request}");
 
-        swarm.state().failing.clear();
+        swarm.state().failing.remove("verify-and-expire");
         swarm.finish(&back_up(&swarm).await).await;
         assert_eq!(health(&swarm), ["ok", "pending"], "{request}");
+        swarm.state().failing.clear();
         swarm.finish(&swarm.begin(start_state_backup).await).await;
         assert_eq!(health(&swarm), ["ok", "ok"], "{request}");
     }
@@ -109,7 +111,7 @@ async fn backup_waits_for_a_lock_while_its_task_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn repair_is_noticed_while_old_backups_of_a_shrunk_volume_are_kept() {
-    let swarm = database(&[("swarmlite.backup.keep", "last=1")]).await;
+    let swarm = keyless_database(&[("swarmlite.backup.keep", "last=1")]).await;
     swarm.state().backup_bytes = Some(1000);
     let damage = VolumeFailure { repository_damaged: true, ..VolumeFailure::permanent("damaged") };
     swarm.state().failing.insert("expire", damage);

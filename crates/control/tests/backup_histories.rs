@@ -112,6 +112,17 @@ async fn one_backup_of_the_state_follows_each_manual_backup() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn requested_backup_of_the_state_queues_behind_the_automatic_one() {
+    let swarm = database(&[]).await;
+    swarm.state().failing.insert("back-up-state", VolumeFailure::transient("timeout"));
+    swarm.finish(&back_up(&swarm).await).await;
+    assert!(swarm.operations().iter().any(|o| o.kind == OperationKind::StateBackup && o.is_in_progress()));
+    let requested = swarm.begin(start_state_backup).await;
+    swarm.state().failing.clear();
+    assert_eq!(swarm.finish(&requested).await, Succeeded);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rehearsal_never_writes_to_the_repository() {
     let swarm = database(&[(SCHEDULE_LABEL, "* * * * *")]).await;
     change_cluster(&swarm, |cluster| {

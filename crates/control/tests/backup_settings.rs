@@ -46,7 +46,7 @@ fn invalid_service_labels_are_rejected() {
         (KEEP_LABEL, "last=0", "at least one backup"),
         (KEEP_LABEL, "last=1,last=2", "expected all"),
         (METHOD_LABEL, "command", "requires a command"),
-        (METHOD_LABEL, "freeze", "stop, command or live"),
+        (METHOD_LABEL, "pause", "freeze, stop, command or live"),
         (COMMAND_LABEL, " ", "a shell command"),
         (RESTORE_AFTER_LABEL, "5", "a duration"),
         (RESTORE_AFTER_LABEL, "99999999999999999999999h", "a duration"),

@@ -1,6 +1,6 @@
 //! Tests the checks of the backup repository, and the backups of the swarm's state that pushed images cause.
 
-use crate::volume_operations::{MINUTE, assert_failed, back_up, database};
+use crate::volume_operations::{MINUTE, assert_failed, back_up, database, keyless_database};
 use crate::volume_operations_swarm::Swarm;
 use features::volume_operations::{queue, repository_check, start_state_backup};
 use features::{backed_up_images, backup_health};
@@ -75,7 +75,7 @@ async fn failed_part_is_read_again_and_is_no_damage() {
 // Promise: repository-check
 #[tokio::test(start_paused = true)]
 async fn only_a_check_of_all_data_ends_the_damage_that_a_check_found() {
-    let swarm = database(&[]).await;
+    let swarm = keyless_database(&[]).await;
     swarm.finish(&back_up(&swarm).await).await;
     swarm.state().failing.insert("check-repository", damage());
     assert_failed(&check(&swarm).await, "damaged");

@@ -21,6 +21,13 @@ pub(crate) async fn database(labels: &[(&str, &str)]) -> Swarm {
     swarm
 }
 
+/// Like [`database`], but without the key with which a backup of the swarm's state would follow each other backup.
+pub(crate) async fn keyless_database(labels: &[(&str, &str)]) -> Swarm {
+    let swarm = Swarm::with_secret("RESTIC_PASSWORD=password".into()).await;
+    assert_eq!(swarm.create("db", &["rows"], labels).await, node("a"));
+    swarm
+}
+
 pub(crate) async fn move_to(swarm: &Swarm, target: &str) -> VolumeOperationId {
     swarm.begin(|s, id, now| start_move(s, &name("rows"), Some(&node(target)), None, id, now)).await
 }
@@ -136,7 +143,7 @@ async fn backup_methods_send_their_requests() {
         (("swarmlite.backup.method", "live"), &["inspect", "backup-live", "list", "expire"]),
         (("swarmlite.backup.command", "dump"), &["command", "inspect", "backup-live", "list", "expire"]),
     ] {
-        let swarm = database(&[label]).await;
+        let swarm = keyless_database(&[label]).await;
         swarm.state().failing.insert("expire", VolumeFailure::permanent("locked"));
         assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
         assert_eq!(swarm.state().calls, expected);
@@ -148,7 +155,7 @@ async fn backup_methods_send_their_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn schedule_retries_a_backup_that_cannot_start() {
-    let swarm = database(&[("swarmlite.backup.schedule", "5 * * * *")]).await;
+    let swarm = keyless_database(&[("swarmlite.backup.schedule", "5 * * * *")]).await;
     swarm.set_state("a", NodeState::Down).await;
     sleep(5 * MINUTE).await;
     assert!(swarm.volume("rows").backup.last_failure.as_ref().unwrap().1.contains("node a is not ready"));
@@ -220,7 +227,7 @@ async fn lost_node_is_replaced_after_the_delay_and_its_copy_stays_stale() {
 
 #[tokio::test(start_paused = true)]
 async fn returning_node_cancels_its_restore() {
-    let swarm = database(&[(OnNodeLoss::LABEL, "restore")]).await;
+    let swarm = keyless_database(&[(OnNodeLoss::LABEL, "restore")]).await;
     swarm.finish(&back_up(&swarm).await).await;
     swarm.state().failing.insert("restore", VolumeFailure::transient("timeout"));
     swarm.set_state("a", NodeState::Down).await;

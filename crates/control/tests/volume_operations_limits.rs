@@ -2,7 +2,7 @@
 //! tests node and service changes that happen while an operation is in progress.
 
 use crate::volume_faults::Rng;
-use crate::volume_operations::{MINUTE, assert_failed, back_up, database, move_to, restore};
+use crate::volume_operations::{MINUTE, assert_failed, back_up, database, keyless_database, move_to, restore};
 use crate::volume_operations_swarm::{Swarm, name, node};
 use diagnostics::why::explain_service;
 use features::volume_operations::*;
@@ -216,7 +216,7 @@ async fn move_triggers_state_backup_if_a_schedule_is_set() {
 
 #[tokio::test(start_paused = true)]
 async fn backups_are_kept_for_a_while_after_a_volume_has_shrunk() {
-    let swarm = database(&[("swarmlite.backup.keep", "last=1")]).await;
+    let swarm = keyless_database(&[("swarmlite.backup.keep", "last=1")]).await;
     let deletes_after = async |bytes: u64| {
         swarm.state().backup_bytes = Some(bytes);
         assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
@@ -292,7 +292,17 @@ async fn partial_restore_in_place_can_be_canceled_after_repeated_failures() {
 
     sleep(MINUTE).await;
     assert_eq!(swarm.running_on("db"), None);
-    assert!(swarm.operations()[1].last_failure.as_ref().unwrap().1.contains("`swarmlite volume cancel`"));
+    assert!(
+        swarm
+            .snapshot()
+            .volume_operation(&id)
+            .unwrap()
+            .last_failure
+            .as_ref()
+            .unwrap()
+            .1
+            .contains("`swarmlite volume cancel`")
+    );
     swarm.commit(cancel(&swarm.snapshot(), &id, swarm.now()).unwrap()).await;
     assert_failed(&swarm.finish(&id).await, "restored rows, but cannot replace the data of volume wal");
     swarm.assert_intact("db", "wal", &host);

@@ -83,6 +83,10 @@ pub fn name(volume: &str) -> VolumeName {
 impl Swarm {
     /// Starts a swarm with the nodes `a`, `b` and `c`, and a backup repository.
     pub async fn start() -> Swarm {
+        Swarm::with_secret(format!("RESTIC_PASSWORD=password\nSWARM_BACKUP_KEY=SWMBAK-1-{}\n", "A".repeat(43))).await
+    }
+
+    pub async fn with_secret(data: String) -> Swarm {
         let store = Arc::new(LocalStore::default());
         let hosts = Hosts {
             store: store.clone(),
@@ -103,7 +107,6 @@ impl Swarm {
         cluster.spec.labels.insert("swarmlite.policy.backup-repository".into(), "/backups".into());
         cluster.spec.labels.insert("swarmlite.policy.backup-secret".into(), "backup".into());
         let secret = testing::secret("backup");
-        let data = format!("RESTIC_PASSWORD=password\nSWARM_BACKUP_KEY=SWMBAK-1-{}\n", "A".repeat(43));
         let payload = testing::payload(
             PayloadId { of: secret.id.clone().into(), version: secret.data_version },
             data.into_bytes(),

@@ -349,7 +349,7 @@ fn check_restore_options(
 /// Starts to back up the swarm's state to the repository.
 ///
 /// # Errors
-/// Fails if the backup settings or the key are missing, or if such a backup is in progress.
+/// Fails if the backup settings or the key are missing, or if a user has already requested such a backup.
 pub fn start_state_backup(
     snapshot: &Snapshot,
     id: VolumeOperationId,
@@ -363,9 +363,9 @@ pub(super) fn plan_state_backup(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<VolumeOperation, OperationError> {
-    if let Some(other) =
-        snapshot.volume_operations().find(|o| o.kind == OperationKind::StateBackup && o.is_in_progress())
-    {
+    // A request queues behind the leader's own backup, which follows every backup of a volume.
+    let mut requested = snapshot.volume_operations().filter(|o| o.trigger == OperationTrigger::User);
+    if let Some(other) = requested.find(|o| o.kind == OperationKind::StateBackup && o.is_in_progress()) {
         return Err(Conflict(format!(
             "a backup of the swarm's state is already in progress (operation {}); wait until it has finished",
             other.id

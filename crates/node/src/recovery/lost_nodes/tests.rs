@@ -34,6 +34,7 @@ fn swarm(services: &[(&str, &str, &[&str])]) -> Store {
                 since: Timestamp(1),
                 services: [service.spec.name.clone()].into(),
                 origin: Default::default(),
+                staleness: Default::default(),
             };
             tx.create(Volume { copies: vec![copy], ..Volume::new(name(volume)) });
         }
