@@ -79,6 +79,12 @@ pub(crate) fn forget(
         demoted.spec.role = Role::Worker;
         apply(node::remove(&store.snapshot(), &demoted, true, None, now))?;
     }
+    let prepared = store.snapshot();
+    for service in prepared.services().filter(|service| !service.is_stopped()) {
+        let Some(obstacle) = control::rehearsal::obstacle(&prepared, &service.spec.task) else { continue };
+        recovery.waiting.insert(service.spec.name.clone());
+        recovery.notes.push(format!("Service {} is {obstacle}.", service.spec.name));
+    }
     apply(stop_services(&store.snapshot(), &mut recovery))?;
 
     let json = serde_json::to_vec(&recovery).expect("a record is plain data, which always encodes");
