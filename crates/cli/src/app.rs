@@ -142,7 +142,7 @@ enum Command {
     Dashboard(dashboard::DashboardArgs),
     /// Get real time events from the daemon
     Events(events::EventsArgs),
-    /// Create and verify backups of the swarm state
+    /// Set up, take and restore backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// Rebuild a lost swarm and its data on new machines, from its recovery file

@@ -161,7 +161,10 @@ impl Storage {
             let new = || Repository { password: wanted.password.clone(), backups: Vec::new() };
             self.repositories.entry(location.clone()).or_insert_with(new);
         }
-        let missing = || VolumeFailure::permanent(format!("the backup repository {location} does not exist"));
+        let missing = || VolumeFailure {
+            repository_damaged: true,
+            ..VolumeFailure::permanent(format!("the backup repository {location} does not exist"))
+        };
         let repository = self.repositories.get_mut(location).ok_or_else(missing)?;
         if self.fault == Some(RepositoryFault::WrongPassword) || repository.password != wanted.password {
             return Err(VolumeFailure::permanent(format!("wrong password for the backup repository {location}")));
