@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 12] {
+fn samples() -> [Sample; 13] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -69,6 +69,11 @@ fn samples() -> [Sample; 12] {
             number: "7-takeovers",
             transaction: sample::rollouts::transaction(sample::takeovers::objects()),
             objects: sample::takeovers::objects(),
+        },
+        Sample {
+            number: "7-backups",
+            transaction: sample::rollouts::transaction(sample::backups::objects()),
+            objects: sample::backups::objects(),
         },
     ]
 }

@@ -1,6 +1,7 @@
 //! Sample objects for the store's tests. Version 1 of the golden files (`tests/golden`) records their encoding.
 //! Together, the objects set every field that existed in that version.
 
+pub(crate) mod backups;
 pub(crate) mod disks;
 pub(crate) mod existing_data;
 pub(crate) mod faults;
