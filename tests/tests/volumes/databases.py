@@ -93,6 +93,10 @@ class Redis:
         assert self.ask(f"HSET numbers {number} {PADDING}") == ":1"
 
     def rows(self):
+        # A rewrite would delete files while the checker reads them.
+        assert self.ask("CONFIG SET auto-aof-rewrite-percentage 0") == "+OK"
+        while "aof_rewrite_in_progress:1" in self.stream.read(int(self.ask("INFO persistence")[1:]) + 2):
+            time.sleep(0.1)
         checker = "/packages/usr/bin/redis-check-aof"
         subprocess.run([checker, "/data/appendonlydir/appendonly.aof.manifest"], check=True)
         lines = [self.stream.readline() for _ in range(2 * int(self.ask("HKEYS numbers")[1:]))]
@@ -135,8 +139,6 @@ class Handler(socketserver.StreamRequestHandler):
 
 name = sys.argv[1]
 address = f"/sockets/{name}"
-if os.path.exists(address):
-    os.remove(address)
 os.environ["LD_LIBRARY_PATH"] = ":".join(glob.glob("/packages/usr/lib/*-linux-gnu"))
 database = {
     "sqlite": lambda: Sqlite("/data/app.db"),
@@ -145,4 +147,7 @@ database = {
     "redis": Redis,
     "mariadb": MariaDb,
 }[name]()
-socketserver.ThreadingUnixStreamServer(address, Handler).serve_forever()
+server = socketserver.ThreadingUnixStreamServer(f"{address}.new", Handler)
+# The socket of an earlier container may already have passed the health check, so the name must never be missing.
+os.rename(f"{address}.new", address)
+server.serve_forever()
