@@ -17,10 +17,6 @@ services:
       retries: 15
       start_period: 60s
     stop_grace_period: 60s
-    # Nightly backups require a backup repository.
-    # deploy:
-    #   labels:
-    #     swarmlite.backup.schedule: "0 3 * * *"
 
 secrets:
   db-password:
