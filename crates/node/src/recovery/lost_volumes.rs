@@ -1,10 +1,11 @@
 //! Decides what a recovery does with each volume of a swarm that has lost all its nodes.
 
 use super::successors::Successors;
-use compact::Collect;
+use compact::{Collect, Sort};
 use control::volume_location::{Evidence, observe, on_node_loss};
 use control::volume_moves::group::{Group, current_copies, used_copies, users};
 use model::{CopyOrigin, LostVolume, OnNodeLoss, Recovery, STACK_LABEL, Service, Volume, VolumeName};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
@@ -58,6 +59,9 @@ pub(super) fn plan(
         let is_kept = !matches!(fate, Fate::Empty | Fate::Dropped);
         records.insert(name.clone(), is_kept.then(|| without_old_hosts(volume, recovery)));
     }
+    // A node runs only a few restores at a time, so the longest ones start first.
+    let bytes = |lost: &LostVolume| state.volume(&lost.name)?.backup.last_success.as_ref()?.bytes;
+    recovery.volumes.sort_compact_by_key(|lost| Reverse(bytes(lost)));
     records
 }
 
