@@ -123,9 +123,10 @@ pub(super) async fn wait(ctx: &dyn Context, survey: &Survey, expects_failures: b
 
 fn explain(service: &ServiceReport) -> String {
     let (name, health) = (&service.name, &service.health);
-    match [&service.problem, &service.reason].into_iter().find(|text| !text.is_empty()) {
-        Some(cause) => format!("service {name} is {health}: {cause}"),
-        None => format!("service {name} is {health}"),
+    match (service.problem.as_str(), service.reason.as_str()) {
+        ("", "") => format!("service {name} is {health}"),
+        ("", reason) => format!("service {name} is {health} ({reason})"),
+        (problem, _) => problem.to_owned(),
     }
 }
 
