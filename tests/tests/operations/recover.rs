@@ -32,9 +32,9 @@ volumes: {uploads: {}}
 ";
 const UPLOAD: &str =
     "swarmlite service exec -u root shop_worker sh -c 'busybox head -c 20000000 /dev/urandom >/uploads/$0'";
-/// Prints the orders, without the status that the worker changes, and the checksums of the uploads.
+/// Prints the products of the orders, and the checksums of the uploads. PostgreSQL skips order numbers after a restore.
 const READ_DATA: &str = "swarmlite service exec shop_worker sh -ec \
-    'flask orders >/tmp/orders; busybox cut -d \" \" -f 1,2 /tmp/orders; busybox sha256sum /uploads/*'";
+    'flask orders >/tmp/orders; busybox cut -d \" \" -f 2 /tmp/orders; busybox sha256sum /uploads/*'";
 
 /// The user, and everything that outlasts the servers.
 struct World {
@@ -99,7 +99,7 @@ async fn protect(world: &World, machines: &[Machine]) -> Outcome<String> {
     log_step("a rollback undoes a destructive migration");
     world.order(&machines[1], "Coffee").await?;
     let before = world.ok(READ_DATA).await?;
-    ensure(before.starts_with("1 Tea\n2 Coffee\n"), &before)?;
+    ensure(before.starts_with("Tea\nCoffee\n"), &before)?;
     let migration = "s/CREATE TABLE IF NOT EXISTS/DROP TABLE orders; CREATE TABLE/";
     world.ok(&format!("sed -i '{migration}' app/app.py; swarmlite deploy --backup")).await?;
     ensure(!world.ok(READ_DATA).await?.contains("Tea"), "the migration must delete the orders")?;
@@ -110,7 +110,7 @@ async fn protect(world: &World, machines: &[Machine]) -> Outcome<String> {
     world.order(&machines[2], "Cocoa").await?;
     world.ok(&format!("{UPLOAD} second; swarmlite backup run")).await?;
     let data = world.ok(READ_DATA).await?;
-    ensure(data.contains("3 Cocoa\n") && data.contains("/uploads/second"), &data)?;
+    ensure(data.starts_with("Tea\nCoffee\nCocoa\n") && data.contains("/uploads/second"), &data)?;
     world.order(&machines[0], "Tea").await.map(|()| data)
 }
 
@@ -140,11 +140,11 @@ async fn rehearse(world: &World, live: &[Machine], spare: &Machine, data: &str) 
     let output = world.ok(&format!("{command} --rehearsal")).await?;
     ensure(output.contains("The rehearsal has succeeded.") && !output.contains("DNS"), &output)?;
     world.check_data(&format!("SWARMLITE_HOST=ssh://{}", spare.destination()), data).await?;
-    check_contains(&world.visit(spare).await?, "Order 3: Cocoa")?;
+    check_contains(&world.visit(spare).await?, ": Cocoa, ")?;
     ensure(world.ok(&list_files).await? == before, "the rehearsal has changed the repository or a context")?;
     check_contains(&world.run(&command, 1).await?.stderr, "it is a member of a rehearsal")?;
     world.ok("swarmlite status").await?;
-    check_contains(&world.visit(&live[0]).await?, "Order 4: Tea")
+    check_contains(&world.ok(READ_DATA).await?, "Cocoa\nTea\n")
 }
 
 async fn recover(world: &World, machines: &[Machine], data: &str) -> Outcome<()> {
@@ -160,7 +160,7 @@ async fn recover(world: &World, machines: &[Machine], data: &str) -> Outcome<()>
     println!("{output}");
     for machine in machines {
         check_contains(&output, &format!("{HOST}   A   {}\n", machine.address))?;
-        check_contains(&world.visit(machine).await?, "Order 3: Cocoa")?;
+        check_contains(&world.visit(machine).await?, ": Cocoa, ")?;
     }
     for text in ["volume shop_pgdata ", "volume shop_uploads ", "`node.hostname==h3`", "The swarm is recovered."] {
         check_contains(&output, text)?;
