@@ -68,7 +68,7 @@ fn rehearsal_advice(sites: &Sites, manager: &Destination) -> Vec<String> {
             commands.into_iter(),
         ),
         "It has your real data and secrets. When you are done, delete its servers, or run `swarmlite swarm leave \
-         --force` and `docker volume prune --all` on each."
+         --force` on each, and delete the volumes with `docker volume rm`."
             .to_owned(),
     ]
 }
