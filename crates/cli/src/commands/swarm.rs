@@ -1,5 +1,6 @@
 //! The `swarmlite swarm` command.
 
+mod gossip_key;
 pub(super) mod join_token;
 mod root_ca;
 pub(super) mod unlock;
@@ -7,7 +8,7 @@ pub(super) mod unlock;
 use crate::client::{ClientError, decode};
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::swarm_policy::{PolicyFlags, route_dns_names};
-use crate::commands::{backup, network, route};
+use crate::commands::{network, route};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts::{self, ExternalCaFlag};
@@ -32,7 +33,7 @@ pub(crate) enum SwarmCommand {
     /// Leave the swarm
     Leave(LeaveArgs),
     /// Rotate the key that encrypts gossip between nodes
-    RotateGossipKey(backup::RotateGossipKeyArgs),
+    RotateGossipKey(gossip_key::RotateGossipKeyArgs),
     /// Unlock swarm
     Unlock(unlock::UnlockArgs),
     /// Manage the unlock key
@@ -179,7 +180,7 @@ pub(crate) async fn run(ctx: &Context, command: SwarmCommand) -> Result<(), CliE
         }
         SwarmCommand::Update(args) => update(ctx, &args).await,
         SwarmCommand::Ca(args) => root_ca::run(ctx, &args).await,
-        SwarmCommand::RotateGossipKey(args) => backup::rotate_gossip_key(ctx, &args).await,
+        SwarmCommand::RotateGossipKey(args) => gossip_key::rotate_gossip_key(ctx, &args).await,
         SwarmCommand::Unlock(args) => unlock::unlock(ctx, &args).await,
         SwarmCommand::UnlockKey(args) => unlock::unlock_key(ctx, &args).await,
     }

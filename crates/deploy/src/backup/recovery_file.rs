@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn second_swarm_gets_a_file_beside_the_first() {
-        let path = path_beside(Path::new("/home/a/swarmlite-recovery.env"), "abcdefghijklmnop");
-        assert_eq!(path, Path::new("/home/a/swarmlite-recovery-abcdefghijkl.env"));
+        let path = path_beside(Path::new("/keys/swarmlite-recovery.env"), "abcdefghijklmnop");
+        assert_eq!(path, Path::new("/keys/swarmlite-recovery-abcdefghijkl.env"));
     }
 }

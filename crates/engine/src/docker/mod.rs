@@ -6,6 +6,7 @@ mod connect;
 mod create;
 mod describe;
 mod exec;
+mod file_link;
 mod foreign_use;
 mod images;
 mod kernel_counters;

@@ -8,7 +8,6 @@
 
 mod changes;
 mod directories;
-pub(super) mod file_link;
 mod frozen;
 mod host;
 mod keeper;

@@ -1,12 +1,12 @@
 //! The `backup run`, `backup ls` and `backup restore` commands, which act on all data of a stack.
 
-use super::restore::{confirm, request_plan, restore_together, show_plans};
-use super::run::back_up_all;
 use crate::client::ClientError;
 use crate::commands::ShowArgs;
 use crate::commands::stack::{project_name, required_project_name};
 use crate::commands::volume::backups::{parse_time, selecting_time};
 use crate::commands::volume::operation::Output;
+use crate::commands::volume::stack_backup::back_up_all;
+use crate::commands::volume::stack_restore::{confirm, request_plan, restore_together, show_plans};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::{ago, lowercase_first, whole_seconds};

@@ -1,9 +1,9 @@
 //! The `backup setup` command.
 
 use super::absolute;
-use super::run::back_up_all;
 use crate::commands::swarm::unlock;
 use crate::commands::volume::operation::Output;
+use crate::commands::volume::stack_backup::back_up_all;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::format::count;

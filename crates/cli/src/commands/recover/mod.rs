@@ -143,7 +143,13 @@ async fn save_contexts(
 ) -> Result<(), CliError> {
     if names.is_empty() {
         let is_taken = Store::of_user().endpoint(CONTEXT_NAME).await.is_ok();
-        names.push(if is_taken { format!("{CONTEXT_NAME}-{swarm:.8}") } else { CONTEXT_NAME.to_owned() });
+        let name = if is_taken { format!("{CONTEXT_NAME}-{swarm:.8}") } else { CONTEXT_NAME.to_owned() };
+        if is_taken {
+            ctx.note(format_args!(
+                "Note: context {CONTEXT_NAME} is another swarm. Select this one with `--context {name}`."
+            ));
+        }
+        names.push(name);
     }
     for name in names {
         match contexts::save(&name, swarm, managers).await {

@@ -6,6 +6,8 @@ mod list;
 pub(super) mod operation;
 mod progress;
 mod remove;
+pub(super) mod stack_backup;
+pub(super) mod stack_restore;
 mod verify;
 
 pub(crate) use operation::WaitFlags;

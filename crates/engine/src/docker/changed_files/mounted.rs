@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the host's paths
 
 use crate::changed_files::Change;
-use crate::docker::volumes::file_link;
+use crate::docker::file_link;
 use crate::docker::{DockerEngine, Endpoint, observe};
 use crate::{EngineError, Execs as _, Host as _};
 use base64::Engine as _;

@@ -4,11 +4,11 @@
 //! directories and sockets, and creates and deletes its lock file, none of which affects an earlier version.
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the host's paths
 
+use crate::docker::file_link::status_time;
 use model::{DataChangeQuery, Timestamp};
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -66,15 +66,11 @@ fn is_changed(path: &Path, found: &fs::Metadata, since: SystemTime, has_other_na
     Ok(found.modified()? >= since || has_other_names && UNIX_EPOCH + status_time(found) >= since)
 }
 
-/// Returns the time of a file's last status change, since 1970.
-pub(super) fn status_time(file: &fs::Metadata) -> Duration {
-    Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
+    use std::time::Duration;
 
     #[tokio::test]
     async fn content_and_names_count_but_permissions_and_locks_do_not() {

@@ -164,6 +164,7 @@ impl Backup<'_> {
             // The copy's files have new inodes and change times, so restic reads all of them.
             part.survey = part.upload.survey(&copies.data(position)).await?;
             let is_unchanged = tokio::select! {
+                biased;
                 saved = part.save(self.work) => saved?,
                 // The next attempt measures the room again.
                 () = copies.space_runs_out() => return Err(VolumeFailure::transient(DISK_FULL)),

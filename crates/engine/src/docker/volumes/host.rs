@@ -1,7 +1,8 @@
 //! The [`Host`] implementation for Docker.
 
-use super::{changes, file_link, host_dir, keeper, probes, threads};
+use super::{changes, host_dir, keeper, probes, threads};
 use crate::data_search::can_bind;
+use crate::docker::file_link;
 use crate::docker::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
 use crate::{EngineError, ForeignSettings, ForeignSummary, Host, VolumePlace, bind_options};
 use async_trait::async_trait;

@@ -3,10 +3,11 @@
 //! The swarm's state tells how far an interrupted rollback has come, so every step can be repeated.
 
 use crate::client::{ClientError, escape};
-use crate::commands::backup::{back_up_volumes, confirm, plan_restore, restore_all};
 use crate::commands::service::stop::wait_until_stopped;
 use crate::commands::stack::history;
 use crate::commands::volume::operation::{self, Output};
+use crate::commands::volume::stack_backup::back_up_volumes;
+use crate::commands::volume::stack_restore::{confirm, plan_restore, restore_all};
 use crate::context::Context;
 use crate::error::{CliError, until_interrupted};
 use crate::format::duration::{human, lowercase_first, whole_seconds};

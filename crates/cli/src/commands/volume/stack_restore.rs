@@ -19,7 +19,7 @@ fn path(volume: &str) -> String {
     format!("{}/restore", volume::path(volume))
 }
 
-pub(super) async fn request_plan(
+pub(crate) async fn request_plan(
     ctx: &Context,
     volume: &str,
     request: &VolumeRestoreRequest,
@@ -28,9 +28,9 @@ pub(super) async fn request_plan(
 }
 
 /// Prints what the restores replace. Fails if one of them would, so that no part of the data returns alone.
-pub(super) async fn show_plans(ctx: &Context, requests: &Requests, output: &mut Output) -> Result<(), CliError> {
+pub(crate) async fn show_plans(ctx: &Context, requests: &Requests, output: &mut Output) -> Result<(), CliError> {
     for (volume, request) in requests {
-        let report = plan(ctx, volume, request).await?;
+        let report = plan_restore(ctx, volume, request).await?;
         report.objects.iter().try_for_each(|line| ctx.line(format_args!("  {line}")))?;
         output.warn(ctx, &report.warnings);
     }
@@ -38,7 +38,7 @@ pub(super) async fn show_plans(ctx: &Context, requests: &Requests, output: &mut 
 }
 
 /// Returns the plan of a restore. Fails if the restore would.
-pub(crate) async fn plan(
+pub(crate) async fn plan_restore(
     ctx: &Context,
     volume: &str,
     request: &VolumeRestoreRequest,
@@ -53,7 +53,7 @@ pub(crate) async fn plan(
 
 /// Like [`restore_all`], but keeps the stack stopped until all its data is back. Each restore on its own restarts its
 /// services, which would then write to data of two different times.
-pub(super) async fn restore_together(
+pub(crate) async fn restore_together(
     ctx: &Context,
     stack: &str,
     requests: &Requests,

@@ -1,7 +1,6 @@
 //! Creates the directory with which a volume takes over a single file (see [`crate::linked_file`]).
 #![allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
 
-use super::changes::status_time;
 use crate::linked_file::directory_of;
 use model::FILE_SUBPATH;
 use model::VolumeFailure;
@@ -72,7 +71,7 @@ fn hard_link(file: &Path, directory: &Path) -> io::Result<()> {
 
 /// Returns the time of a file's last status change. Its link into `directory` does not count, because a takeover would
 /// otherwise find the file changed since Compose's container stopped.
-pub(in crate::docker) fn changed_at(file: &fs::Metadata, directory: Option<&Path>) -> SystemTime {
+pub(super) fn changed_at(file: &fs::Metadata, directory: Option<&Path>) -> SystemTime {
     let changed = UNIX_EPOCH + status_time(file);
     let before_link = |directory: &Path| {
         let linked_at = directory.join(SOURCE_NAME).symlink_metadata().ok()?.modified().ok()?;
@@ -88,6 +87,11 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create_new(path)?;
     io::Write::write_all(&mut file, text.as_bytes())?;
     file.sync_all()
+}
+
+/// Returns the time of a file's last status change, since 1970.
+pub(super) fn status_time(file: &fs::Metadata) -> Duration {
+    Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use serde_json::json;
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Backs up the volumes of a stack or of all services, and then the swarm's state.
-pub(super) async fn back_up_all(ctx: &Context, stack: Option<&str>, output: &mut Output) -> Result<(), CliError> {
+pub(crate) async fn back_up_all(ctx: &Context, stack: Option<&str>, output: &mut Output) -> Result<(), CliError> {
     let scope = deploy::backup::scope(ctx, stack).await?;
     let volumes = back_up_volumes(ctx, &scope, output).await;
     if matches!(volumes, Err(CliError::Silent(EXIT_INTERRUPTED))) {
