@@ -181,7 +181,7 @@ impl Setup {
         let credentials = Credentials::parse(self.location(), to_text(&self.values).as_bytes());
         let credentials = credentials.map_err(|reason| invalid(&reason))?;
         if values_of(credentials.clone()) != self.values {
-            return Err(invalid(&"a value cannot be stored unchanged; remove its line breaks or one kind of quotes"));
+            return Err(invalid(&"a value cannot be stored unchanged; remove its carriage returns"));
         }
         let key = Key::parse(KeyFormat::Backup, credentials.state_key.as_deref().unwrap_or_default());
         key.map_err(|reason| invalid(&format_args!("{STATE_KEY}: {reason}")))?;

@@ -12,7 +12,8 @@ pub(crate) struct Entry<'a> {
 /// Returns the assignments in order.
 ///
 /// A value in single or double quotes can span lines and can be followed by a comment. An unquoted value extends to the
-/// end of its line, including any `#`. Nothing is unescaped or expanded, so that a password is taken literally.
+/// end of its line, including any `#`. Nothing is unescaped or expanded, so that a password is taken literally,
+/// except that `'\''` stands for a quote between single quotes.
 pub(crate) fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
     let mut lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
     let mut entries = Vec::new();
@@ -39,16 +40,20 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
 /// lines.
 fn quoted<'a>(quote: char, first: &'a str, more: impl Iterator<Item = &'a str>) -> Result<String, &'static str> {
     let mut value = String::new();
-    for content in std::iter::once(first).chain(more) {
-        match content.split_once(quote) {
-            Some((last, after)) if is_blank(after) => return Ok(value + last),
-            Some(_) => {
-                return Err(
-                    "has text after its closing quote; to include a quote, use the other kind around the value",
-                );
+    for mut content in std::iter::once(first).chain(more) {
+        while let Some((part, after)) = content.split_once(quote) {
+            value += part;
+            if is_blank(after) {
+                return Ok(value);
             }
-            None => value.extend([content, "\n"]),
+            // A shell has no other way to put a single quote between single quotes.
+            content = after
+                .strip_prefix(r"\''")
+                .filter(|_| quote == '\'')
+                .ok_or("has text after its closing quote; to include a quote, use the other kind around the value")?;
+            value.push(quote);
         }
+        value.extend([content, "\n"]);
     }
     Err("has no closing quote")
 }

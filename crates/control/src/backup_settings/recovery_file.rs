@@ -67,11 +67,9 @@ impl RecoveryFile {
     }
 }
 
-/// Returns the line of a backup secret or a recovery file that sets `key`. The format has no escapes, so the value gets
-/// the kind of quotes that it does not contain.
+/// Returns the line of a backup secret or a recovery file that sets `key`. A shell reads the same value from it.
 pub fn assignment(key: &str, value: &str) -> String {
-    let quote = ["'", "\""].into_iter().find(|quote| !value.contains(quote)).unwrap_or_default();
-    format!("{key}={quote}{value}{quote}\n")
+    format!("{key}={}\n", text::shell_quote(value))
 }
 
 #[cfg(test)]
