@@ -28,7 +28,9 @@ async fn backed_up(labels: &[(&str, &str)]) -> Swarm {
 
 #[tokio::test(start_paused = true)]
 async fn damage_concerns_every_backup_until_it_is_verified() {
-    for request in ["expire", "backup-preliminary", "restore"] {
+    let locked = || VolumeFailure::permanent("locked");
+    // The backup of the state that follows the first damage is verified. The later ones fail to be.
+    for (request, state) in [("expire", "ok"), ("backup-preliminary", "pending"), ("restore", "pending")] {
         let swarm = backed_up(&[]).await;
         let retryable = request == "restore";
         let damage = VolumeFailure { repository_damaged: true, retryable, ..VolumeFailure::permanent("damaged") };
@@ -37,14 +39,13 @@ async fn damage_concerns_every_backup_until_it_is_verified() {
         swarm.finish(&id).await;
         assert_eq!(health(&swarm), ["failed", "failed"], "{request}");
 
-        swarm.state().failing =
-            ["verify-and-expire", "expire-state"].map(|call| (call, VolumeFailure::permanent("locked"))).into();
+        swarm.state().failing = ["verify-and-expire", "expire-state"].map(|call| (call, locked())).into();
         assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
         assert_eq!(health(&swarm), ["failed", "failed"], "{request}");
 
         swarm.state().failing.remove("verify-and-expire");
         swarm.finish(&back_up(&swarm).await).await;
-        assert_eq!(health(&swarm), ["ok", "pending"], "{request}");
+        assert_eq!(health(&swarm), ["ok", state], "{request}");
         swarm.state().failing.clear();
         swarm.finish(&swarm.begin(start_state_backup).await).await;
         assert_eq!(health(&swarm), ["ok", "ok"], "{request}");

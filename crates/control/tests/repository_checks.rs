@@ -170,3 +170,15 @@ async fn deployed_image_causes_one_backup_of_the_state() {
     sleep(3 * MINUTE).await;
     assert_eq!(count(), 4);
 }
+
+// Promise: repository-check
+#[tokio::test(start_paused = true)]
+async fn check_notices_that_the_last_backup_is_gone() {
+    let swarm = keyless_database(&[]).await;
+    swarm.finish(&back_up(&swarm).await).await;
+    let listed = Vec::from_iter(swarm.state().backups.iter().map(|(name, info, _)| (Some(name.clone()), info.clone())));
+    let check = |location, listed| repository_check::require_last_backups(&swarm.snapshot(), location, listed);
+    assert_eq!((check("/backups", &listed), check("/new", &[])), (Ok(()), Ok(())));
+    let failure = check("/backups", &[]).unwrap_err();
+    assert!(failure.repository_damaged && failure.message.contains("volume rows"), "{failure:?}");
+}

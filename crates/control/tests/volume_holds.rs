@@ -351,10 +351,10 @@ fn unpinned_reader_is_named_as_the_obstacle_to_moves_and_restores() {
     let mut task = mounting(&["rows"]);
     task.container_mut().unwrap().mounts[0].read_only = true;
     let reader = world.create_service_with("reader", 0, task, |spec| spec.mode = Mode::Global);
-    assert!(warnings(&world, &reader).contains("volume rows of service db cannot be moved or restored"));
+    assert!(warnings(&world, &reader).contains("volume rows of service db cannot be moved or fail over"));
     world.set_image(&reader, "postgres:2");
     assert_eq!(warnings(&world, &reader), "");
-    assert_explains(&world, &db, "the task waits for it; the volume cannot be moved or restored: service reader");
+    assert_explains(&world, &db, "the task waits for it; the volume cannot be moved or fail over: service reader");
     world.node_down(&a);
     world.settle();
     assert_pending(&world, &db, "cannot be restored automatically: service reader also mounts it");

@@ -217,10 +217,12 @@ impl Error {
             Cause::Unreachable => format!("{at} is unreachable ({detail}); check the location, server and network"),
             Cause::NoRepository if repository.location.starts_with('/') => format!(
                 "{at} does not exist; the first backup creates it; if it already had backups, check that the \
-                 directory is shared storage that is mounted at the same path on every node"
+                 directory is shared storage that is mounted at the same path on every node, or create a lost one again \
+                 with `restic init`"
             ),
             Cause::NoRepository => format!(
-                "{at} does not exist; the first backup creates it; if it already had backups, check the location"
+                "{at} does not exist; the first backup creates it; if it already had backups, check the location, or \
+                 create a lost one again with `restic init`"
             ),
             Cause::Unreadable => format!(
                 "the backup is incomplete because a file could not be read or stored ({detail}); try again, and if \

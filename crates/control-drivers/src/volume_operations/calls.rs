@@ -403,8 +403,8 @@ impl Attempt<'_> {
             let previous = backups.iter().nth_back(1).map(|backup| backup.time).unwrap_or_default();
             if first_small.is_some_and(|backup| previous.since(backup.time) < grace) {
                 return Ok(Some(format!(
-                    "volume {name} is much smaller than in an earlier backup, so old backups are kept for \
-                     {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
+                    "volume {name} is much smaller than in an earlier backup, so old backups are kept until it \
+                     grows again, or for {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
                 )));
             }
         }

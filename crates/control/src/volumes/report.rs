@@ -273,7 +273,7 @@ fn mixed_use_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount)
     let (pinned, spread) = if is_pinned { (service, other.as_ref()) } else { (other.as_ref(), service) };
     let in_copy = if is_same_stack(pinned, spread) { ", and starts empty in a stack copy" } else { "" };
     Some(format!(
-        "volume {volume} of service {} cannot be moved or restored{in_copy}, because service {} also mounts it and is \
+        "volume {volume} of service {} cannot be moved or fail over{in_copy}, because service {} also mounts it and is \
          global or has several replicas; remove that mount, or run that service as a single replica",
         pinned.spec.name, spread.spec.name
     ))

@@ -39,6 +39,8 @@ pub struct Risk {
 /// The reason why the backups could not bring some services back on other servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
+    /// The last check of the repository failed.
+    Check,
     /// This data has no good backup.
     Data(DataSource),
     /// The secrets and configs of the time of the volumes' backups may be missing.
@@ -85,6 +87,8 @@ pub fn recoverability(snapshot: &Snapshot, mounts: &[DataMount], now: Timestamp)
         Err(Obstacle::OwnDisk)
     } else if !repository::has_current_state(snapshot, &volumes, now) {
         Err(Obstacle::State)
+    } else if snapshot.cluster().is_some_and(|cluster| cluster.repository_check.last_failure.is_some()) {
+        Err(Obstacle::Check)
     } else {
         Ok(())
     })
@@ -137,6 +141,7 @@ impl fmt::Display for Obstacle {
         match self {
             Obstacle::Data(source) => write!(f, "{source} has no good backup"),
             Obstacle::State => f.write_str("the swarm's state has no good backup as new as those of the volumes"),
+            Obstacle::Check => f.write_str("the last check of the repository failed"),
             Obstacle::OwnDisk => f.write_str("the backups are on a node's own disk"),
         }
     }

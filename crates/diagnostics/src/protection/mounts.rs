@@ -66,7 +66,8 @@ fn written_by(snapshot: &Snapshot, service: &Service) -> BTreeMap<DataSource, Op
     let mut all = BTreeMap::new();
     let slots = tasks.iter().map(|task| task.slot).chain(tasks.is_empty().then_some(1)).collect_set();
     for mount in slots.into_iter().flat_map(|slot| service.local_mounts(slot)).filter(|mount| !mount.read_only) {
-        let limit = (!mount.is_pinned_in(mode)).then_some(Omission::Unpinned);
+        let has_one_copy = mount.is_pinned_in(mode) || share_pinned_copy(snapshot, &mount.name, &tasks);
+        let limit = (!has_one_copy).then_some(Omission::Unpinned);
         all.insert(DataSource::Volume(mount.name), limit);
     }
     let volume = |name: &str| name.parse::<VolumeName>().ok().map(DataSource::Volume);
@@ -94,6 +95,15 @@ fn written_by(snapshot: &Snapshot, service: &Service) -> BTreeMap<DataSource, Op
     }
     all.extend(spec.data_binds().map(|path| (DataSource::Bind(path.to_owned()), Some(Omission::HostPath))));
     all
+}
+
+/// Returns true if another service pins the volume to the node of all these tasks, so that its backups have their writes.
+fn share_pinned_copy(snapshot: &Snapshot, name: &VolumeName, tasks: &[&Task]) -> bool {
+    let pins = |service: &ServiceName| snapshot.service_named(service).is_some_and(|s| s.spec.mode.has_single_slot());
+    let mut copies = snapshot.volume(name).into_iter().flat_map(|volume| &volume.copies);
+    copies.any(|copy| {
+        copy.services.iter().any(pins) && tasks.iter().flat_map(|task| &task.node_id).all(|node| *node == copy.node)
+    })
 }
 
 fn omission(snapshot: &Snapshot, service: &Service, source: &DataSource, limit: Option<Omission>) -> Option<Omission> {

@@ -4,7 +4,7 @@ use super::*;
 use model::{
     BackupInfo, BackupMethod, BackupStatus, Cluster, ContainerSpec, CopyOrigin, Mode, Mount, MountKind, NodeState,
     OperationOutcome, OperationPhase, OperationTrigger, OperationVolume, PayloadId, ReplacedCopy, Service, Staleness,
-    TaskSpec, VolumeCopy, testing,
+    Task, TaskSpec, VolumeCopy, testing,
 };
 use std::sync::Arc;
 use store::{Object, Store, Transaction};
@@ -239,5 +239,20 @@ fn successful_backup_warns_of_a_missing_key_and_of_its_disk() {
         let found = operation_warnings(&site.examine().0, site.operation.as_ref().unwrap());
         assert_eq!(found.len(), expected.len(), "{found:?}");
         assert!(found.iter().zip(*expected).all(|(line, text)| line.contains(text)), "{found:?}");
+    }
+}
+
+#[test]
+fn replicas_beside_a_pinned_volume_share_its_backups() {
+    let site = Site::new(|_| {});
+    let mut web = testing::service("web");
+    (web.spec.task, web.spec.mode) = (site.service.spec.task.clone(), Mode::Replicated { replicas: 2 });
+    for (node, expected) in [("h1", None), ("h2", Some(Omission::Unpinned))] {
+        let mut transaction = Transaction::new(NOW);
+        let node_id = Some(testing::node(node).id);
+        transaction.create(Task { service_id: web.id.clone(), slot: 1, node_id, ..testing::task() });
+        let mut draft = store::Draft::new(site.examine().0);
+        draft.apply(transaction).unwrap();
+        assert_eq!(data_mounts(&draft.snapshot(), [&site.service, &web].into_iter())[0].omission, expected);
     }
 }

@@ -41,9 +41,9 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
         let Some(own) = volume.copy_of(&service.spec.name) else { continue };
         let on_loss =
             match unpinned_use(snapshot, service, &volume.id, own).filter(|_| policy != OnNodeLoss::StartEmpty) {
-                Some(reason) => {
-                    &format!("down or drained, the task waits for it; the volume cannot be moved or restored: {reason}")
-                }
+                Some(reason) => &format!(
+                    "down or drained, the task waits for it; the volume cannot be moved or fail over: {reason}"
+                ),
                 None => on_loss,
             };
         lines.push(format!("volume {} is on node {}; if that node is {on_loss}", volume.id, host(own)));

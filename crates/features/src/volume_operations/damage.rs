@@ -6,7 +6,8 @@
 use super::{records, settings};
 use control::backup_settings::SwarmBackup;
 use model::{
-    Cluster, Feature, OperationKind, OperationOutcome, RepositoryDamage, Timestamp, VolumeFailure, VolumeOperation,
+    Cluster, Feature, OperationKind, OperationOutcome, OperationTrigger, RepositoryDamage, Timestamp, VolumeFailure,
+    VolumeOperation,
 };
 use store::{Snapshot, Transaction};
 
@@ -90,7 +91,10 @@ pub(super) fn record_verification(
     if damage.needs_check && !damage.is_repaired {
         return;
     }
-    damage.is_repaired = true;
+    // The state is backed up right after a volume, and would otherwise end the alert about that volume's damage.
+    let is_automatic_state =
+        operation.kind == OperationKind::StateBackup && operation.trigger != OperationTrigger::User;
+    damage.is_repaired |= !is_automatic_state || snapshot.volumes().all(|volume| volume.backup.last_success.is_none());
     if operation.kind == OperationKind::StateBackup {
         changed.state_backup.verified_after = number;
     } else {

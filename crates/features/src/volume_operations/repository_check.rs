@@ -4,10 +4,13 @@
 
 use super::records;
 use super::start::{Started, create, new_operation};
+use compact::Collect;
 use control::backup_settings::{SwarmBackup, credentials};
 use control::volume_moves::OperationError::{self, Conflict, Invalid};
+use control::volume_moves::group::used_copies;
 use model::{
-    BackupInfo, Cluster, Feature, OperationKind, RepositoryDamage, Timestamp, VolumeOperation, VolumeOperationId,
+    BackupInfo, Cluster, Feature, OperationKind, RepositoryDamage, Timestamp, VolumeFailure, VolumeName,
+    VolumeOperation, VolumeOperationId,
 };
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
@@ -41,6 +44,33 @@ pub fn start(snapshot: &Snapshot, id: VolumeOperationId, now: Timestamp) -> Resu
 pub fn unrepaired_damage(snapshot: &Snapshot) -> Option<&RepositoryDamage> {
     let location = SwarmBackup::of(snapshot)?.location;
     snapshot.cluster()?.backup_damage_in(&location).filter(|damage| !damage.is_repaired)
+}
+
+/// Fails if the repository at `location` lacks the last backup of the state or of a volume in use. restic's own check
+/// does not notice that whole snapshots are gone. `listed` has all backups, each with its volume or `None` for the state.
+///
+/// # Errors
+/// The failure reports damage.
+pub fn require_last_backups(
+    snapshot: &Snapshot,
+    location: &str,
+    listed: &[(Option<VolumeName>, BackupInfo)],
+) -> Result<(), VolumeFailure> {
+    let listed = listed.iter().map(|(volume, backup)| (volume.as_ref(), &backup.swarm, backup.time)).collect_set();
+    let in_use = snapshot.volumes().filter(|volume| !used_copies(snapshot, volume).is_empty());
+    let state = snapshot.cluster().map(|cluster| (None, &cluster.state_backup));
+    for (volume, status) in in_use.map(|volume| (Some(&volume.id), &volume.backup)).chain(state) {
+        let Some(last) = status.last_success.as_ref().filter(|_| status.repository == location) else { continue };
+        if !listed.contains(&(volume, &last.swarm, last.time)) {
+            let subject = volume.map_or("the swarm's state".to_owned(), |name| format!("volume {name}"));
+            let message = format!(
+                "the repository no longer has the last backup of {subject}; find out what deleted it, such as a rule \
+                 of the storage, run `swarmlite backup run`, and then `swarmlite backup check`"
+            );
+            return Err(VolumeFailure { repository_damaged: true, ..VolumeFailure::permanent(message) });
+        }
+    }
+    Ok(())
 }
 
 /// Returns the work of the next scheduled check. After damage it reads all data, because the success of another part

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use backup_file::BackupKey;
 use control_drivers::volume_operations::{ChannelLease, VolumeExecutor};
 use dispatcher::{ExecCalls, Relay};
+use features::volume_operations::repository_check::require_last_backups;
 use model::{
     BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, DataChannel, NodeId, Timestamp, VolumeCall,
     VolumeFailure, VolumeResponse,
@@ -115,6 +116,13 @@ impl VolumeExecutor for ManagerExecutor {
     }
 
     async fn check_repository(&self, repository: &BackupRepository, part: u8, parts: u8) -> Result<(), VolumeFailure> {
-        self.restic()?.check(repository, part, parts).await
+        self.restic()?.check(repository, part, parts).await?;
+        let listed =
+            self.restic()?.list_all(repository).await?.into_iter().filter_map(|(subject, backup)| match subject {
+                Subject::Volume(name) => Some((Some(name), backup)),
+                Subject::SwarmState => Some((None, backup)),
+                Subject::Images => None,
+            });
+        require_last_backups(&self.source.client.local(), &repository.location, &Vec::from_iter(listed))
     }
 }
