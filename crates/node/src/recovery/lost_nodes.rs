@@ -200,7 +200,7 @@ fn note_unpinned_volumes(state: &Snapshot, service: &Service, recovery: &mut Rec
         let volume = &mount.name;
         if recovery.volumes.iter().any(|lost| lost.name == *volume) {
             recovery.notes.push(format!(
-                "Volume {volume} was restored on one node. The tasks of service {name} on other nodes start without it."
+                "Volume {volume} is restored on one node. Any task of service {name} on another node starts without it."
             ));
         } else if !mount.read_only && state.volume(volume).is_none() {
             recovery.notes.push(format!("Volume {volume} has no backup, and starts empty for {name}."));

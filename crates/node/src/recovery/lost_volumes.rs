@@ -2,6 +2,7 @@
 
 use super::successors::Successors;
 use compact::{Collect, Sort};
+use control::backup_settings::ServiceBackup;
 use control::volume_location::{Evidence, observe, on_node_loss};
 use control::volume_moves::group::{Group, current_copies, used_copies, users};
 use model::{CopyOrigin, LostVolume, OnNodeLoss, Recovery, STACK_LABEL, Service, Volume, VolumeName};
@@ -77,15 +78,16 @@ fn fate(state: &Snapshot, volume: &Volume, services: &[&Service], backed_up: &BT
         let group = Group::of(state, &volume.id, copies.first().map(|copy| &copy.node));
         group.is_ok_and(|group| !group.volumes.is_disjoint(backed_up))
     };
+    let is_disposable = |service: &&Service| {
+        on_node_loss(state, service) == OnNodeLoss::StartEmpty || ServiceBackup::is_opted_out(&service.spec)
+    };
     if services.is_empty() {
         if has_backup && current_copies(volume).next().is_some() { Fate::Unused } else { Fate::Dropped }
     } else if services.iter().all(|service| state.is_of_stack_copy(service)) {
         Fate::Dropped
     } else if has_backup && copies.len() == 1 {
         Fate::Restored
-    } else if services.iter().all(|service| on_node_loss(state, service) == OnNodeLoss::StartEmpty)
-        || !has_backup && is_newer_than_backup()
-    {
+    } else if services.iter().all(is_disposable) || !has_backup && is_newer_than_backup() {
         Fate::Empty
     } else {
         Fate::Awaited

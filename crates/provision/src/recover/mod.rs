@@ -76,7 +76,7 @@ fn mismatch(record: &Recovery, options: &Options<'_>, machines: &[Facts]) -> Opt
 }
 
 fn refusal(machine: &Machine, swarm: &str) -> String {
-    let advice = "name a new machine, or give up that swarm and run `swarmlite swarm leave --force` on this one";
+    let advice = "name a new machine, or log in to it and give up that swarm with `swarmlite swarm leave --force`";
     machine.error(format!("it is a member of {swarm}: {advice}")).to_string()
 }
 

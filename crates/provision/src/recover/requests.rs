@@ -68,7 +68,11 @@ pub(super) async fn update<T: DeserializeOwned, S: Serialize>(
 pub(super) async fn back_up(ctx: &dyn Context, path: &str) -> Result<(), CommandError> {
     let start = async || decode(path, &ctx.client().post(path, &[], &serde_json::json!({})).await?);
     let mut operation: VolumeOperation = retry(|error| error.is_transient() || is_conflict(error), start).await?;
+    let mut is_reported = false;
     while operation.outcome.is_empty() {
+        if let Some(failure) = operation.last_failure.filter(|_| !std::mem::replace(&mut is_reported, true)) {
+            ctx.warn(&format!("The backup is being retried, also if you press Ctrl-C: {}", failure.error));
+        }
         sleep(POLL_INTERVAL).await;
         operation = get(ctx, &format!("/swarmlite/volume-operations/{}", operation.id)).await?;
     }

@@ -132,3 +132,13 @@ fn constrained_service_waits_for_its_host_path() {
     let state = store.snapshot();
     assert_eq!(bound_paths(&state, state.service(&db.id).unwrap()), ["/srv/pg"]);
 }
+
+#[test]
+fn service_that_has_opted_out_of_backups_starts_empty() {
+    let (store, mut tx) = (swarm(&[("cache", "wait", &["keys"])]), Transaction::new(Timestamp(2)));
+    let mut cache = Service::clone(store.snapshot().services().next().unwrap());
+    cache.spec.labels.insert(labels::BACKUP_SCHEDULE.into(), "off".into());
+    tx.update(cache);
+    store.apply(2, &tx).unwrap();
+    assert!(recover(&store, &[]).waiting.is_empty() && store.snapshot().volumes().next().is_none());
+}
