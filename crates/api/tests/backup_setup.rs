@@ -122,7 +122,7 @@ async fn invalid_requests_reveal_no_credentials() {
         json!({"Repository": "s3:key:hunter2@host/bucket"}),
         json!({"Repository": "/srv", "Credentials": {"hunter2": "hunter2"}}),
         json!({"Repository": "/srv", "Credentials": {"SWARM_BACKUP_KEY": "hunter2"}}),
-        json!({"Repository": "/srv", "Credentials": {"RESTIC_PASSWORD": "'\"\nAWS_ACCESS_KEY_ID=hunter2"}}),
+        json!({"Repository": "/srv", "Credentials": {"RESTIC_PASSWORD": "'\"\r\nAWS_ACCESS_KEY_ID=hunter2"}}),
     ] {
         let message = world.post(PREPARE, &request).await.ok(400).message();
         assert!(!message.contains("hunter2"), "{message}");
