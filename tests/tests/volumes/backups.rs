@@ -92,10 +92,10 @@ async fn swarm_is_rebuilt_from_the_repository() -> Outcome<()> {
 
 /// Returns the commands of the manual's section on rebuilding a swarm.
 fn guide_commands() -> Outcome<Vec<String>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/backups.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/backups.md");
     let guide = std::fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let section = guide.split("\n## ").find(|section| section.starts_with("Rebuild a swarm from the repository"));
-    let lines = section.ok_or("the guide has no section on rebuilding a swarm")?.lines();
+    let section = guide.split("\n## ").find(|section| section.starts_with("Rebuild a swarm by hand"));
+    let lines = section.ok_or("the manual has no section on rebuilding a swarm")?.lines();
     Ok(lines.filter_map(|line| line.trim_start().strip_prefix("h1# ")).map(String::from).collect())
 }
 
