@@ -3,7 +3,6 @@
 
 use crate::{ServiceName, Task, TaskId, Timestamp, VolumeName};
 use serde::{Deserialize, Serialize};
-use std::cmp::Reverse;
 
 /// An event that the swarm has handled, but that the administrator should know about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,24 +17,6 @@ pub enum DiskIncident {
         /// The clone's address.
         addr: String,
     },
-}
-
-/// A daemon's claim to its node ID, which decides between a clone and its original.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct IdentityClaim {
-    /// A random number that is new for every start.
-    pub run: u64,
-    /// The number of the node's moves to another address that have become final.
-    pub generation: u32,
-    /// The time of its last move, unless that is final.
-    pub moved_at: Option<Timestamp>,
-}
-
-impl IdentityClaim {
-    /// Returns a value that is greater for an original than for its clone, which has started at another address.
-    pub fn rank(&self) -> impl Ord + use<> {
-        (self.generation, Reverse(self.moved_at))
-    }
 }
 
 /// The evidence that a node has seen a newer state than the swarm has, because the managers' disks were restored.

@@ -48,6 +48,7 @@ mod generic;
 mod host;
 mod host_facts;
 mod id;
+mod identity_claim;
 mod image;
 mod image_lookup;
 mod listeners;
@@ -130,7 +131,7 @@ pub use data_search::{
 pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision, StartRules};
 pub use deployment_policy::DeploymentPolicy;
 pub use disk::{DiskPolicy, ImageCleanup};
-pub use disk_history::{DiskIncident, IdentityClaim, NewerState, TaskSummary};
+pub use disk_history::{DiskIncident, NewerState, TaskSummary};
 pub use dns::{NameKind, NameScope, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDrill};
@@ -144,6 +145,7 @@ pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening
 pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
 };
+pub use identity_claim::IdentityClaim;
 pub use image::{
     Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, familiar_name, image_key,
 };
