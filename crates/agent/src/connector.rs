@@ -39,6 +39,8 @@ pub trait ManagerConnector: Send + Sync + 'static {
     fn claim(&self) -> model::IdentityClaim {
         model::IdentityClaim::default()
     }
+    /// Resolves when the agent may run its saved tasks.
+    async fn cleared(&self) {}
 
     /// Probes the connectivity to other nodes and listens for their probes, for a few seconds. Returns `None` if
     /// probing is unsupported.

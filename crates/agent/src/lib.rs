@@ -259,7 +259,11 @@ impl Agent {
             let (worker, handle) = worker::Worker::new(Arc::clone(&context), parts, group.clone());
             let (info, info_rx) = watch::channel(SessionInfo::default());
             let own_handle = handle.clone();
-            group.spawn("agent worker", worker.run());
+            let connector = Arc::clone(&context.connector);
+            group.spawn("agent worker", async move {
+                connector.cleared().await;
+                worker.run().await;
+            });
             let own_context = Arc::clone(&context);
             group.spawn("agent volume keepers", async move { own_context.keepers.maintain().await });
             let (own, worker) = (Arc::clone(&context), handle.clone());
@@ -403,6 +407,12 @@ pub async fn stop_containers(node: &NodeId, engine: &dyn Engine) -> Result<(), E
     let containers = task_containers(node, engine).await?;
     let stops = containers.iter().map(|container| engine.stop(&container.id, model::limits::STOP_GRACE_PERIOD_DEFAULT));
     futures::future::join_all(stops).await.into_iter().collect()
+}
+
+/// Returns whether the engine reports a running container of this node.
+pub async fn has_running_containers(node: &NodeId, engine: &dyn Engine) -> bool {
+    let is_running = |container: &ContainerSummary| container.phase == engine::ContainerPhase::Running;
+    task_containers(node, engine).await.is_ok_and(|containers| containers.iter().any(is_running))
 }
 
 async fn task_containers(node: &NodeId, engine: &dyn Engine) -> Result<Vec<ContainerSummary>, EngineError> {

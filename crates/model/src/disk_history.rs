@@ -1,7 +1,7 @@
 //! The records of disks that were restored, cloned or damaged. A manager of an earlier release drops them, and then
 //! behaves as that release did.
 
-use crate::{ServiceName, Task, TaskId, Timestamp, VolumeName};
+use crate::{ServiceName, Task, TaskId, VolumeName};
 use serde::{Deserialize, Serialize};
 
 /// An event that the swarm has handled, but that the administrator should know about.
@@ -16,6 +16,9 @@ pub enum DiskIncident {
     Cloned {
         /// The clone's address.
         addr: String,
+        /// Why it gave way. Empty for releases up to 0.5.0.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        reason: String,
     },
 }
 

@@ -145,7 +145,7 @@ pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening
 pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
 };
-pub use identity_claim::IdentityClaim;
+pub use identity_claim::{CloneRule, DaemonRun, IdentityClaim};
 pub use image::{
     Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, familiar_name, image_key,
 };

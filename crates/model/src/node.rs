@@ -193,6 +193,9 @@ pub struct NodeStatus {
     /// The last incident with the node's disk, and its time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_incident: Option<(crate::DiskIncident, Timestamp)>,
+    /// The claim of the daemon that last carried on at a new address. It keeps the old host from taking the node back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_claim: Option<Box<crate::IdentityClaim>>,
     /// Set while the node's assignments are newer than the swarm's state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub newer_state: Option<Box<crate::NewerState>>,

@@ -82,7 +82,7 @@ pub(crate) struct ManagerParts {
     pub(crate) node_id: NodeId,
     pub(crate) raft_id: u64,
     /// Describes this daemon to a node that looks for its original.
-    pub(crate) own_instance: Box<dyn Fn() -> pb::Instance + Send + Sync>,
+    pub(crate) own_instance: instances::OwnInstance,
     pub(crate) layout: Layout,
     pub(crate) listen_addr: SocketAddr,
     pub(crate) advertise_addr: SocketAddr,

@@ -68,13 +68,15 @@ pub enum OpenError {
     NoListenAddr(IpAddr),
     /// Another host is this node.
     #[error(
-        "this node is a clone of the one at {original}, so it starts nothing; its data is kept. If it has newer \
-         changes than the original, keep that switched off, and delete {marker} to use this one instead. Otherwise, \
-         add it as a new node: run `swarmlite leave --force` here, and then `swarmlite join`"
+        "this node is a clone of the one at {original}, or was replaced by it: {reason}. It starts nothing, and its \
+         data is kept. To use this copy instead, keep the other switched off, and delete {marker}. To add it as a new \
+         node, run `swarmlite leave --force` here, and then `swarmlite join`"
     )]
     Clone {
-        /// The original's address.
+        /// The other copy's address.
         original: String,
+        /// Why that copy has won.
+        reason: String,
         /// The file that keeps the clone stopped.
         marker: PathBuf,
     },

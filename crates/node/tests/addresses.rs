@@ -194,14 +194,49 @@ async fn check_of_an_unlisted_address_leaves_the_gossip_port_free() {
     all_ready(&host, 1).await;
 }
 
+/// Returns a stopped only manager, and a stopped machine with a copy of its disk.
+async fn copy_only_manager(net: u8) -> (Machine, Machine) {
+    let (mut original, mut copy) = (swarm(net, 1, 0).await.remove(0), Machine::start(net, 2).await);
+    original.host.halt().await;
+    copy.host.halt().await;
+    crate::disks::write_files(copy.host.dir.path(), &crate::disks::read_files(original.host.dir.path()));
+    (original, copy)
+}
+
+// Promise: disk-clone
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_manager_yields_to_the_copy_that_alone_carried_on() {
+    let (mut old, mut new) = copy_only_manager(new_net()).await;
+    new.boot().await;
+    all_ready(&new.host, 1).await;
+    until("the copy to carry on", async || {
+        let runs = async |machine: &Machine| new.host.env().disk.read(&machine.host.dir.path().join("runs")).await.ok();
+        (runs(&new).await != runs(&old).await).then_some(())
+    })
+    .await;
+    old.boot().await;
+    until("the old server to stop", async || {
+        old.host.node().store().err().filter(|error| error.to_string().contains("alone carried on"))
+    })
+    .await;
+    create(&new.host, "on-new", 0).await;
+    assert!(state(&new.host).await.nodes().all(|node| node.status.disk_incident.is_some()));
+
+    new.host.halt().await;
+    new.host.env().disk.remove(&old.host.dir.path().join("clone-of")).await.unwrap();
+    until("the old server to start", async || old.host.node().store().ok()).await;
+    old.host.halt().await;
+}
+
 // Promise: disk-clone
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clone_of_the_only_manager_yields_and_keeps_its_changes() {
     let net = new_net();
-    let (mut original, mut clone) = (swarm(net, 1, 0).await.remove(0), Machine::start(net, 2).await);
+    let (mut original, mut clone) = copy_only_manager(net).await;
+    // The original carries on too.
+    original.boot().await;
+    all_ready(&original.host, 1).await;
     original.host.halt().await;
-    clone.host.halt().await;
-    crate::disks::write_files(clone.host.dir.path(), &crate::disks::read_files(original.host.dir.path()));
     clone.boot().await;
     let only_on_clone = create(&clone.host, "on-clone", 0).await;
     original.boot().await;

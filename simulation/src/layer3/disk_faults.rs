@@ -38,14 +38,28 @@ enum Fault {
     },
     /// A clone starts while its original is off.
     CloneDuringRestart,
+    /// A machine is switched off, a copy of its disk carries on, and the machine is switched on again.
+    Move {
+        of_worker: bool,
+    },
     Full,
     Hung,
 }
 
 const PLANS: [&[Fault]; 4] = [
-    &[Fault::Lose(Loss::Restored), Fault::Clone { of_worker: true }, Fault::LoseBesideLaggard(Loss::Missing)],
+    &[
+        Fault::Lose(Loss::Restored),
+        Fault::Clone { of_worker: true },
+        Fault::LoseBesideLaggard(Loss::Missing),
+        Fault::Move { of_worker: false },
+    ],
     &[Fault::Lose(Loss::Damaged), Fault::Hung, Fault::LoseBesideLaggard(Loss::Restored), Fault::RestoreMajority],
-    &[Fault::Lose(Loss::Missing), Fault::CloneDuringRestart, Fault::LoseBesideLaggard(Loss::Damaged)],
+    &[
+        Fault::Lose(Loss::Missing),
+        Fault::CloneDuringRestart,
+        Fault::LoseBesideLaggard(Loss::Damaged),
+        Fault::Move { of_worker: true },
+    ],
     &[Fault::Full, Fault::Clone { of_worker: false }, Fault::UnwitnessedRestore],
 ];
 
@@ -78,6 +92,7 @@ fn inject(lab: &mut DiskLab, rand: &SeededRand, fault: Fault) -> Result<(), Stri
         Fault::RestoreMajority => return restore_majority(lab, [victim, laggard], intact),
         Fault::Clone { of_worker } => clone(lab, rand, if of_worker { WORKER } else { victim }, false)?,
         Fault::CloneDuringRestart => clone(lab, rand, if rand.chance(500) { WORKER } else { victim }, true)?,
+        Fault::Move { of_worker } => move_disk(lab, rand, if of_worker { WORKER } else { victim })?,
         Fault::Full => {
             disk.set_full(true);
             lab.until("the manager stops", |lab| lab.view(victim).is_none().then_some(()))?;
@@ -185,6 +200,43 @@ fn restore_unwitnessed(lab: &mut DiskLab, victim: usize, [laggard, intact]: [usi
     lab.run_for(Duration::from_secs(5))
 }
 
+fn has_given_way(lab: &DiskLab, host: usize) -> bool {
+    lab.hosts[host].node().is_some_and(|node| node.member().is_none() && node.local_view().state.as_str() == "error")
+}
+
+// Promise: disk-clone
+fn move_disk(lab: &mut DiskLab, rand: &SeededRand, old: usize) -> Result<(), String> {
+    for host in [old, SPARE] {
+        lab.stop(host);
+        lab.hosts[host].engine.faults().stop_engine(true);
+        lab.hosts[host].engine.faults().start_engine();
+    }
+    lab.hosts[SPARE].disk.restore(&lab.hosts[old].disk.copy());
+    lab.start(SPARE);
+    lab.until("the copy is the node", |lab| lab.record(SPARE).filter(|node| node.status.moved_claim.is_some()))?;
+    lab.write()?;
+    let (starts, is_new_off) = (lab.hosts[old].engine.starts().len(), rand.chance(500));
+    if is_new_off {
+        lab.stop(SPARE);
+        lab.run_for(rand.millis(0, 20_000))?;
+    }
+    lab.start(old);
+    lab.until("the old server has stopped itself", |lab| has_given_way(lab, old).then_some(()))?;
+    if is_new_off {
+        lab.start(SPARE);
+    }
+    lab.run_for(Duration::from_secs(5))?;
+    if lab.hosts[old].engine.starts().len() > starts || has_given_way(lab, SPARE) {
+        return Err("disk-clone: the old server started a task, or replaced its copy".into());
+    }
+    // The same move in the other direction, which the checks of the whole swarm need.
+    lab.stop(SPARE);
+    lab.stop(old);
+    lab.hosts[old].disk.restore(&lab.hosts[SPARE].disk.copy());
+    lab.start(old);
+    Ok(())
+}
+
 // Promise: disk-clone
 fn clone(lab: &mut DiskLab, rand: &SeededRand, original: usize, during_restart: bool) -> Result<(), String> {
     let (copy, id) = (lab.hosts[original].disk.copy(), lab.view(original).map(|view| view.raft_id));
@@ -199,11 +251,7 @@ fn clone(lab: &mut DiskLab, rand: &SeededRand, original: usize, during_restart: 
     } else {
         lab.start(SPARE);
     }
-    let is_stopped = |lab: &DiskLab| {
-        lab.hosts[SPARE]
-            .node()
-            .is_some_and(|node| node.member().is_none() && node.local_view().state.as_str() == "error")
-    };
+    let is_stopped = |lab: &DiskLab| has_given_way(lab, SPARE);
     lab.until("the clone has stopped itself", |lab| is_stopped(lab).then_some(()))?;
     // The only other container is the foreign one.
     if !during_restart

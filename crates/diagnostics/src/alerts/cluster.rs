@@ -84,9 +84,10 @@ fn disk_incident(snapshot: &Snapshot, node: &Node, now: Timestamp) -> Option<Con
             "manager {name} has taken the state from the other managers, because {cause}; any old files are in \
              raft/set-aside in its data directory; if its volumes went back in time too, run `swarmlite volume restore`"
         ),
-        DiskIncident::Cloned { addr } => format!(
-            "a clone of node {name} started at {addr}, and has stopped itself; `swarmlite info` there says how to \
-             continue"
+        DiskIncident::Cloned { addr, reason } => format!(
+            "a clone of node {name} started at {addr}, and has stopped itself{}{reason}; `swarmlite info` there says \
+             how to continue",
+            if reason.is_empty() { "" } else { ", because " }
         ),
     };
     Some(Condition { since: Some(*at), ..Condition::new(AlertKind::StateMismatch.key(name), summary, Duration::ZERO) })

@@ -1,7 +1,7 @@
 //! The `Cluster` gRPC service, which other managers call on the leader. It never forwards: a manager that is not the
 //! leader responds with the leader's address, if known. The search for clones works on every manager.
 
-use super::instances::InstanceFinder;
+use super::instances::{self, InstanceFinder};
 use crate::storage::raft_store::{not_leader, propose_locally};
 use crate::storage::store_machine::encode_conflict;
 use bytes::Bytes;
@@ -238,15 +238,23 @@ impl Cluster for ClusterService {
         if request.get_ref().is_clone {
             let now = Timestamp::from_unix(self.clock.unix_now());
             let record = |node: &mut model::Node| {
-                let before =
-                    node.status.disk_incident.replace((DiskIncident::Cloned { addr: caller_addr.clone() }, now));
+                let (addr, reason) = (caller_addr.clone(), one_line(&request.get_ref().reason));
+                let before = node.status.disk_incident.replace((DiskIncident::Cloned { addr, reason }, now));
                 Ok(!matches!(before, Some((DiskIncident::Cloned { .. }, at)) if now.since(at) < CLONE_RECORD_INTERVAL))
             };
             let state = self.store.current().await.map_err(|e| Status::unavailable(e.to_string()))?;
             self.update_node(state, &node_id, record).await.map_err(Status::unavailable)?;
         }
-        let instances = self.instances.find(&node_id, &self.raft.view(), &self.store.local()).await;
-        Ok(Response::new(pb::Instances { instances, caller_addr }))
+        let state = self.store.local();
+        if let Some(claim) = self.instances.hear(&node_id, request.get_ref(), &state).map(Box::new) {
+            let record =
+                |node: &mut model::Node| Ok(node.status.moved_claim.replace(claim.clone()).as_ref() != Some(&claim));
+            // The search needs no leader, and the caller's next request repeats the claim.
+            drop(tokio::time::timeout(instances::TIMEOUT, self.update_node(state.clone(), &node_id, record)).await);
+        }
+        let moved = instances::moved_instance(&state, &node_id);
+        let instances = self.instances.find(&node_id, &self.raft.view(), &state).await;
+        Ok(Response::new(pb::Instances { instances, caller_addr, moved }))
     }
 
     async fn find_local_instances(

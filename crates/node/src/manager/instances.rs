@@ -3,28 +3,56 @@
 use crate::storage::raft_store::cluster_client;
 use dispatcher::Dispatcher;
 use futures::future::join_all;
-use model::{NodeId, NodeState};
+use model::{IdentityClaim, NodeId, NodeState, persisted};
 use raft::RaftView;
 use rpc::Channels;
-use rpc::proto::cluster::{FindLocalInstancesRequest, Instance};
+use rpc::proto::cluster::{FindInstancesRequest, FindLocalInstancesRequest, Instance};
 use std::time::Duration;
 use store::Snapshot;
 
 /// The timeout for asking another manager. It is short, because a starting node waits for the result.
-const TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Describes this daemon, after it has heard the caller, if that has the same node ID.
+pub(crate) type OwnInstance = Box<dyn Fn(Option<&Instance>) -> Instance + Send + Sync>;
 
 /// One manager's part of the search.
 pub(crate) struct InstanceFinder {
     pub(crate) own_id: NodeId,
     /// Describes this daemon, which has no session while the swarm has no leader.
-    pub(crate) own_instance: Box<dyn Fn() -> Instance + Send + Sync>,
+    pub(crate) own_instance: OwnInstance,
     pub(crate) dispatcher: Dispatcher,
     pub(crate) channels: Channels,
 }
 
+/// Describes the daemon that last carried on at a new address.
+pub(crate) fn moved_instance(state: &Snapshot, node: &NodeId) -> Option<Instance> {
+    let claim = state.node(node)?.status.moved_claim.as_deref()?;
+    Some(Instance { claim: persisted::encode(claim).ok()?, addr: claim.host?.to_string(), silent_ms: 0 })
+}
+
 impl InstanceFinder {
+    /// Passes a request on to this daemon if it has the caller's ID. Otherwise, returns the caller's claim if it shows
+    /// a move that the state lacks.
+    pub(crate) fn hear(
+        &self,
+        node: &NodeId,
+        request: &FindInstancesRequest,
+        state: &Snapshot,
+    ) -> Option<IdentityClaim> {
+        if *node == self.own_id {
+            (self.own_instance)(request.caller.as_ref());
+            return None;
+        }
+        let claim: IdentityClaim = persisted::decode(&request.caller.as_ref()?.claim).ok()?;
+        let known = state.node(node)?.status.moved_claim.as_ref().and_then(|known| known.moved_at);
+        let is_new = claim.moved_at.is_some() && claim.moved_at != known;
+        (request.is_recorded && is_new && claim.past.len() <= IdentityClaim::RUNS_MAX).then_some(claim)
+    }
+
     pub(crate) fn find_local(&self, node: &NodeId) -> Vec<Instance> {
-        (*node == self.own_id).then(&self.own_instance).into_iter().chain(self.dispatcher.instance(node)).collect()
+        let own = (*node == self.own_id).then(|| (self.own_instance)(None));
+        own.into_iter().chain(self.dispatcher.instance(node)).collect()
     }
 
     pub(crate) async fn find(&self, node: &NodeId, view: &RaftView, state: &Snapshot) -> Vec<Instance> {

@@ -202,6 +202,12 @@ impl ManagerConnector for ManagerLink {
         Ok(channel)
     }
 
+    async fn cleared(&self) {
+        if let Some(guard) = &self.clone_guard {
+            guard.cleared().await;
+        }
+    }
+
     fn claim(&self) -> model::IdentityClaim {
         self.clone_guard.as_ref().map(|guard| guard.claim()).unwrap_or_default()
     }

@@ -3,7 +3,7 @@
 
 mod certificate;
 mod clock;
-mod clone_guard;
+pub(crate) mod clone_guard;
 mod data_keys;
 mod deleted_files;
 mod full_disk;
@@ -131,9 +131,9 @@ pub enum MemberError {
     /// The agent failed to start.
     #[error(transparent)]
     Agent(#[from] StateFileError),
-    /// The node's original runs at this address.
-    #[error("this node is a clone of the one at {0}")]
-    Clone(String),
+    /// Another copy of this disk is the node.
+    #[error("this node gives way to its copy at {}, because {}", .0.addr, .0.rule)]
+    Clone(clone_guard::Winner),
 }
 
 // === impl Member ===
@@ -164,20 +164,15 @@ impl Member {
             injected_bugs,
             waits_for_space,
             storage,
-            runs: (run, previous_run),
+            runs,
         } = parts;
         let is_manager = identity.role == Role::Manager;
         let (identity, _) = watch::channel(Some(Arc::new(identity)));
         let channels = Channels::new(context.env.clone(), identity.subscribe(), ChannelTimings::default());
         let (membership, _) = watch::channel(membership);
-        let clone_guard = Arc::new(CloneGuard::new(run, previous_run, membership.subscribe(), channels.clone()));
-        // Gossip and Raft would already disturb the original. A process that follows a new address has no time to lose.
-        if previous_run.is_none()
-            && clone_guard.claim().moved_at.is_some()
-            && let Some(original) = clone_guard.search().await
-        {
-            return Err(MemberError::Clone(original));
-        }
+        let record = (layout.clone(), keys.plain_disk());
+        let clone_guard = CloneGuard::start(runs, membership.subscribe(), channels.clone(), &context, record, tasks);
+        let clone_guard = clone_guard.await.map_err(MemberError::Clone)?;
         let (gossip_members, members) = watch::channel(BTreeSet::new());
         // A manager always takes part in gossip. A worker starts with gossip disabled. When it opens a session, the
         // manager tells it whether to take part.
@@ -240,6 +235,7 @@ impl Member {
         }
         tasks.spawn("session updates", member.clone().follow_session());
         tasks.spawn("moved managers", member.clone().follow_moved_managers());
+        tasks.spawn("search for a successor", member.clone().search_while_pending());
         tasks.spawn("search for the original", member.clone().search_until_move_is_final());
         tasks.spawn("watch the clock", member.clone().watch_clock());
         tasks.spawn_graceful("data keys", member.clone().maintain_data_keys());
@@ -395,7 +391,7 @@ impl Member {
         let parts = ManagerParts {
             node_id,
             raft_id,
-            own_instance: Box::new(move || clone_guard.instance()),
+            own_instance: Box::new(move |caller| clone_guard.answer(caller)),
             listen_addr,
             advertise_addr,
             restic: self.context.restic.clone(),

@@ -1,6 +1,8 @@
-//! Looks for the original of a node that has moved to another address, until the move is final.
+//! Looks for the original of a node that has moved to another address, until the move is final, and for the
+//! successor of a node that has not carried on yet.
 
 use super::Member;
+use super::clone_guard::Stage;
 use model::{NodeState, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +12,29 @@ use store::StoreClient as _;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval for a node whose probation has passed, but which has met no other node since.
 const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(300);
+/// The interval for an only manager. Its old host has nobody to ask, and waits for this call.
+const CALL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a pending only manager waits for that call before it runs tasks.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long another node stays pending if no manager answers. It runs its saved tasks meanwhile.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Member {
+    pub(super) async fn search_while_pending(self: Arc<Self>) {
+        let guard = &self.clone_guard;
+        let search = async {
+            while guard.is_pending() && guard.search().await.is_none() {
+                tokio::time::sleep(CALL_INTERVAL).await;
+            }
+        };
+        let limit = if guard.is_alone() { CALL_TIMEOUT } else { PENDING_TIMEOUT };
+        if tokio::time::timeout(limit, search).await.is_err() {
+            guard.decide(Stage::CarriedOn);
+        }
+    }
+
     pub(super) async fn search_until_move_is_final(self: Arc<Self>) {
+        let mut stage = self.clone_guard.stage.subscribe();
         while let Some(moved) = self.membership().host.moved {
             // Checked first, so that the search can reach the swarm.
             let is_with_swarm = self.is_with_swarm();
@@ -31,7 +53,13 @@ impl Member {
                 self.save().await;
                 self.link.reconnect();
             }
-            tokio::time::sleep(if moved.is_on_probation(now) { SEARCH_INTERVAL } else { LATE_SEARCH_INTERVAL }).await;
+            let interval = match (self.clone_guard.is_alone(), moved.is_on_probation(now)) {
+                (true, _) => CALL_INTERVAL,
+                (false, true) => SEARCH_INTERVAL,
+                (false, false) => LATE_SEARCH_INTERVAL,
+            };
+            // The managers must learn at once that this copy has carried on.
+            drop(tokio::time::timeout(interval, stage.changed()).await);
         }
     }
 

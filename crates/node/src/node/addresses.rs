@@ -3,6 +3,7 @@
 
 use super::{JOIN_TIMEOUT, Node, OpenError, State, busy};
 use crate::addr;
+use crate::member::clone_guard::Winner;
 use crate::member::{Member, join};
 use crate::storage::disk_keys::DiskKeys;
 use crate::storage::state::Membership;
@@ -63,7 +64,7 @@ impl Node {
         false
     }
 
-    async fn stop_clone(&self, original: String) {
+    async fn stop_clone(&self, original: Winner) {
         let _changing = self.inner.changing.lock().await;
         let _restarting = self.inner.restarting.lock().await;
         let State::Active(member) = self.state() else { return tokio::time::sleep(POLL_INTERVAL).await };

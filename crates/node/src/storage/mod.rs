@@ -3,5 +3,6 @@
 pub(crate) mod disk_keys;
 pub(crate) mod host_record;
 pub(crate) mod raft_store;
+pub(crate) mod run_record;
 pub(crate) mod state;
 pub(crate) mod store_machine;

@@ -214,9 +214,14 @@ impl Layout {
         self.agent().join("restic-cache")
     }
 
-    /// The file that keeps a recognized clone from starting. It holds the address of the original, unencrypted.
+    /// The file that keeps a recognized clone from starting. It holds the winner's address and the reason.
     pub(crate) fn clone_marker(&self) -> PathBuf {
         self.0.join("clone-of")
+    }
+
+    /// The record of this directory's runs.
+    pub(crate) fn runs(&self) -> PathBuf {
+        self.0.join("runs")
     }
 
     /// The file that exists during an init, a join, a restore or a leave.
@@ -250,7 +255,7 @@ impl Layout {
         // A node with a full disk must be able to leave too.
         let _best_effort = self.set_unfinished(disk, true).await;
         // Without the data keys the rest is unreadable, even if its removal fails.
-        for file in [self.membership(), self.key_file(), self.force_new(), self.clone_marker()] {
+        for file in [self.membership(), self.key_file(), self.force_new(), self.clone_marker(), self.runs()] {
             disk.remove(&file).await.map_err(io(file.clone()))?;
             // The temporary file that a crash during a write may have left.
             let unfinished = PathBuf::from([file.as_os_str(), "tmp".as_ref()].join(".".as_ref()));
