@@ -216,7 +216,8 @@ impl CloneGuard {
     pub(super) async fn search(&self) -> Option<Winner> {
         let membership = self.membership.borrow().clone();
         let moved = membership.host.moved;
-        let previous = moved.filter(|_| self.is_manager()).into_iter().flat_map(|moved| compact::set(moved.advertised));
+        let previous = moved.map(|moved| moved.advertised).or(membership.host.retired.filter(|_| self.is_alone()));
+        let previous = previous.filter(|_| self.is_manager()).into_iter().flat_map(compact::set);
         let addrs = membership.other_managers().map(|known| known.addr).chain(previous);
         let channels: Vec<Channel> = addrs.filter_map(|addr| self.channels.manager(&addr.to_string()).ok()).collect();
         let is_first = moved.is_some() && !self.has_asked.load(Ordering::Relaxed);
@@ -225,7 +226,7 @@ impl CloneGuard {
         let mut has_answer = false;
         while let Some(answer) = calls.next().await {
             has_answer |= answer.is_ok();
-            if has_answer && moved.is_none() {
+            if has_answer && moved.is_none() && !self.is_alone() {
                 break;
             }
         }

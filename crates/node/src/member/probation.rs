@@ -61,6 +61,13 @@ impl Member {
             // The managers must learn at once that this copy has carried on.
             drop(tokio::time::timeout(interval, stage.changed()).await);
         }
+        // The old host of an only manager can be switched on at any time.
+        while self.membership().host.retired.is_some() {
+            if self.clone_guard.is_alone() && self.clone_guard.search().await.is_some() {
+                return;
+            }
+            tokio::time::sleep(CALL_INTERVAL).await;
+        }
     }
 
     /// Returns whether other nodes accept this one. The isolated clone of an only manager has a session too.

@@ -19,6 +19,9 @@ pub struct HostRecord {
     pub(crate) generation: u32,
     /// The move that is not final yet.
     pub(crate) moved: Option<Move>,
+    /// The advertised addresses before the last final move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retired: Option<[SocketAddr; 2]>,
 }
 
 /// A change of the host's address.
@@ -66,7 +69,8 @@ impl HostRecord {
 
     /// Makes the last move final.
     pub(crate) fn settle(&mut self) {
-        (self.generation, self.moved) = (self.generation.saturating_add(1), None);
+        self.generation = self.generation.saturating_add(1);
+        self.retired = self.moved.take().map(|moved| moved.advertised);
     }
 }
 
