@@ -39,6 +39,13 @@ pub trait Swarm: Send + Sync + 'static {
     async fn wait_for_role(&self, _node: &NodeId, _role: model::Role) -> Result<(), String> {
         Ok(())
     }
+    /// If this node has been demoted, waits until it has become a worker. Returns without a change for a real manager.
+    ///
+    /// # Errors
+    /// Fails after a time limit.
+    async fn wait_for_own_demotion(&self) -> Result<(), SwarmError> {
+        Ok(())
+    }
     /// Returns the cluster's CA information, or `None` outside a swarm.
     fn tls_info(&self) -> Option<TlsInfo>;
     /// Prepares a root CA rotation to `new_root` and returns the updated cluster object, which the caller must write to
@@ -214,7 +221,7 @@ pub enum NotManager {
     /// A manager that is stopped until its disk has space.
     #[error(
         "this manager has stopped because the disk of its data directory is full: free some space, and it will \
-         restart automatically; its containers keep running"
+         restart automatically; this stops no container"
     )]
     DiskFull,
     /// A node that must not answer, with the cause and the remedy.

@@ -101,6 +101,32 @@ async fn nodes_are_promoted_and_demoted_and_leave() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_can_leave_as_soon_as_it_is_demoted() {
+    let mut hosts = cluster(3, 0).await;
+    // The first host leads, so it is demoted as the leader, and the second as a follower or its successor.
+    for demoted in &hosts[..2] {
+        demoted.node().wait_for_own_demotion().await.expect("a manager has nothing to wait for");
+        assert_eq!(demoted.node().local().state, LocalState::Manager);
+        let id = demoted.id();
+        until("the role to be written", async || {
+            let mut node = model::Node::clone(state(&hosts[2]).await.node(&id)?);
+            node.spec.role = Role::Worker;
+            let mut tx = Transaction::new(Timestamp(1));
+            tx.update(node);
+            hosts[2].store().propose(tx).await.ok()
+        })
+        .await;
+        hosts[2].node().wait_for_role(&id, Role::Worker).await.expect("the demotion completes");
+        demoted.node().wait_for_own_demotion().await.expect("the node notices its demotion");
+        assert_eq!(demoted.node().local().state, LocalState::Worker);
+        demoted.node().leave(false).await.expect("it leaves");
+    }
+    for host in &mut hosts {
+        host.halt().await;
+    }
+}
+
 // Promise: manager-quorum
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn manager_can_stop_as_soon_as_a_role_change_is_complete() {

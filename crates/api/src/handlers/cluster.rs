@@ -140,6 +140,9 @@ pub(crate) async fn join(api: &Api, mut request: Request) -> Result<Reply, Failu
 pub(crate) async fn leave(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let force = request.query.is_on("force");
     let swarm = &api.deps().swarm;
+    if !force {
+        swarm.wait_for_own_demotion().await?;
+    }
     let data = swarm.own_data().await;
     if !force && swarm.local().state == LocalState::Manager {
         return Err(node_data::refusal(Failure::leave_needs_force(leave_risk(api)), data));

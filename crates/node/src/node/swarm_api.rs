@@ -117,6 +117,11 @@ impl Swarm for Node {
         member.wait_for_role(node, role).await
     }
 
+    async fn wait_for_own_demotion(&self) -> Result<(), SwarmError> {
+        let Some(member) = self.member() else { return Ok(()) };
+        member.wait_for_own_demotion().await.map_err(SwarmError::Unavailable)
+    }
+
     fn tls_info(&self) -> Option<TlsInfo> {
         let member = self.member()?;
         // A manager knows the cluster's root CA. Any other node knows only its own trusted root certificates.
