@@ -41,7 +41,7 @@ pub enum StateFileError {
     /// The file cannot be decoded.
     #[error(
         "the agent's state file {} is damaged ({reason}); remove it and restart the Swarmlite daemon: the managers \
-         will resend the node's tasks, and containers keep running meanwhile",
+         will resend the node's tasks, and no container is stopped meanwhile",
         path.display()
     )]
     Damaged {

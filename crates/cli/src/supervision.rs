@@ -48,7 +48,7 @@ pub(crate) fn start(file: FaultFile, restart: Restart) -> io::Result<()> {
         let is_first = fault.is_fatal() && sender.try_send(()).is_ok();
         file.record(&fault);
         if is_first {
-            tracing::error!("this process is being {fault}; containers keep running; please report this bug");
+            tracing::error!("this process is being {fault}; this stops no container; please report this bug");
         }
     })
 }

@@ -91,7 +91,7 @@ function healthSummary() {
   const tolerance = swarm.status.managersMayFail;
   const quorum =
     tolerance === null
-      ? element("strong.bad", {}, "Quorum lost: tasks keep running, but no changes are possible.")
+      ? element("strong.bad", {}, "Quorum lost: this stops no task, but no changes are possible.")
       : element(`span${tolerance ? "" : ".busy"}`, {},
         `${managers}: ${tolerance || "none"} can fail without losing quorum.`);
   return [quorum, element(`span${running < desired ? ".busy" : ""}`, {}, ` ${running} of ${plural(desired, "task")} running.`),

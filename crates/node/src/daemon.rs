@@ -212,9 +212,9 @@ pub fn run_with_socket<'a>(
         };
         health.set_stopping();
         match &broken {
-            None => tracing::info!("the daemon is stopping; containers keep running"),
+            None => tracing::info!("the daemon is stopping; this stops no container"),
             Some(reason) => {
-                tracing::error!(reason, "Raft has stopped, so the daemon is stopping; containers keep running");
+                tracing::error!(reason, "Raft has stopped, so the daemon is stopping; this stops no container");
             }
         }
         // The API closes before the manager stops, so that new requests queue on systemd's socket until the next daemon

@@ -196,7 +196,10 @@ impl Node {
         let state = match DiskKeys::find(layout, &self.inner.context).await? {
             FoundKeys::None => return Err(OpenError::NoKeys(layout.key_file())),
             FoundKeys::Locked(locked) => {
-                tracing::warn!("this manager is locked: it needs the swarm's unlock key; its containers keep running");
+                tracing::warn!(
+                    "this manager is locked: it needs the swarm's unlock key, and starts or stops no container \
+                     until then"
+                );
                 State::Locked(locked)
             }
             FoundKeys::Open(keys) => match self.resume_with(keys.clone()).await {

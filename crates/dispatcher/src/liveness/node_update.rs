@@ -18,7 +18,7 @@ pub(super) fn apply_decision(
     let (state, message) = match decision {
         NodeDecision::Wait(at) => return at,
         NodeDecision::Ready => (NodeState::Ready, ""),
-        NodeDecision::Disconnected => (NodeState::Disconnected, "the node's daemon stopped; its tasks keep running"),
+        NodeDecision::Disconnected => (NodeState::Disconnected, "the node's daemon stopped, which stops no container"),
         NodeDecision::Down { reason, .. } => (NodeState::Down, reason),
     };
     let mut node = evidence.node.clone();

@@ -120,7 +120,7 @@ pub enum DaemonError {
     },
     /// Raft has stopped.
     #[error(
-        "this manager cannot continue: {0}. Containers keep running; restart the daemon unless systemd does. If its \
+        "this manager cannot continue: {0}. This stops no container; restart the daemon unless systemd does. If its \
          disk is damaged, see \"Full or damaged disks\" in the manual"
     )]
     Raft(String),
