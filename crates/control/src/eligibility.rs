@@ -1,6 +1,6 @@
 //! Decides whether a node is available, and whether it should run a task of a global service.
 
-use model::{Availability, Node, NodeId, NodeState, TaskSpec, Timestamp};
+use model::{Availability, Node, NodeId, NodeState, Task, TaskSpec, TaskState, Timestamp};
 use std::sync::Arc;
 use store::Snapshot;
 
@@ -36,6 +36,18 @@ pub fn eligibility(snapshot: &Snapshot, id: &NodeId, spec: &TaskSpec) -> Eligibi
 /// daemon does not return, the node is soon marked down.
 pub fn is_down(node: Option<&Arc<Node>>) -> bool {
     node.is_none_or(|n| n.status.state == NodeState::Down)
+}
+
+/// Returns true if the node has not connected since the state was restored, so its tasks' states may be outdated.
+pub fn is_unconfirmed(node: Option<&Arc<Node>>) -> bool {
+    node.is_some_and(|n| n.status.state == NodeState::Unknown)
+}
+
+/// Returns true if a status may count the task as running. The stored state alone is no evidence: it dates from before
+/// a restore, or from before the node went down.
+pub fn counts_as_running(snapshot: &Snapshot, task: &Task) -> bool {
+    let node = || task.node_id.as_ref().and_then(|id| snapshot.node(id));
+    task.status.state == TaskState::Running && !is_down(node()) && !is_unconfirmed(node())
 }
 
 /// Returns the time at which a node went down. Older releases did not record it. In that case, returns the time of the

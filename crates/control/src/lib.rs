@@ -33,6 +33,7 @@ pub mod http_routes;
 pub mod inactivity;
 mod keys;
 pub mod load;
+pub mod lost_tasks;
 mod managers;
 pub mod node_data;
 pub mod orchestrator;

@@ -233,3 +233,21 @@ fn invariant_catches_the_injected_bug() {
     let batch = reconcile_with_bugs(&world.snapshot(), [id], world.now, Budget::default(), bugs);
     world.apply(&batch.transaction).unwrap();
 }
+
+#[test]
+#[should_panic(expected = "S60")]
+fn invariant_catches_a_start_beside_an_awaited_task() {
+    let mut world = world(2);
+    let id = world.create_service("db", 1, image("v1"));
+    let task = started(&mut world, &id);
+    world.change_service(&id, |spec| drop(spec.labels.insert(model::OnNodeLoss::LABEL.into(), "wait".into())));
+    world.node_down(&node_of(&task));
+    world.run();
+    let snapshot = world.snapshot();
+    let mut next = Task::clone(snapshot.unplaced_tasks().next().expect("the replacement waits"));
+    next.node_id = snapshot.nodes().map(|node| node.id.clone()).find(|node| *node != node_of(&task));
+    (next.desired, next.status.state) = (TaskState::Running, TaskState::Assigned);
+    let mut tx = store::Transaction::new(world.now);
+    tx.update(next);
+    world.apply(&tx).unwrap();
+}

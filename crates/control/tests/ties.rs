@@ -14,10 +14,10 @@ fn binding(path: &str, read_only: bool) -> TaskSpec {
 
 /// Creates a service of the Compose project `shop`.
 fn member(world: &mut World, name: &str, spec: TaskSpec) -> ServiceId {
+    world.change_cluster(|cluster| cluster.spec.initial_on_node_loss = OnNodeLoss::Wait);
     let id = world.create_service(name, 1, spec);
     world.edit_service(&id, |service| {
         service.spec.labels.insert(STACK_LABEL.into(), "shop".into());
-        service.spec.labels.insert(OnNodeLoss::LABEL.into(), "wait".into());
         service.progress.data.is_compose = true;
     });
     id

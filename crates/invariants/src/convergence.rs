@@ -3,6 +3,7 @@
 
 use crate::Violation;
 use crate::addresses::waits_despite_free_address;
+use crate::lost_tasks::is_awaited;
 use crate::placement::tasks_on_unsuitable_nodes;
 use model::{
     Availability, Mode, Node, NodeState, RestartCondition, Service, ServiceId, SlotId, SlotKey, Task, TaskState,
@@ -222,9 +223,14 @@ fn is_eligible(service: &Service, node: &Node) -> bool {
     ready && service.spec.task.is_allowed_on(node)
 }
 
-/// Returns true if the task is unscheduled and reports a valid reason.
+/// Returns true if the task is unscheduled and reports a valid reason, or is prepared and waits for a lost task.
 fn is_explained(snapshot: &Snapshot, task: &Task) -> bool {
     task.node_id.is_none() && !task.status.err.is_empty() && !waits_despite_free_address(snapshot, task)
+        || task.is_held_back()
+            && snapshot.tasks_of_service(&task.service_id).any(|old| {
+                (old.slot_key() == task.slot_key() || old.job_iteration != task.job_iteration)
+                    && is_awaited(snapshot, old)
+            })
 }
 
 /// Returns true if an update has no reason to replace the task.

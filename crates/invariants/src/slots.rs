@@ -89,7 +89,7 @@ pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after
     }
 }
 
-fn may_run(task: &Task) -> bool {
+pub(crate) fn may_run(task: &Task) -> bool {
     task.is_active() && task.node_id.is_some() && task.desired >= TaskState::Running
 }
 

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `Pending`, `Assigned` | The control loops, which create and schedule a task, usually in one commit |
 //! | `Accepted` to `Rejected` | The agent of the task's node ([`TaskState::agent_may_move`]) |
-//! | `Orphaned` | The control loops, when the node was removed or has been down for a day |
+//! | `Orphaned` | The control loops, when the node was removed, or has been down for a day and is not awaited |
 
 use crate::{
     Attachment, GenericResource, LogDriver, Meta, NodeId, PortConfig, ServiceId, ServiceName, SlotId, SlotKey,
@@ -97,6 +97,9 @@ pub struct Failover {
     /// Present if the task has kept running on a drained node to wait for a replacement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub departure: Option<Box<Departure>>,
+    /// Whether the task was stopped before it was allowed to start. It cannot be running, whatever became of its node.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub was_held_back: bool,
 }
 
 /// The progress of a task's move off a drained node.

@@ -280,6 +280,12 @@ impl OnNodeLoss {
         Self::VALUES.iter().find(|(name, _)| *name == text.trim()).map(|(_, value)| *value)
     }
 
+    /// Returns true if the service's own label is `wait`. Unlike the swarm's default, which concerns only local data,
+    /// it asks that no replica is replaced while it may still be running.
+    pub fn is_explicit_wait(service: &ServiceSpec) -> bool {
+        OnNodeLoss::from_labels(Some(service), None) == Some(OnNodeLoss::Wait)
+    }
+
     /// Returns true if the service has its own setting, even an invalid one.
     pub fn is_requested(service: &ServiceSpec) -> bool {
         service.labels.contains_key(Self::LABEL)

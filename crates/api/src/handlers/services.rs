@@ -8,7 +8,7 @@ use convert::lookup;
 use docker_api::{Failure, Filters, ServiceCreateResponse, ServiceStatus};
 use features::access::Purpose;
 use http::StatusCode;
-use model::{Mode, NodeState, RegistryAuth, Service, ServiceId, TaskState};
+use model::{Mode, RegistryAuth, Service, ServiceId, TaskState};
 use seams::RandExt as _;
 use store::Snapshot;
 
@@ -46,9 +46,8 @@ fn matches(s: &Service, filters: &Filters) -> bool {
 }
 
 /// Counts a service's tasks as SwarmKit does (manager/controlapi, `ListServiceStatuses`), except that tasks on a node
-/// that is down do not count as running.
+/// that is down, or has not connected since a restore, do not count as running.
 fn task_counts(snapshot: &Snapshot, s: &Service) -> ServiceStatus {
-    let on_node_that_is_down = |id| snapshot.node(id).is_none_or(|n| n.status.state == NodeState::Down);
     let iteration = s.progress.job.map(|job| job.iteration);
     let mut count = ServiceStatus::default();
     match s.spec.mode {
@@ -60,7 +59,7 @@ fn task_counts(snapshot: &Snapshot, s: &Service) -> ServiceStatus {
     // For a job, count only the current iteration.
     for task in snapshot.tasks_of_service(&s.id).filter(|t| !s.spec.mode.is_job() || t.job_iteration == iteration) {
         let state = task.status.state;
-        if state == TaskState::Running && !task.node_id.as_ref().is_some_and(on_node_that_is_down) {
+        if control::eligibility::counts_as_running(snapshot, task) {
             count.running_tasks += 1;
         }
         if s.spec.mode.is_job() && state == TaskState::Complete {

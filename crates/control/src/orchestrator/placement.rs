@@ -7,6 +7,7 @@ mod start_first;
 mod waiting_update;
 
 use crate::allocator::endpoint::AllocationError;
+use crate::lost_tasks;
 use crate::orchestrator::{failover, restart, standby};
 use crate::planning::context::ServiceContext;
 use crate::planning::kept_places;
@@ -64,8 +65,11 @@ pub(crate) fn place_tasks(
     let mut fresh: Vec<(&mut SlotTask, Ties)> = Vec::new();
     for slot in slots.values_mut().filter(|slot| slot.present().any(SlotTask::is_unplaced)) {
         let obstacle = slot.present().filter(|i| i.is_unplaced()).find_map(|i| obstacle(snapshot, &i.task.spec));
+        let lost = slot.present().find(|i| i.is_unplaced()).and_then(|i| lost_tasks::obstacle(snapshot, &i.task));
         if let Some(reason) = obstacle.map(|obstacle| UnplacedReason::other(obstacle.to_string())) {
             slot.present_mut().filter(|i| i.is_unplaced()).for_each(|i| keep_pending(i, Some(&reason), context));
+        } else if let Some(reason) = lost {
+            wait_for_lost_task(context, slot, reason, planner);
         } else if !RULES.iter().any(|rule| rule.defers(context, slot)) {
             let reserved = reserved_by(slot);
             let stable = others.get(&slot.key).filter(|_| context.service.progress.canary.is_some());
@@ -74,6 +78,14 @@ pub(crate) fn place_tasks(
     }
     place_in_batches(context, fresh, planner, &mut spread);
     RULES.iter().for_each(|rule| rule.finish(context, slots, planner, &mut spread));
+}
+
+/// Records why the slot's unplaced tasks wait. If their data is on the lost node too, its message has more remedies.
+fn wait_for_lost_task(context: &ServiceContext<'_>, slot: &mut Slot, reason: String, planner: &mut Planner<'_>) {
+    let Some(task) = slot.present().find(|i| i.is_unplaced()).map(|i| i.task.clone()) else { return };
+    let ties = ties_in_plan(context, planner, (slot, None), &task);
+    let reason = UnplacedReason::other(ties.explain(None).unwrap_or(reason));
+    slot.present_mut().filter(|i| i.is_unplaced()).for_each(|i| keep_pending(i, Some(&reason), context));
 }
 
 /// Counts the service's tasks and recent failures on each node.

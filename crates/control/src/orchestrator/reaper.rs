@@ -1,6 +1,7 @@
 //! The task reaper: deletes the tasks that are no longer needed.
 
 use crate::eligibility::{down_since, is_down};
+use crate::lost_tasks::awaited_node;
 use crate::orchestrator::{paused_update, restart, update};
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, SlotTask, Slots};
@@ -14,7 +15,7 @@ use store::Snapshot;
 /// needs dead tasks to count attempts.
 const RESTART_HISTORY_WHEN_FULL: usize = 1000;
 
-/// Marks tasks as orphaned if their node was removed or has been down for a day.
+/// Marks tasks as orphaned if their node was removed or has been down for a day, unless their service waits for it.
 pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     for item in slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_present() && !i.is_wanted()) {
         let Some(id) = item.task.node_id.as_ref().filter(|_| !item.task.status.state.is_terminal()) else { continue };
@@ -22,7 +23,7 @@ pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
             None => true,
             node @ Some(n) => is_down(node) && context.has_elapsed(down_since(n), limits::NODE_ORPHAN_PERIOD),
         };
-        if lost {
+        if lost && awaited_node(context.snapshot, &item.task).is_none() {
             let now = context.now;
             let status = &mut item.edit().status;
             status.state = TaskState::Orphaned;

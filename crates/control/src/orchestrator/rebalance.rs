@@ -18,8 +18,8 @@
 //! This rule guarantees that rebalancing terminates. Each move evens out the deciding count: the sum of its squares
 //! over all branches or nodes falls. The counts that are compared before it do not become less even.
 //!
-//! A task is never moved if data ties it to its node. One that belongs with other services moves only to their node. It
-//! does so without a request if its Compose project works only on one node.
+//! A task is never moved if data ties it to its node, or if it must not run twice (`lost_tasks`). One that belongs with
+//! other services moves only to their node. It does so without a request if its Compose project works only on one node.
 
 use crate::orchestrator::placement::assign;
 use crate::planning::context::ServiceContext;
@@ -32,7 +32,8 @@ use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequir
 use crate::volume_location::{follows_project, is_tmpfs_volume, needs_neighbors, operation_in_progress};
 use compact::{Collect, Sort};
 use model::{
-    Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, limits,
+    Mode, NodeId, OnNodeLoss, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState,
+    limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -188,6 +189,9 @@ struct CandidateMove {
 
 /// Returns the first move that improves the balance, trying the fullest nodes first.
 fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<CandidateMove> {
+    if OnNodeLoss::is_explicit_wait(&context.stored_service().spec) {
+        return None;
+    }
     let tasks = active_tasks(slots);
     let (service, mut all) = (context.service, BTreeMap::new());
     for task in &tasks {

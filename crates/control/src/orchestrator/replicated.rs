@@ -1,12 +1,13 @@
 //! The replicated orchestrator: keeps the number of slots equal to the service's replica count. A slot is one numbered
 //! replica, with its current task and its earlier tasks.
 
+use crate::orchestrator::restart::{ShutdownState, shutdown_state};
 use crate::planning::context::ServiceContext;
-use crate::planning::slot::{self, RestartState, Slot, Slots, StopMode};
+use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::volume_location::VolumeLocator;
 use crate::volumes::local_data;
 use compact::Sort;
-use model::{SlotId, SlotKey, TaskState};
+use model::{OnNodeLoss, SlotId, SlotKey, TaskState};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,13 +35,24 @@ pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
 fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
     let taken: BTreeSet<&SlotKey> = slots.values().filter(|s| s.is_occupied()).map(|s| &s.key).collect();
     let keys = (1..).map(|n| SlotKey { run: None, slot: SlotId::Number(n) });
-    // Slots that have kept their data come first.
-    let parked = local_data::parked_slots(context, slots);
+    // Slots whose last task must end before the next one starts come first, and then those that have kept their data.
+    let mut parked = awaited_slots(context, slots);
+    let with_data = local_data::parked_slots(context, slots).into_iter().filter(|key| !parked.contains(key));
+    parked.append(&mut with_data.collect());
     let taken: BTreeSet<&SlotKey> = taken.into_iter().chain(&parked).collect();
     let free: Vec<SlotKey> = parked.iter().cloned().chain(keys.filter(|k| !taken.contains(k))).take(count).collect();
     for key in free {
         slot::get_or_insert(slots, key).add(context, RestartState::default());
     }
+}
+
+/// Returns the removed slots whose task may still be running, if the service waits for such tasks (see `lost_tasks`).
+/// A new slot with another number would start beside that task.
+fn awaited_slots(context: &ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey> {
+    let waits = OnNodeLoss::is_explicit_wait(&context.stored_service().spec);
+    let may_run = |item: &SlotTask| shutdown_state(context.snapshot, &item.task) != ShutdownState::Ended;
+    let awaited = slots.values().filter(|slot| waits && !slot.is_occupied() && slot.present().any(may_run));
+    awaited.map(|slot| slot.key.clone()).collect()
 }
 
 /// Removes all but `keep` slots. Slots without a running task are removed first, then those that the autoscaler found
@@ -85,6 +97,6 @@ fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
 }
 
 fn running_on(slot: &Slot) -> Option<model::NodeId> {
-    let running = |i: &&crate::planning::slot::SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
+    let running = |i: &&SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
     slot.present().find(running).and_then(|i| i.task.node_id.clone())
 }

@@ -1,6 +1,7 @@
 //! The restart supervisor: replaces tasks that ended or lost their node, and starts replacements once they may run.
 
 use crate::eligibility::{Eligibility, down_since, eligibility, is_down};
+use crate::lost_tasks::awaited_node;
 use crate::orchestrator::{enforce, failover, paused_update};
 use crate::planning::context::ServiceContext;
 use crate::planning::placement_rule::PlacementRule;
@@ -260,6 +261,8 @@ pub enum ShutdownState {
     /// The node went down while it was stopping the task. The fields are the time of the stop request and the duration
     /// after which the task is presumed killed.
     Unconfirmed(Timestamp, Duration),
+    /// The node is down, and the service waits for it without a time limit (see [`crate::lost_tasks`]).
+    Lost,
 }
 
 /// Returns the shutdown state of a task that was told to stop.
@@ -268,6 +271,9 @@ pub fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState {
     let Some(node) = node.filter(|_| !task.status.state.is_terminal()) else { return ShutdownState::Ended };
     if !is_down(Some(node)) {
         return ShutdownState::Stopping;
+    }
+    if awaited_node(snapshot, task).is_some() {
+        return ShutdownState::Lost;
     }
     // The node cannot have received a stop request that was stored after the node went down. Compare with `down_since`,
     // not the node's `updated_at`, because users can edit a node while it is down.
@@ -296,7 +302,7 @@ pub fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
 pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
     match shutdown_state(context.snapshot, task) {
         ShutdownState::Ended => true,
-        ShutdownState::Stopping => false,
+        ShutdownState::Stopping | ShutdownState::Lost => false,
         ShutdownState::Unconfirmed(since, time) => context.has_elapsed(since, time),
     }
 }

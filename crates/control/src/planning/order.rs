@@ -1,7 +1,7 @@
 //! The settings and the order with which a service's tasks are replaced.
 
 use crate::traffic_ports::is_exposed;
-use model::{Service, Task, TaskSpec, UpdateConfig, UpdateOrder, UpdateState};
+use model::{OnNodeLoss, Service, Task, TaskSpec, UpdateConfig, UpdateOrder, UpdateState};
 use std::path::Path;
 
 /// Returns the update or rollback configuration in effect.
@@ -12,7 +12,13 @@ use std::path::Path;
 /// monitoring period could hide that failure.
 pub fn effective_config(service: &Service) -> UpdateConfig {
     let configured = if is_rolled_back(service) { &service.spec.rollback } else { &service.spec.update };
-    configured.clone().unwrap_or_default()
+    let config = configured.clone().unwrap_or_default();
+    UpdateConfig { order: allowed_order(service, config.order), ..config }
+}
+
+/// A service that waits for its lost tasks always stops the old task first (see `lost_tasks`).
+fn allowed_order(service: &Service, order: UpdateOrder) -> UpdateOrder {
+    if OnNodeLoss::is_explicit_wait(&service.spec) { UpdateOrder::StopFirst } else { order }
 }
 
 fn is_rolled_back(service: &Service) -> bool {
@@ -31,7 +37,7 @@ pub(crate) fn replacement_order(service: &Service, old: &Task) -> UpdateOrder {
 
 /// Returns the order in which a drain replaces the running task `old`.
 pub(crate) fn drain_order(service: &Service, old: &Task) -> UpdateOrder {
-    let configured = service.spec.update.as_ref().map(|config| config.order);
+    let configured = service.spec.update.as_ref().map(|config| allowed_order(service, config.order));
     // A service that others depend on, but that has no port open, is a worker or a scheduler.
     let is_server =
         is_exposed(&service.spec) || old.status.listeners.as_ref().is_none_or(|open| !open.ports.is_empty());
@@ -43,7 +49,7 @@ fn order_with_default(service: &Service, old: &Task, starts_first: bool) -> Opti
         let has_host_port = old.host_ports.iter().chain(&service.host_ports()).any(|port| port.published_port != 0);
         !(old.writes_data() || has_host_port || is_exclusive(&old.spec) || is_exclusive(&service.spec.task))
     };
-    (starts_first && can_overlap()).then_some(UpdateOrder::StartFirst)
+    (starts_first && can_overlap()).then(|| allowed_order(service, UpdateOrder::StartFirst))
 }
 
 /// Returns true if two tasks could disturb each other through their data, a device or the host's network.

@@ -139,6 +139,7 @@ impl SlotTask {
             self.remove();
         } else if self.task.desired < desired {
             let task = self.edit();
+            task.failover.was_held_back |= task.is_held_back();
             task.desired = desired;
             task.failover.lost_at = if let StopMode::Provisional(at) = mode { Some(at) } else { None };
             if let StopMode::Because(reason) = mode {

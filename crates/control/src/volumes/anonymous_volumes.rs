@@ -29,6 +29,7 @@ fn has_data(snapshot: &Snapshot, task: &Task) -> bool {
 
 fn starts_first(spec: &ServiceSpec) -> bool {
     spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst)
+        && !OnNodeLoss::is_explicit_wait(spec)
 }
 
 /// Returns true if the update or rollback in progress starts each new task before it stops the old one.

@@ -149,11 +149,19 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let mounts: Vec<LocalMount> = service.local_mounts(1).collect();
     let writable = || mounts.iter().filter(|mount| !mount.read_only);
     let mut warnings = Vec::new();
+    let starts_first =
+        |config: &Option<UpdateConfig>| config.as_ref().is_some_and(|c| c.order == UpdateOrder::StartFirst);
+    let stops_first = OnNodeLoss::is_explicit_wait(spec);
+    if stops_first && (starts_first(&spec.update) || starts_first(&spec.rollback)) {
+        warnings.push(format!(
+            "the order start-first of service {name} has no effect, because with {}=wait each task stops before its \
+             replacement starts; remove one of the two settings",
+            OnNodeLoss::LABEL
+        ));
+    }
     if let Some(LocalMount { name: volume, .. }) = writable().next() {
-        let starts_first =
-            |config: &Option<UpdateConfig>| config.as_ref().is_some_and(|c| c.order == UpdateOrder::StartFirst);
         for (operation, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
-            if starts_first(config) && !spec.mode.is_job() {
+            if starts_first(config) && !stops_first && !spec.mode.is_job() {
                 warnings.push(format!(
                     "service {name} has the {operation} order start-first, so its old and new tasks write to volume {volume} \
                      concurrently, which can corrupt a database; use stop-first unless the application supports this"

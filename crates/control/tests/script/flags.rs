@@ -49,6 +49,7 @@ pub(crate) fn set(spec: &mut ServiceSpec, flag: &str, value: &str) -> Result<(),
             let (key, value) = value.split_once('=').unwrap_or((value, ""));
             spec.labels.insert(key.into(), value.into());
         }
+        "--label-rm" => drop(spec.labels.remove(value)),
         "--after" => {
             let (name, until) = value.split_once(':').unwrap_or((value, "running"));
             let until = if until == "complete" { DependencyCondition::Complete } else { DependencyCondition::Running };
@@ -95,6 +96,12 @@ fn set_task(task: &mut TaskSpec, flag: &str, value: &str) -> Result<(), String> 
             generic.push(GenericRequest { kind: kind.into(), amount: number(amount)? });
         }
         "--log-driver" => task.log_driver = Some(LogDriver { name: value.into(), ..LogDriver::default() }),
+        "--bind" => task.container_mut().unwrap().mounts.push(Mount {
+            kind: model::MountKind::Bind,
+            source: value.into(),
+            target: "/data".into(),
+            ..Mount::default()
+        }),
         "--volume-driver" => task.container_mut().unwrap().mounts.push(Mount {
             source: "data".into(),
             target: "/data".into(),

@@ -10,6 +10,8 @@
 //! | `nodes a b c [cpu=4] [memory=8g] [LABEL=VALUE…]` | Adds nodes with these resources and labels |
 //! | `node update FLAGS NODE` | Applies `--availability`, `--label-add`, `--label-rm` or `--role` |
 //! | `node down\|up\|rm NODE…` | Fails, restores or removes hosts |
+//! | `node cut NODE…` | Partitions hosts, which the leader notices only at `node down`; their containers survive |
+//! | `node restored NODE…` | Marks hosts as silent since a restore of the state |
 //! | `node stop NODE…` | Stops a daemon gracefully; `up` starts it again |
 //! | `service create\|update\|scale\|rollback\|rm` | Takes the flags of `docker service`; see `flags.rs` |
 //! | `wait [TIME]` | Runs the cluster for TIME; without TIME, runs it until no immediate work is left |

@@ -61,6 +61,14 @@ impl Script {
             "down" => self.each(words, |s, id| s.world.node_down(id))?,
             "stop" => self.each(words, |s, id| s.world.stop_daemon(id))?,
             "up" => self.each(words, |s, id| s.world.node_up(id))?,
+            "cut" => {
+                self.world.withholds_provisional_stops = true;
+                self.each(words, |s, id| _ = s.world.offline.insert(id.clone()))?;
+            }
+            "restored" => self.each(words, |s, id| {
+                s.world.offline.insert(id.clone());
+                s.world.change_node(id, |n| n.status.state = model::NodeState::Unknown);
+            })?,
             "rm" => self.each(words, |s, id| s.world.remove_node(id))?,
             _ => return Err(format!("unknown command node {verb}")),
         }

@@ -5,7 +5,8 @@
 //! short for an hour, but each slot is empty only briefly.
 
 use super::condition::{AlertKind, Condition, STARTUP_GRACE};
-use control::eligibility::{Eligibility, eligibility, is_down};
+use control::eligibility::{Eligibility, counts_as_running, eligibility, is_unconfirmed};
+use control::lost_tasks;
 use control::orchestrator::restart::restart_delay;
 use control::planning::slot::{self, Slot};
 use control::volume_location::hold_on;
@@ -35,8 +36,7 @@ struct SlotOutage<'a> {
 /// Returns true if the task runs on a live node, and is not merely between two crashes of a crash loop.
 pub(crate) fn is_serving(snapshot: &Snapshot, service: &Service, task: &Task, now: Timestamp) -> bool {
     task.should_run()
-        && task.status.state == TaskState::Running
-        && !is_down(task.node_id.as_ref().and_then(|id| snapshot.node(id)))
+        && counts_as_running(snapshot, task)
         && (task.failures < CRASH_LOOP_FAILURES || has_passed_probation(service, task, now))
 }
 
@@ -160,6 +160,12 @@ fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Dur
     }
     let is_starting = task.node_id.is_some() || hold.is_some() || service.progress.waits.is_some();
     let wait = match task.failures {
+        // After a restore, the node soon confirms the task or is marked down. Until then, no outage is known.
+        _ if task.status.state == TaskState::Running
+            && is_unconfirmed(task.node_id.as_ref().and_then(|id| snapshot.node(id))) =>
+        {
+            Duration::MAX
+        }
         // The slot was crash-looping, but its task is now running and may have recovered. An infinite wait keeps an
         // existing alert firing without starting a new alert.
         CRASH_LOOP_FAILURES.. if task.status.state == TaskState::Running => Duration::MAX,
@@ -171,6 +177,7 @@ fn outage<'a>(snapshot: &Snapshot, service: &Service, slot: &'a Slot, delay: Dur
         {
             delay
         }
+        0 if task.is_held_back() && lost_tasks::obstacle(snapshot, task).is_some() => delay,
         0 if task.is_active() && is_starting => STARTUP_GRACE.max(delay),
         _ => delay,
     };

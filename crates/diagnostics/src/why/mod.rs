@@ -27,7 +27,7 @@ pub(crate) use route_outage::route_outage;
 
 use compact::{Collect, Sort};
 use control::allocator::endpoint::missing_ports;
-use control::eligibility::{Eligibility, eligibility, is_down};
+use control::eligibility::{Eligibility, counts_as_running, eligibility, is_down};
 use control::inactivity::Inactivity;
 use control::node_fault::start_fault;
 use control::orchestrator::job;
@@ -212,7 +212,7 @@ impl<'a> Explainer<'a> {
             return false;
         }
         let done = task.job_iteration.is_some() && task.status.state == TaskState::Complete;
-        let runs = task.desired >= TaskState::Running && task.status.state == TaskState::Running;
+        let runs = task.desired >= TaskState::Running && counts_as_running(self.snapshot, task);
         let is_stable = self.service.active_canary().is_some() && !self.service.is_canary(task);
         !(done || runs && (is_stable || is_up_to_date(self.snapshot, self.service, task)))
     }
@@ -309,13 +309,13 @@ impl<'a> Explainer<'a> {
 
     /// Returns whether no node is eligible, and the summary counts no task.
     fn runs_nowhere(&self, slots: &Slots) -> bool {
-        let tasks = if self.service.spec.mode.is_job() { self.completed(slots) } else { running(slots) };
+        let tasks = if self.service.spec.mode.is_job() { self.completed(slots) } else { running(self.snapshot, slots) };
         tasks == 0 && self.eligible_nodes() == 0
     }
 
     /// Summarizes how many tasks are running or complete.
     fn summary(&self, slots: &Slots) -> String {
-        let (running, open) = (running(slots), self.eligible_nodes());
+        let (running, open) = (running(self.snapshot, slots), self.eligible_nodes());
         let inactivity = Inactivity::of(self.snapshot, self.service);
         match self.service.spec.mode {
             _ if inactivity == Some(Inactivity::Stopped) => format!(
@@ -394,8 +394,8 @@ impl<'a> Explainer<'a> {
 }
 
 /// Returns the number of slots with a wanted task that is running.
-fn running(slots: &Slots) -> usize {
-    slots.values().filter(|s| s.present().any(|i| i.is_wanted() && i.task.status.state == TaskState::Running)).count()
+fn running(snapshot: &Snapshot, slots: &Slots) -> usize {
+    slots.values().filter(|s| s.present().any(|i| i.is_wanted() && counts_as_running(snapshot, &i.task))).count()
 }
 
 /// Lists the published ports that only some source addresses may use.

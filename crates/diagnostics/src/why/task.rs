@@ -3,7 +3,8 @@
 use super::format::{by_reason, format_duration, ordinal};
 use super::{Explainer, NodeRejection};
 use control::allocator::endpoint::allocation_error;
-use control::eligibility::{Eligibility, down_since, eligibility, is_down};
+use control::eligibility::{Eligibility, down_since, eligibility, is_down, is_unconfirmed};
+use control::lost_tasks;
 use control::orchestrator::restart::{ShutdownState, may_restart, must_precede, restart_delay, shutdown_state};
 use control::planning::kept_places;
 use control::planning::slot::{Slot, SlotTask};
@@ -74,6 +75,9 @@ fn describe_active(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected
         let decision = describe_restart_decision(explainer, slot, task);
         return format!("was on node {name}, which was removed or is down; {decision}");
     }
+    if is_unconfirmed(explainer.snapshot.node(node)) {
+        return format!("waiting for a heartbeat from node {name} (last known task state: {state})");
+    }
     if let Some(handover) = slot.handover().filter(|_| explainer.service.progress.canary.is_none()) {
         return match handover.standby.id == task.id {
             true => format!("{}{}", describe_starting(explainer, task, &name), error_suffix(task)),
@@ -106,6 +110,9 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
     }
     if let Some(obstacle) = control::rehearsal::obstacle(explainer.snapshot, &task.spec) {
         return obstacle.to_string();
+    }
+    if let Some(obstacle) = lost_tasks::obstacle(explainer.snapshot, task) {
+        return obstacle;
     }
     if let Some(error) = allocation_error(explainer.snapshot, explainer.service) {
         return error.to_string();
@@ -154,6 +161,9 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
     let mut before = before.filter(|t| must_precede(explainer.service, &t.slot_key(), &slot.key));
     before.find_map(|old| match shutdown_state(explainer.snapshot, old) {
         ShutdownState::Ended => None,
+        ShutdownState::Lost => {
+            lost_tasks::awaited_node(explainer.snapshot, old).map(|node| lost_tasks::explain(explainer.snapshot, node))
+        }
         ShutdownState::Stopping => Some(format!("waiting for old task {} to stop", name_with_node(explainer, old))),
         ShutdownState::Unconfirmed(since, time) => {
             let remaining = time_left(explainer, since, time);
@@ -177,10 +187,6 @@ fn describe_previous_failure(slot: &Slot, task: &Task) -> Option<String> {
 
 fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> String {
     let since = format_duration(explainer.now.since(task.status.at));
-    let assigned = task.node_id.as_ref().and_then(|id| explainer.snapshot.node(id));
-    if assigned.is_some_and(|n| n.status.state == NodeState::Unknown) {
-        return format!("waiting for a heartbeat from node {node} (last known task state: {})", task.status.state);
-    }
     match task.status.state {
         TaskState::Assigned => format!("has been waiting for node {node} to accept it for {since}"),
         TaskState::Accepted => format!("was accepted by node {node} {since} ago and is not being prepared yet"),
@@ -258,6 +264,9 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
     let name = explainer.names.node(node);
     match explainer.snapshot.node(node) {
         None => format!("node {name} was removed; the task is about to be marked as orphaned"),
+        Some(_) if lost_tasks::awaited_node(explainer.snapshot, task).is_some() => {
+            format!("node {name} is down; the task may still be running there, so no replacement starts")
+        }
         Some(n) if is_down(Some(n)) => {
             let remaining = time_left(explainer, down_since(n), limits::NODE_ORPHAN_PERIOD);
             format!(
@@ -324,6 +333,9 @@ fn describe_restart_decision(explainer: &Explainer<'_>, slot: &Slot, task: &Task
             });
             match ineligible {
                 Some(id) => format!("it will be replaced when node {} accepts tasks again", explainer.names.node(id)),
+                None if control::outdated_state::is_paused(explainer.snapshot) => {
+                    "it is not replaced while the swarm is paused".into()
+                }
                 None => "it is about to be replaced".into(),
             }
         }

@@ -10,8 +10,12 @@ pub(crate) fn objects() -> Vec<Object> {
     let names: AnonymousVolumes = [("/data".to_owned(), "a".repeat(64).parse().expect("a volume name"))].into();
     let mut task = Task { inherited_volumes: names.clone(), parked: Some(Parked::Asleep), ..task() };
     task.status.container.as_mut().expect("the sample has a container").anonymous_names = names;
-    task.failover =
-        Failover { lost_at: Some(Timestamp(96)), kept_at_index: 7, kept_at: Some(Timestamp(95)), departure: None };
+    task.failover = Failover {
+        lost_at: Some(Timestamp(96)),
+        kept_at_index: 7,
+        kept_at: Some(Timestamp(95)),
+        ..Failover::default()
+    };
     let mut service = service();
     let endpoint = service.spec.endpoint.as_mut().expect("the sample has ports");
     endpoint.ports[0].allow_from = vec!["192.0.2.0/24".parse().expect("a subnet")];
