@@ -1,7 +1,7 @@
 //! Compiles the schemas in `proto/` with protox, so that no `protoc` has to be installed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image", "usage"]
+    let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image", "usage", "history"]
         .map(|name| format!("../../proto/{name}.proto"));
     let descriptors = protox::compile(&schemas, ["../../proto"])?;
     // These messages carry keys and secret data, so src/redacted.rs implements their `Debug`.

@@ -23,6 +23,9 @@ pub struct Position {
     /// The manager's proof for the index and the time, or 0.
     #[serde(default)]
     pub proof: u64,
+    /// The end of the swarm's history at that time. The agent only returns it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<model::HistoryMark>,
 }
 
 /// The current assignments and their position, which is `None` until the first update arrives.
@@ -66,13 +69,25 @@ pub(crate) enum ApplyOutcome {
 
 impl From<proto::Position> for Position {
     fn from(p: proto::Position) -> Position {
-        Position { term: p.term, index: p.index, written_at: p.written_at, proof: p.proof }
+        Position {
+            term: p.term,
+            index: p.index,
+            written_at: p.written_at,
+            proof: p.proof,
+            history: p.history.map(Into::into),
+        }
     }
 }
 
 impl From<Position> for proto::Position {
     fn from(p: Position) -> proto::Position {
-        proto::Position { term: p.term, index: p.index, written_at: p.written_at, proof: p.proof }
+        proto::Position {
+            term: p.term,
+            index: p.index,
+            written_at: p.written_at,
+            proof: p.proof,
+            history: p.history.map(Into::into),
+        }
     }
 }
 

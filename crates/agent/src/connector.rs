@@ -27,6 +27,8 @@ pub trait ManagerConnector: Send + Sync + 'static {
     /// Called when a manager sends cluster information. The connector can use it to store the managers' addresses, for
     /// example.
     fn on_session_info(&self, _info: &SessionInfo) {}
+    /// Called before each connection, with the end of the history that the agent has seen.
+    fn on_history(&self, _mark: Option<model::HistoryMark>) {}
     /// Subscribes to this node's TLS information, if it has any. Changes are reported to the managers immediately.
     fn tls(&self) -> Option<watch::Receiver<Option<NodeTls>>> {
         None
@@ -117,6 +119,8 @@ pub struct SessionInfo {
     pub address_conflict: Option<String>,
     /// The message of a manager whose state is older than this node's assignments, until a session opens.
     pub outdated_state: Option<String>,
+    /// Whether the node has come from a history that the swarm has given up, so that older settings are not stale.
+    pub is_from_other_history: bool,
 }
 
 // === impl SessionInfo ===

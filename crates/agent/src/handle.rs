@@ -61,9 +61,14 @@ pub(crate) struct WorkerHandle {
 // === impl WorkerHandle ===
 
 impl WorkerHandle {
-    /// Describes the node's active tasks.
+    /// Describes the tasks that the node should run, even if a reboot has ended them, and those that have used a volume.
     pub(crate) fn task_summaries(&self) -> Vec<model::TaskSummary> {
-        self.view.lock().iter().filter(|task| task.is_active()).map(model::TaskSummary::from).collect()
+        self.view
+            .lock()
+            .iter()
+            .filter(|task| task.should_run() || task.has_started() && task.has_local_volumes())
+            .map(model::TaskSummary::from)
+            .collect()
     }
 
     /// Creates a handle with the initial state, and the worker's receiver.

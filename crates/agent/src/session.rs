@@ -2,7 +2,7 @@
 //! whole session is reopened with the next manager. The node's tasks keep running meanwhile.
 
 use crate::assignment_set::{ApplyOutcome, AssignmentUpdate, UpdateAssembler};
-use crate::handle::WorkerHandle;
+use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::outbox::MAX_BATCH;
 use crate::requests::RequestContext;
 use crate::standalone::ManagerSession;
@@ -172,6 +172,7 @@ impl Session {
     /// first session message arrives.
     async fn run_once(&self, group: &Tasks, open_since: &mut Option<Instant>) -> Result<(), SessionEnd> {
         let connecting = async {
+            self.context.connector.on_history(self.worker.position().and_then(|position| position.history));
             let channel = timeout(RPC_TIMEOUT, self.context.connector.channel())
                 .await
                 .map_err(|_| SessionEnd::Timeout("accept a connection"))??;
@@ -185,11 +186,10 @@ impl Session {
                 description = self.describe().await;
             }
             self.description.lock().clone_from(&description);
-            let tasks = self.info.borrow().outdated_state.as_ref().map(|_| self.worker.task_summaries());
             // The channel is new, so it has capacity.
             let first = proto::SessionRequest {
                 have: self.worker.position().map(Into::into),
-                tasks: tasks.and_then(|tasks| model::persisted::encode(&tasks).ok()).unwrap_or_default(),
+                tasks: model::persisted::encode(&self.worker.task_summaries()).unwrap_or_default(),
                 addr: self.context.connector.addr(),
                 claim: model::persisted::encode(&self.context.connector.claim()).unwrap_or_default(),
                 ..describe_request(&description)
@@ -216,6 +216,10 @@ impl Session {
         };
         *open_since = Some(Instant::now());
         let session_id = first.session_id.clone();
+        let have = self.worker.position().filter(|_| !first.forget_position).map(Into::into);
+        if first.forget_position {
+            self.worker.send(WorkerMessage::ForgetPosition).await;
+        }
         self.apply_session_message(first);
         let standalone = &self.context.networks.node.standalone;
         let _session_guard =
@@ -239,7 +243,7 @@ impl Session {
             ended = self.listen(&mut messages) => ended,
             ended = self.send_heartbeats(&requests) => ended,
             ended = self.send_description_changes(&requests) => ended,
-            ended = self.follow_assignments(&channel, &session_id) => ended,
+            ended = self.follow_assignments(&channel, &session_id, have) => ended,
             ended = self.report_statuses(&channel, &session_id) => ended,
             () = self.context.connector.outdated() => SessionEnd::Outdated,
             never = logs => match never {},
@@ -349,6 +353,7 @@ impl Session {
             ended: None,
             address_conflict: None,
             outdated_state: None,
+            is_from_other_history: message.forget_position,
         };
         self.context.connector.on_session_info(&info);
         seams::send_if_changed(&self.context.networks.node.routing, routing);
@@ -433,17 +438,26 @@ impl Session {
         }
     }
 
-    async fn follow_assignments(&self, channel: &Channel, session_id: &str) -> SessionEnd {
-        match self.try_follow_assignments(channel, session_id).await {
+    async fn follow_assignments(
+        &self,
+        channel: &Channel,
+        session_id: &str,
+        have: Option<proto::Position>,
+    ) -> SessionEnd {
+        match self.try_follow_assignments(channel, session_id, have).await {
             Ok(()) => SessionEnd::Stopping,
             Err(ended) => ended,
         }
     }
 
     /// Applies the assignment stream. Returns `Ok` only if the worker (the agent's central loop) has stopped.
-    async fn try_follow_assignments(&self, channel: &Channel, session_id: &str) -> Result<(), SessionEnd> {
+    async fn try_follow_assignments(
+        &self,
+        channel: &Channel,
+        session_id: &str,
+        mut have: Option<proto::Position>,
+    ) -> Result<(), SessionEnd> {
         let mut client = client(channel);
-        let mut have = self.worker.position().map(Into::into);
         let mut behind_until = None;
         loop {
             // Encoding plain data cannot fail.

@@ -24,6 +24,10 @@ use store::StoreClient;
 pub trait Swarm: Send + Sync + 'static {
     /// Returns this node's current membership. It must be cheap, because every `/_ping` and `/info` calls it.
     fn local(&self) -> LocalView;
+    /// Describes a fork of the swarm's history that awaits an administrator's choice.
+    fn fork(&self) -> Option<String> {
+        None
+    }
     /// Returns this node's hostname if it overrides the engine's.
     fn hostname(&self) -> Option<String> {
         None

@@ -28,6 +28,7 @@ pub mod change;
 pub mod eligibility;
 pub mod encryption;
 pub mod foreign_ports;
+pub mod history;
 pub mod hostnames;
 pub mod http_routes;
 pub mod inactivity;

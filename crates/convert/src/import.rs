@@ -120,6 +120,7 @@ impl Rehearsal {
             encryption_since: Default::default(),
             route_dns: Default::default(),
             alerts: Default::default(),
+            forks: Default::default(),
             removed_nodes: Default::default(),
             security: Default::default(),
         };

@@ -44,6 +44,7 @@ pub use liveness::{
     LivenessDecision, LivenessInputs, MAX_GOSSIP_NODES, MassFailureGuard, SessionRecord, SessionRecords,
     evaluate_liveness, gossips,
 };
+pub use positions::HistorySearch;
 pub use relay::{ExecCalls, OtherManagers, Relay, RelayError, RelayedRequest, TaskLogs};
 pub use server::{Dispatcher, DispatcherParts};
 
@@ -105,6 +106,8 @@ pub struct DispatcherBugs {
     pub offer_early: BugSwitch,
     /// Tells nodes to require encryption as soon as the switch begins.
     pub skip_encryption_stages: BugSwitch,
+    /// Gives a session to a node that has seen a newer state, without asking where the volumes are.
+    pub skip_witnesses: BugSwitch,
 }
 
 /// A session expires after this many heartbeat periods without a heartbeat (SwarmKit's grace multiplier).

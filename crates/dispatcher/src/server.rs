@@ -65,6 +65,8 @@ pub struct DispatcherParts {
     /// The Raft term of the newest known leader, used in [`Position`]s. It never decreases. A change also means that
     /// all sessions must be reported to the new leader.
     pub term: watch::Receiver<u64>,
+    /// Finds the managers of another branch of the swarm's history.
+    pub search: Arc<dyn positions::HistorySearch>,
     /// Generates session IDs.
     pub rand: Arc<dyn Rand>,
     /// Provides the timestamps of transactions.
@@ -76,6 +78,7 @@ pub struct DispatcherParts {
 pub(crate) struct Shared {
     store: Arc<dyn StoreClient>,
     term: watch::Receiver<u64>,
+    search: Arc<dyn positions::HistorySearch>,
     rand: Arc<dyn Rand>,
     clock: Arc<dyn Clock>,
     injected_bugs: DispatcherBugs,
@@ -93,7 +96,7 @@ pub(crate) struct Shared {
 impl Dispatcher {
     /// Starts a dispatcher whose loops and streams stop with `tasks`.
     pub fn start(parts: DispatcherParts, tasks: &Tasks) -> Dispatcher {
-        let DispatcherParts { store, leader, term, rand, clock, injected_bugs } = parts;
+        let DispatcherParts { store, leader, term, search, rand, clock, injected_bugs } = parts;
         let tasks = tasks.child();
         let (notifier, changes) = ChangeNotifier::new(store.clone(), injected_bugs);
         tasks.spawn("dispatcher changes", notifier.clone().run(changes));
@@ -109,6 +112,7 @@ impl Dispatcher {
         let shared = Shared {
             store,
             term,
+            search,
             rand,
             clock,
             injected_bugs,
@@ -125,6 +129,16 @@ impl Dispatcher {
     /// Describes the daemon that has a session here under a node's ID.
     pub fn instance(&self, node: &NodeId) -> Option<rpc::proto::cluster::Instance> {
         self.shared.sessions.lock().instance(node, Instant::now())
+    }
+
+    /// Adds a node that the state lacks, if its mark proves that it has joined in a history which the swarm has lost.
+    pub fn readmit(&self, node: NodeId, mark: model::HistoryMark) {
+        let shared = self.shared.clone();
+        self.shared.tasks.spawn("readmission", async move {
+            if let Err(status) = shared.positions().readmit(&node, mark).await {
+                tracing::debug!(%node, "failed to add a node from a lost history: {}", status.message());
+            }
+        });
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -332,8 +346,10 @@ impl Shared {
         Ok(WatchServicesResponse { removed: missing(&current) })
     }
 
-    async fn check_position(&self, node: &NodeId, have: Position, tasks: &[u8]) -> Result<(), Status> {
-        positions::check(&*self.store, node, have, tasks, model::Timestamp::from_unix(self.clock.unix_now())).await
+    fn positions(&self) -> positions::PositionCheck<'_> {
+        let (term, now) = (&self.term, model::Timestamp::from_unix(self.clock.unix_now()));
+        let (store, search, injected_bugs) = (&*self.store, &*self.search, self.injected_bugs);
+        positions::PositionCheck { store, search, term, now, description: None, injected_bugs }
     }
 
     fn attachments(&self) -> AttachmentHandler<'_> {
@@ -359,9 +375,13 @@ impl Shared {
         let id = self.rand.id25();
         let node = caller.node;
         // An outdated session would change the node's role and routes, and let it delete images and logs.
-        if let Some(have) = have.filter(|_| !self.injected_bugs.serve_from_behind.is_on()) {
-            self.check_position(&node, have, &tasks).await?;
-        }
+        let forgets = match have.filter(|_| !self.injected_bugs.serve_from_behind.is_on()) {
+            Some(have) => {
+                let check = positions::PositionCheck { description: Some(&description), ..self.positions() };
+                check.run(&node, have, &tasks).await?
+            }
+            None => false,
+        };
         let addr = node_address(&self.store.local(), &node, caller.addr.clone(), &advertised);
         crate::data_path_address::check_unique(&self.store.local(), &node, &addr, &description)?;
         let ended = self.sessions.lock().open(&node, id.clone(), addr, description, Instant::now());
@@ -377,7 +397,7 @@ impl Shared {
         );
         self.sessions_changed.notify_one();
         let mut disconnect = None;
-        let outcome = self.run_session(&node, &id, &mut requests, sender, &ended, &mut disconnect).await;
+        let outcome = self.run_session((&node, &id), forgets, &mut requests, sender, &ended, &mut disconnect).await;
         self.sessions.lock().close(&node, &id, disconnect, Instant::now());
         if disconnect.is_some() {
             self.sessions_changed.notify_one();
@@ -387,8 +407,8 @@ impl Shared {
 
     async fn run_session(
         &self,
-        node: &NodeId,
-        id: &str,
+        (node, id): (&NodeId, &str),
+        forget_position: bool,
         requests: &mut Streaming<SessionRequest>,
         sender: &Sender<SessionMessage>,
         ended: &CancellationToken,
@@ -410,6 +430,7 @@ impl Shared {
                     None if last_sent.is_none() => session_update::common_message(&snapshot, node, id),
                     None => return Err(not_a_member(node)),
                 };
+                let message = SessionMessage { forget_position, ..message };
                 if last_sent.as_ref() != Some(&message) {
                     sender.send(Ok(message.clone())).await.map_err(|_| Status::cancelled("the agent disconnected"))?;
                     last_sent = Some(message);
@@ -492,7 +513,9 @@ impl Shared {
     ) -> Status {
         let have = request.have.filter(|_| !self.injected_bugs.serve_from_behind.is_on());
         // The agents of releases up to 0.4.0 send their position only here.
-        if let Err(status) = self.check_position(&node, have.unwrap_or_default(), &[]).await {
+        if have.is_none_or(|have| have.history.is_none())
+            && let Err(status) = self.positions().run(&node, have.unwrap_or_default(), &[]).await
+        {
             return status;
         }
         if let Some(have) = &have

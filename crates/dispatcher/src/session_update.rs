@@ -59,6 +59,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
     let ticks = cluster.map(|c| c.spec.raft.ticks);
     let keys = cluster.map(|c| c.gossip_keys.iter().map(|k| GossipKey { id: k.id, key: k.key.to_vec() }).collect());
     SessionMessage {
+        forget_position: false,
         session_id: id.to_owned(),
         managers: managers.collect(),
         heartbeat_period_ms: u64::try_from(heartbeat_interval(snapshot).as_millis()).unwrap_or(u64::MAX),

@@ -35,6 +35,8 @@ bodies! {
         "Autopilot" autopilot: Vec<String>, "omit";
         /// Swarmlite extension: if the swarm's state was restored from an older copy, what is newer on each node.
         "NewerThanState" newer_than_state: Vec<String>, "omit";
+        /// Swarmlite extension: a description of a split of the swarm that awaits an administrator's choice.
+        "Fork" fork: String, "omit";
         /// Swarmlite extension: the size of the swarm's state, in bytes. Reported only by managers.
         "StateBytes" state_bytes: u64, "omit";
         /// Swarmlite extension: the limit for `StateBytes`. User changes that would exceed it are rejected. Reported

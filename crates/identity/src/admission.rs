@@ -32,6 +32,27 @@ impl Admission for StoreAdmission {
     }
 }
 
+/// Returns whether the state proves that a certificate is invalid. Unlike [`StoreAdmission`], it draws no conclusion from
+/// what the state lacks, because the certificate may come from a history that this state has lost.
+pub fn is_revoked(state: &Snapshot, peer: &ca::Peer, issued: &IssuanceClaim) -> bool {
+    let Some(issued_from) = approved_at(state, issued) else { return true };
+    was_removed(state, &peer.node_id)
+        || (peer.role == Role::Manager && demoted_after(state, &peer.node_id).is_some_and(|at| issued_from <= at))
+}
+
+/// Returns the log index after which a node was last demoted. A manager that a forced cluster has left behind does not
+/// count until it has returned as a worker, because it may still lead the old swarm.
+pub fn demoted_after(state: &Snapshot, id: &NodeId) -> Option<u64> {
+    let cluster = state.cluster()?;
+    let (certificates, forks) = (&cluster.security.certificates, &cluster.forks);
+    let is_former_member = state.node(id).is_some_and(|node| node.spec.role == Role::Worker && node.manager.is_none())
+        && certificates.retired_raft_ids.iter().any(|(_, node)| node == id)
+        && !forks.former_managers.contains_key(id);
+    // Neither a forced cluster nor a release up to 0.5.0 records the index.
+    let unrecorded = state.history().known_after.max(forks.forced.map_or(0, |(index, _)| index));
+    certificates.demoted_after.get(id).copied().max(is_former_member.then_some(unrecorded))
+}
+
 /// Returns the Raft log index at which a certificate was approved, or `None` if the swarm never approved it.
 fn approved_at(state: &Snapshot, issued: &IssuanceClaim) -> Option<u64> {
     issued.verified_index(state.cluster().and_then(|c| c.security.attestation.as_ref()))
@@ -176,6 +197,22 @@ mod tests {
         let mut fixture = Fixture::new();
         events.iter().for_each(|s| fixture.apply_event(*s));
         fixture
+    }
+
+    // Promise: cert-demoted
+    #[test]
+    fn only_certificates_from_before_a_demotion_are_revoked() {
+        let mut fixture = history(&[NodeEvent::Join(Role::Manager), NodeEvent::EnterGroup, NodeEvent::Demote]);
+        let is_revoked = |fixture: &Fixture, role, issued| {
+            let peer = ca::Peer { node_id: id(), role, cluster_id: fixture.state().cluster().unwrap().id.clone() };
+            is_revoked(&fixture.state(), &peer, &IssuanceClaim::unattested(issued))
+        };
+        assert!(!is_revoked(&fixture, Role::Manager, 2), "it takes part in its own demotion");
+        fixture.apply(&control::membership::clear_manager(&fixture.state(), &id(), Timestamp(1)).unwrap());
+        assert!(is_revoked(&fixture, Role::Manager, 2) && !is_revoked(&fixture, Role::Worker, 2));
+        assert!(!is_revoked(&fixture, Role::Manager, 99), "a lost history has promoted it again");
+        fixture.apply_event(NodeEvent::Remove);
+        assert!(is_revoked(&fixture, Role::Manager, 99) && is_revoked(&fixture, Role::Worker, 99));
     }
 
     // Promise: cert-demoted

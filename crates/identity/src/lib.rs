@@ -29,7 +29,7 @@ mod testing;
 mod tokens;
 mod withdrawal;
 
-pub use admission::StoreAdmission;
+pub use admission::{StoreAdmission, demoted_after, is_revoked};
 pub use error::CertificateError;
 pub use joining::{JoinCredentials, JoinResult, bootstrap_identity, generate_initial_root, join, withdraw};
 pub use progress::RolloutProgress;

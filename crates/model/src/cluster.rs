@@ -73,6 +73,9 @@ pub struct Cluster {
     /// The alerts that have fired, and their delivery to the webhook.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub alerts: crate::AlertState,
+    /// The other branches of the swarm's history.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub forks: crate::Forks,
     /// Removed nodes, each with the time its last certificate expires. Their certificates are rejected until then.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
     /// Security state other than the root CA and the two join tokens.
@@ -154,6 +157,10 @@ pub struct CertificateHistory {
     /// manager access only if they were issued after this index. This keeps a demoted node's old manager certificate
     /// invalid if the node is promoted again.
     pub promoted_after: BTreeMap<NodeId, u64>,
+    /// For each demoted node, the Raft log index just before it left the Raft group. Its earlier certificates have no say
+    /// in a comparison of histories, whereas a later one shows a promotion that this state may have lost.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub demoted_after: BTreeMap<NodeId, u64>,
     /// The Raft ID and node ID of each former Raft member, oldest first. A Raft ID is never assigned to another node.
     pub retired_raft_ids: Vec<(u64, NodeId)>,
     /// When the validity period is shortened, existing certificates keep their longer validity. This is the time by

@@ -45,6 +45,7 @@ mod expand;
 mod feature;
 mod foreign_use;
 mod generic;
+mod history;
 mod host;
 mod host_facts;
 mod id;
@@ -140,6 +141,7 @@ pub use expand::ExpandError;
 pub use feature::{Feature, FeatureScope, UpgradeRequired};
 pub use foreign_use::{ForeignPort, ForeignUse, SecondWriter};
 pub use generic::InvalidGenericResource;
+pub use history::{Epoch, Forks, History, HistoryMark, Rival};
 pub use host::{Host, HostError};
 pub use host_facts::{EngineRules, FirewallKind, HostFacts, HostFirewall, Opening, ResticState, SystemFacts};
 pub use id::{

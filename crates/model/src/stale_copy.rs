@@ -22,6 +22,8 @@ pub enum WriteLoss {
     Restore(Timestamp),
     /// The services started on another node without the data.
     Failover,
+    /// The services had moved to the copy in a history that the swarm has given up.
+    Fork,
 }
 
 /// A stale copy or an original, under the volume's name or another one.

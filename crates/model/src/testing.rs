@@ -49,6 +49,7 @@ pub fn cluster() -> Cluster {
         encryption_since: Default::default(),
         route_dns: Default::default(),
         alerts: Default::default(),
+        forks: Default::default(),
         removed_nodes: Default::default(),
         security: Default::default(),
     }

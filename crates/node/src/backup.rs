@@ -9,7 +9,7 @@ use crate::daemon::data_dir::lock;
 use crate::daemon::error::DaemonError;
 use crate::daemon::host_interfaces::HostInterfaces;
 use crate::node::Node;
-use crate::recovery::force_new::{ForceNewError, NewManager, open_offline, write_new_group};
+use crate::recovery::force_new::{ForceNewError, GroupOrigin, NewManager, open_offline, write_new_group};
 use crate::recovery::from_repository::{Found, find_state};
 use crate::recovery::lost_nodes::{self, Loss};
 use crate::storage::disk_keys::DiskKeys;
@@ -301,7 +301,7 @@ async fn write_data_dir(
         lost_nodes::forget(&store, loss, &node_id, config).map_err(RestoreError::Recovery)?;
     }
     let raft = open_offline(layout, &context).await.map_err(ForceNewError::from)?;
-    let state = write_new_group(&raft, &store, last, &manager, &context.env).await?;
+    let state = write_new_group(&raft, &store, last, (&manager, &GroupOrigin::default()), &context.env).await?;
     // A certificate records the Raft log index at which it was issued. Use the index of the new group's initial state.
     let identity = identity::bootstrap_identity(&cluster, state.index(), &node_id, &context.env).await;
     let identity = identity.map_err(|e| RestoreError::Certificate(e.to_string()))?;

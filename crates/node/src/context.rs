@@ -81,6 +81,17 @@ pub struct InjectedBugs {
     pub agent: agent::AgentBugs,
     /// A bug that makes managers accept nodes that were removed from the swarm.
     pub accept_removed: BugSwitch,
+    /// Bugs in the comparison of histories.
+    pub history: HistoryBugs,
+}
+
+/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HistoryBugs {
+    /// A manager keeps voting whatever the other managers report.
+    pub ignore_forks: BugSwitch,
+    /// The manager with the newest state waits for a command instead of starting a new Raft group.
+    pub never_regroup: BugSwitch,
 }
 
 /// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.

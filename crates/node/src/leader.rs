@@ -7,6 +7,7 @@ mod proxy_probes;
 pub(crate) mod task_runner;
 pub(crate) mod volume_executor;
 
+use crate::history::HistoryExchange;
 use crate::leader::leader_tasks::LEADER_TASKS;
 use crate::storage::raft_store::{LeaderStore, RaftStore};
 use compact::Collect;
@@ -14,7 +15,7 @@ use control::membership::{MembershipChange, RaftMembers, clear_manager, next_ste
 use control::{ManagerHealth, RaftGroup, outdated_state};
 use control_drivers::volume_operations::{self, VolumeExecutor};
 use dispatcher::LeaderReports;
-use model::{ManagerStatus, NodeId, Timestamp};
+use model::{ManagerStatus, Node, NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
 use seams::{DedicatedRuntime, Env, RetryLog, restart_on_panic};
 use std::collections::BTreeSet;
@@ -34,8 +35,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The minimum interval between two checks for an outdated state.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the first leader after a start waits for a worker. Agents retry every two seconds.
-const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the first leader after a start waits for nodes that have joined after its state. Agents retry every two
+/// seconds.
+const UNKNOWN_WITNESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the previous leader's machine may take to accept or refuse a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a longer election, the network or the hosts are in trouble, and the previous leader's silence proves nothing.
@@ -47,6 +49,7 @@ pub(crate) struct LeaderParts {
     pub(crate) views: watch::Receiver<RaftView>,
     pub(crate) client: Arc<RaftStore>,
     pub(crate) reports: Arc<LeaderReports>,
+    pub(crate) history: Arc<HistoryExchange>,
     pub(crate) env: Env,
     /// The nodes that should be visible through gossip but are not.
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
@@ -154,12 +157,15 @@ async fn lead(leader: &LeaderParts, term: u64) {
         )
     };
     let act_unless_outdated = async {
-        let _no_worker_is_up = tokio::time::timeout(WITNESS_TIMEOUT, wait_for_witness(leader, &store)).await;
+        let _some_node_is_off =
+            tokio::time::timeout(outdated_state::WITNESS_TIMEOUT, wait_for_witnesses(leader, &store)).await;
         loop {
-            wait_for_pause(&store, false).await;
+            wait_for_pause(&store, env, false).await;
             tokio::select! {
                 biased;
-                () = wait_for_pause(&store, true) => tracing::error!("{}", outdated_state::MESSAGE),
+                () = wait_for_pause(&store, env, true) => if outdated_state::is_paused(&store.local()) {
+                    tracing::error!("{}", outdated_state::MESSAGE);
+                },
                 _ = act() => return,
             }
         }
@@ -174,25 +180,33 @@ async fn lead(leader: &LeaderParts, term: u64) {
 }
 
 /// Managers that have just started may have been restored, and would then start tasks on volumes that have moved. Waits
-/// until a worker has accepted or rejected their state.
-async fn wait_for_witness(leader: &LeaderParts, store: &LeaderStore) {
-    loop {
-        let state = store.local();
-        let workers =
-            || state.nodes().filter(|node| node.manager.is_none() && node.status.state == model::NodeState::Ready);
-        let is_at_risk = leader.raft.previous_leader().is_none() && state.volumes().next().is_some();
-        if !is_at_risk || workers().next().is_none() || workers().any(|node| leader.reports.has_heard(&node.id)) {
-            return;
-        }
+/// until every node has accepted or rejected their state. One is not enough, because it may have been restored too.
+async fn wait_for_witnesses(leader: &LeaderParts, store: &LeaderStore) {
+    if leader.raft.previous_leader().is_some() || !outdated_state::has_data_at_stake(&store.local()) {
+        return;
+    }
+    tokio::time::sleep(UNKNOWN_WITNESS_TIMEOUT).await;
+    // A node that the state lists as down may have returned since, and taken a volume.
+    let is_heard = |node: &Arc<Node>| node.status.newer_state.is_some() || leader.reports.has_heard(&node.id);
+    while !store.local().nodes().all(is_heard) || leader.history.has_unknown_caller() {
         tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
     }
 }
 
-/// Waits until [`outdated_state::is_paused`] has the given value.
-async fn wait_for_pause(store: &LeaderStore, is_paused: bool) {
+/// Waits until the control loops must pause, or may run.
+async fn wait_for_pause(store: &LeaderStore, env: &Env, is_paused: bool) {
     let mut changes = store.changes().of_cluster_and_nodes();
-    while outdated_state::is_paused(&store.local()) != is_paused {
-        changes.next().await;
+    loop {
+        let state = store.local();
+        let awaits_witnesses = outdated_state::awaits_witnesses(&state, Timestamp::from_unix(env.clock.unix_now()));
+        if (awaits_witnesses || outdated_state::is_paused(&state)) == is_paused {
+            return;
+        }
+        drop(state);
+        // That wait also ends without a change.
+        if !awaits_witnesses {
+            changes.next().await;
+        }
         // The check reads every node, so one covers all changes of an interval.
         tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
         while changes.try_next().is_some_and(|event| !matches!(event, store::Event::Closed)) {}

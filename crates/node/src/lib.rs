@@ -14,6 +14,7 @@ mod agent_calls;
 pub mod backup;
 mod context;
 pub mod daemon;
+mod history;
 mod image_rpc;
 mod keys;
 mod leader;
@@ -27,7 +28,9 @@ mod testing;
 mod threads;
 
 pub use addr::{AddrError, CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
-pub use context::{InjectedBugs, NodeConfig, NodeContext, RaftLogOpener, ReservingLogOpener, SledLogOpener, StoreBugs};
+pub use context::{
+    HistoryBugs, InjectedBugs, NodeConfig, NodeContext, RaftLogOpener, ReservingLogOpener, SledLogOpener, StoreBugs,
+};
 pub use daemon::api_listener::{ApiAccess, ApiTcp, DashboardTcp};
 pub use daemon::data_path::{
     DataPathConfig, DataPathExit, DataPathOptions, retire_data_path, run_data_path, start_data_path,

@@ -6,7 +6,8 @@ pub(crate) mod compaction;
 mod instances;
 mod usage;
 
-use crate::context::{RaftLogOpener, StoreBugs};
+use crate::context::{HistoryBugs, RaftLogOpener, StoreBugs};
+use crate::history::{HistoryExchange, HistoryService, RunningHistory};
 use crate::image_rpc::{self, ImageService};
 use crate::leader::volume_executor::ManagerExecutor;
 use crate::leader::{LeaderParts, run_while_leader};
@@ -16,7 +17,7 @@ use crate::manager::usage::{UsageParts, UsageService};
 use crate::recovery::backup_source::BackupSource;
 use crate::recovery::image_backups::ImageBackups;
 use crate::storage::raft_store::{RaftStore, cluster_client, stay_connected};
-use crate::storage::state::Layout;
+use crate::storage::state::{Layout, Membership};
 use crate::storage::store_machine::StoreMachine;
 use crate::threads::ManagerThreads;
 use async_trait::async_trait;
@@ -38,7 +39,7 @@ use rpc::proto::exec::{AgentMessage, ManagerMessage};
 use rpc::proto::logs::{LogBatch, Subscription};
 use rpc::volume_data::DataRelay;
 use rpc::{Admission, Channels, ServeConfig, ServerLimits};
-use seams::{DedicatedRuntime, Disk, Env, Tasks};
+use seams::{DedicatedRuntime, Disk, Env, RandExt as _, Tasks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -60,6 +61,7 @@ pub(crate) struct Manager {
     pub(crate) views: watch::Receiver<RaftView>,
     pub(crate) client: Arc<RaftStore>,
     pub(crate) reports: Arc<LeaderReports>,
+    pub(crate) history: Arc<HistoryExchange>,
     pub(crate) logs: Relay<TaskLogs>,
     pub(crate) calls: Relay<ExecCalls>,
     pub(crate) backups: BackupSource,
@@ -83,6 +85,7 @@ pub(crate) struct ManagerParts {
     pub(crate) raft_id: u64,
     /// Describes this daemon to a node that looks for its original.
     pub(crate) own_instance: instances::OwnInstance,
+    pub(crate) membership: watch::Receiver<Membership>,
     pub(crate) layout: Layout,
     pub(crate) listen_addr: SocketAddr,
     pub(crate) advertise_addr: SocketAddr,
@@ -107,6 +110,7 @@ pub(crate) struct ManagerParts {
     pub(crate) control_bug: control::InjectedBugs,
     pub(crate) dispatcher_bug: dispatcher::DispatcherBugs,
     pub(crate) accept_removed: BugSwitch,
+    pub(crate) history_bugs: HistoryBugs,
 }
 
 /// An error from starting a manager.
@@ -179,7 +183,14 @@ impl Manager {
         let dial = PeerDial { channels: parts.channels.clone(), generation };
         let raft = Raft::start(raft_parts, Arc::new(dial)).await?;
         let views = raft.watch(tasks);
-        let client = RaftStore::new(raft.clone(), views.clone(), store, parts.channels.clone());
+        let client =
+            RaftStore::new(raft.clone(), views.clone(), store, parts.channels.clone(), parts.env.rand.next_u64());
+        let history = RunningHistory::new(
+            (raft.clone(), views.clone()),
+            client.clone(),
+            parts.membership,
+            parts.channels.clone(),
+        );
         let reports = LeaderReports::new(parts.env.clock.clone(), parts.dispatcher_bug);
         let manager_client = Arc::new(ManagerClient {
             raft: raft.clone(),
@@ -193,6 +204,7 @@ impl Manager {
                 store: client.clone(),
                 leader: manager_client.clone(),
                 term: leader_terms(views.clone(), Arc::clone(&elections), tasks),
+                search: history.exchange.clone(),
                 rand: parts.env.rand.clone(),
                 clock: parts.env.clock.clone(),
                 injected_bugs: parts.dispatcher_bug,
@@ -235,6 +247,7 @@ impl Manager {
             views,
             client,
             reports,
+            history: history.exchange.clone(),
             logs,
             calls,
             backups,
@@ -258,9 +271,12 @@ impl Manager {
         };
         let usage = UsageService::start(usage, tasks);
         let admission: Arc<dyn Admission> = Arc::new(StoreAdmission(manager.client.clone()));
+        let admission = if parts.accept_removed.is_on() { Arc::new(AcceptRemovedNodes(admission)) } else { admission };
+        let comparisons = HistoryService { exchange: history.exchange.clone(), dispatcher: Some(dispatcher.clone()) };
+        tasks.spawn("history", history.run(parts.env.clock.clone(), parts.history_bugs));
         let serve = ServeConfig {
             identity: parts.identity,
-            admission: if parts.accept_removed.is_on() { Arc::new(AcceptRemovedNodes(admission)) } else { admission },
+            admission: comparisons.admission(Some(admission)),
             clock: parts.env.clock,
             limits: ServerLimits::default(),
             workers: parts.threads.workers,
@@ -272,7 +288,8 @@ impl Manager {
             dispatcher: dispatcher.clone(),
             channels: parts.channels.clone(),
         };
-        rpc::serve(listener, serve, manager.routes(dispatcher, instances, volumes.data.clone(), usage), tasks);
+        let routes = manager.routes(dispatcher, instances, volumes.data.clone(), usage);
+        rpc::serve(listener, serve, routes.add_service(rpc::history_server(comparisons)), tasks);
         tasks.spawn("connections", stay_connected(parts.channels.clone(), manager.views.clone()));
         tasks.spawn("members", publish_gossip_members(manager.client.clone(), parts.members));
         tasks.spawn(
@@ -291,6 +308,7 @@ impl Manager {
             views: manager.views.clone(),
             client: manager.client.clone(),
             reports: manager.reports.clone(),
+            history: manager.history.clone(),
             env: manager.env.clone(),
             suspects: parts.suspects,
             unresponsive: parts.unresponsive,

@@ -4,12 +4,17 @@
 use crate::support::{Host, all_ready, cluster, create, running, service, state, until, until_running};
 use api::{InitOptions, Swarm as _};
 use control::outdated_state;
-use model::{ContainerSpec, Mount, NodeState, TaskSpec, Timestamp, testing};
+use engine::ContainerPhase;
+use engine::embedded::EngineCall;
+use model::{
+    Availability, ContainerSpec, Mount, Node, NodeId, NodeState, OnNodeLoss, Role, TaskSpec, Timestamp, testing,
+};
 use seams::Clock as _;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use store::Transaction;
 
 pub(crate) type Files = BTreeMap<PathBuf, Vec<u8>>;
@@ -148,7 +153,7 @@ async fn restored_manager_waits_and_keeps_a_moved_volume() {
     assert_eq!(paused.node(&ids[1]).unwrap().status.state, NodeState::Disconnected);
     assert_eq!(hosts[1].engine.containers(), containers);
 
-    hosts[0].node().init(InitOptions { force_new_cluster: true, ..Default::default() }).await.unwrap();
+    hosts[0].node().init(force()).await.unwrap();
     all_ready(&hosts[0], 2).await;
     until("the task at its data", async || {
         (running(&state(&hosts[0]).await, &db.id).first()?.1 == ids[1]).then_some(())
@@ -162,23 +167,159 @@ async fn restored_manager_waits_and_keeps_a_moved_volume() {
 
 // Promise: disk-last-copy
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_cluster_is_forced_only_from_the_intact_manager() {
+async fn new_cluster_is_forced_only_from_an_intact_manager() {
+    let mut hosts = cluster(3, 0).await;
+    until_voters(&hosts, 3).await;
+    let web = create(&hosts[0], "web", 0).await;
+    hosts[2].halt().await;
+    hosts[1].halt().await;
+    fs::remove_dir_all(hosts[1].dir.path().join("raft/log")).unwrap();
+    hosts[1].boot().await;
+    let error = hosts[1].node().init(force()).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("run the command on the manager at {}", hosts[0].ip)), "{error}");
+    hosts[0].node().init(force()).await.unwrap();
+    until("a worker", async || (hosts[1].node().local().state == api::LocalState::Worker).then_some(())).await;
+    assert!(state(&hosts[0]).await.service(&web).is_some());
+    for host in &mut hosts[..2] {
+        host.halt().await;
+    }
+}
+
+fn force() -> InitOptions {
+    InitOptions { force_new_cluster: true, ..Default::default() }
+}
+
+/// Waits until every host is one of `count` voters.
+async fn until_voters(hosts: &[Host], count: usize) {
+    for host in hosts {
+        let votes = |view: &raft::RaftView| view.voters.len() == count && view.voters.contains(&view.raft_id);
+        until("the voters", async || votes(&host.node().watch_manager()?.raft.borrow()).then_some(())).await;
+    }
+}
+
+// Promise: history-regroup
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn intact_one_of_two_managers_heals_the_other() {
     let mut hosts = cluster(2, 0).await;
-    until("two voters", async || (hosts[1].node().watch_manager()?.raft.borrow().voters.len() == 2).then_some(()))
-        .await;
+    until_voters(&hosts, 2).await;
     let web = create(&hosts[0], "web", 0).await;
     hosts[1].halt().await;
     fs::remove_dir_all(hosts[1].dir.path().join("raft/log")).unwrap();
     hosts[1].boot().await;
-    let force = || InitOptions { force_new_cluster: true, ..Default::default() };
-    let error = hosts[1].node().init(force()).await.unwrap_err().to_string();
-    assert!(error.contains(&format!("run the command on the manager at {}", hosts[0].ip)), "{error}");
-    hosts[0].node().init(force()).await.unwrap();
-    all_ready(&hosts[0], 2).await;
-    assert!(state(&hosts[0]).await.service(&web).is_some());
+    until_voters(&hosts[1..], 2).await;
+    assert!(state(&hosts[1]).await.service(&web).is_some());
     for host in &mut hosts {
         host.halt().await;
     }
+}
+
+// Promise: history-one-writer
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_managers_that_were_removed_stop_and_leave_the_swarm_alone() {
+    let mut hosts = cluster(3, 0).await;
+    until_voters(&hosts, 3).await;
+    let former = [hosts[1].id(), hosts[2].id()];
+    hosts[1].halt().await;
+    hosts[2].halt().await;
+    hosts[0].node().init(force()).await.unwrap();
+    until("the removals", async || {
+        let (state, mut tx) = (state(&hosts[0]).await, Transaction::new(now(&hosts[0])));
+        let mut cluster = model::Cluster::clone(state.cluster()?);
+        for id in &former {
+            tx.remove(id, state.node(id)?.meta.version);
+            cluster.removed_nodes.insert(id.clone(), Timestamp(u64::MAX));
+        }
+        tx.update(cluster);
+        hosts[0].store().propose(tx).await.ok()
+    })
+    .await;
+    hosts[1].boot().await;
+    hosts[2].boot().await;
+    let is_revoked =
+        |host: &Host| matches!(host.node().local().state, api::LocalState::Error(text) if text.contains("or removed"));
+    until("the end of the old quorum", async || hosts[1..].iter().any(is_revoked).then_some(())).await;
+    until_running(&hosts[0], &create(&hosts[0], "web", 1).await, 1).await;
+    assert_eq!(hosts[0].node().fork(), None);
+    for host in &mut hosts {
+        host.halt().await;
+    }
+}
+
+// Promise: history-one-writer
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn demoted_manager_that_is_restored_to_its_time_alone_stops() {
+    let mut hosts = cluster(1, 1).await;
+    let ids = [hosts[0].id(), hosts[1].id()];
+    hosts[0].halt().await;
+    let alone = read_files(hosts[0].dir.path());
+    hosts[0].boot().await;
+    change_node(&hosts[0], &ids[1], |node| node.spec.role = Role::Manager).await;
+    until_voters(&hosts, 2).await;
+    change_node(&hosts[1], &ids[0], |node| node.spec.role = Role::Worker).await;
+    until_voters(&hosts[1..], 1).await;
+    hosts[0].halt().await;
+    write_files(hosts[0].dir.path(), &alone);
+    hosts[0].boot().await;
+    let is_revoked =
+        || matches!(hosts[0].node().local().state, api::LocalState::Error(text) if text.contains("demoted"));
+    until("the end of the second swarm", async || is_revoked().then_some(())).await;
+    until_running(&hosts[1], &create(&hosts[1], "web", 1).await, 1).await;
+    for host in &mut hosts {
+        host.halt().await;
+    }
+}
+
+// Promise: disk-back-in-time
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_swarm_waits_for_an_unknown_task_that_must_not_run_twice() {
+    let mut hosts = cluster(1, 1).await;
+    let (ids, mut db) = ([hosts[0].id(), hosts[1].id()], service("db", 1));
+    db.spec.labels.insert(OnNodeLoss::LABEL.into(), "wait".into());
+    change_node(&hosts[0], &ids[1], |node| node.spec.availability = Availability::Pause).await;
+    let mut tx = Transaction::new(now(&hosts[0]));
+    tx.create(db.clone());
+    hosts[0].store().propose(tx).await.unwrap();
+    until_running(&hosts[0], &db.id, 1).await;
+    hosts[0].halt().await;
+    let old = read_files(hosts[0].dir.path());
+    hosts[0].boot().await;
+    change_node(&hosts[0], &ids[1], |node| node.spec.availability = Availability::Active).await;
+    change_node(&hosts[0], &ids[0], |node| node.spec.availability = Availability::Drain).await;
+    let runs_on = async |manager: &Host, node| running(&state(manager).await, &db.id).iter().any(|task| task.1 == node);
+    until("the move", async || runs_on(&hosts[0], ids[1].clone()).await.then_some(())).await;
+    let mut tx = Transaction::new(now(&hosts[0]));
+    tx.create(service("newer", 0));
+    hosts[0].store().propose(Transaction { by: ids[0].to_string(), ..tx }).await.unwrap();
+    until_running(&hosts[0], &create(&hosts[0], "witness", 1).await, 1).await;
+    hosts[0].halt().await;
+
+    write_files(hosts[0].dir.path(), &old);
+    hosts[0].boot().await;
+    until("the pause", async || outdated_state::is_paused(&state(&hosts[0]).await).then_some(())).await;
+    hosts[1].engine.faults().slow(EngineCall::Stop, Duration::from_secs(2));
+    hosts[0].node().init(force()).await.unwrap();
+    let has_db = |host: &Host| {
+        host.engine
+            .containers()
+            .iter()
+            .any(|container| container.name.starts_with("db.") && container.phase == ContainerPhase::Running)
+    };
+    until("the replacement", async || has_db(&hosts[0]).then_some(())).await;
+    assert!(!has_db(&hosts[1]));
+    for host in &mut hosts {
+        host.halt().await;
+    }
+}
+
+/// Changes a node, and repeats that after a conflict with its status.
+async fn change_node(manager: &Host, id: &NodeId, change: impl Fn(&mut Node)) {
+    until("the change of the node", async || {
+        let (mut node, mut tx) = (Node::clone(state(manager).await.node(id)?), Transaction::new(now(manager)));
+        change(&mut node);
+        tx.update(node);
+        manager.store().propose(tx).await.ok()
+    })
+    .await;
 }
 
 // Promise: disk-last-copy

@@ -165,6 +165,14 @@ impl OfflineStorage {
         Ok(at)
     }
 
+    /// Returns the last index that the member knows to be committed, if it has stored one.
+    ///
+    /// # Errors
+    /// Fails if the record is damaged.
+    pub async fn committed(&self) -> Result<Option<u64>, OfflineError> {
+        Ok(self.log.clone().read_committed().await.map_err(OfflineError::Read)?.map(|id| id.index))
+    }
+
     /// Restores the newest snapshot into an empty state machine. Returns the last entry that it covers, or zero if
     /// there is none.
     async fn restore(&self, machine: &dyn StateMachine) -> Result<u64, OfflineError> {

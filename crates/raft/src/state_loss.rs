@@ -31,6 +31,40 @@ pub enum StateLoss {
     /// The member has applied something other than a majority has.
     #[error("its state differs from that of the majority")]
     Diverged,
+    /// The member's history has forked from another member's, and yields to it.
+    #[error("its history differs from that of the manager at {}, and {reason}", rival.addr)]
+    Yielded {
+        /// The other member.
+        rival: Member,
+        /// A description of the rule that has decided.
+        reason: String,
+    },
+    /// The member is on the smaller side of a fork that awaits an administrator's choice.
+    #[error("its history differs from that of the manager at {}, whose side has more nodes", rival.addr)]
+    Contested {
+        /// The other member.
+        rival: Member,
+    },
+    /// The member has a quorum, but so does a group that has removed it.
+    #[error("the manager at {addr} has demoted or removed this node, and leads a swarm with another history")]
+    Revoked {
+        /// The address of a member of that group.
+        addr: String,
+    },
+    /// The member's state is intact, but its group can never have a quorum again.
+    #[error("too many of the other managers have lost their state for a quorum")]
+    Outnumbered,
+}
+
+impl StateLoss {
+    /// Returns the other member from which the loss is known. A restored disk may not list it.
+    pub fn witness(&self) -> Option<&Member> {
+        match self {
+            StateLoss::Outdated { witness } => witness.as_ref(),
+            StateLoss::Yielded { rival, .. } | StateLoss::Contested { rival } => Some(rival),
+            _ => None,
+        }
+    }
 }
 
 /// The content of a member's storage.

@@ -8,6 +8,9 @@ use model::{ClusterId, NodeId, Role};
 pub enum RequiredRole {
     /// Any client that can open a connection.
     Anonymous,
+    /// A node with a certificate of this cluster that is not revoked, even if the cluster state has never heard of the
+    /// node or of its role. The state may be the outdated one. See [`Admission::check_revocation`].
+    Certified,
     /// A current member of this cluster, worker or manager, with a valid certificate.
     Member,
     /// A node that is a manager according to both its certificate and the cluster state.
@@ -41,6 +44,9 @@ const fn rule(path: &'static str, required_role: RequiredRole, kind: RpcKind) ->
     AccessRule { path, required_role, kind }
 }
 
+/// The metadata key of [`AccessDenied::Revoked`].
+const REVOKED_KEY: &str = "swarmlite-revoked";
+
 /// The rules for all RPCs.
 pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.ca.v1.NodeCa/GetRootCertificate", RequiredRole::Anonymous, RpcKind::Unary),
@@ -62,6 +68,7 @@ pub const TABLE: &[AccessRule] = &[
     rule("/swarmlite.dispatcher.v1.Dispatcher/CheckImages", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/ListData", RequiredRole::Member, RpcKind::Unary),
     rule("/swarmlite.dispatcher.v1.Dispatcher/WatchServices", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.history.v1.History/Compare", RequiredRole::Certified, RpcKind::Unary),
     rule("/swarmlite.logs.v1.Logs/Listen", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.logs.v1.Logs/Publish", RequiredRole::Member, RpcKind::Streaming),
     rule("/swarmlite.logs.v1.Logs/Relay", RequiredRole::Manager, RpcKind::Streaming),
@@ -108,6 +115,19 @@ pub trait Admission: Send + Sync + 'static {
         self.current_role(node, issued) == Some(Role::Manager)
     }
 
+    /// Fails if the node was removed, or has been demoted since it got this certificate.
+    ///
+    /// # Errors
+    /// Returns the reason.
+    fn check_revocation(&self, peer: &Peer, issued: &IssuanceClaim) -> Result<(), AccessDenied> {
+        self.current_role(&peer.node_id, issued).map(drop).ok_or_else(|| AccessDenied::NotMember(peer.node_id.clone()))
+    }
+
+    /// Returns whether this manager has stopped voting, and serves only [`RequiredRole::Certified`] calls.
+    fn has_stopped(&self) -> bool {
+        false
+    }
+
     /// Returns whether a manager has this address. This grants no access; it only keeps handshakes from this address
     /// from queuing behind those of workers.
     fn has_manager_at(&self, _address: std::net::IpAddr) -> bool {
@@ -147,6 +167,12 @@ pub enum AccessDenied {
     /// The node is a worker or a demoted manager.
     #[error("permission denied: the calling node {0} is not a manager")]
     NotManager(NodeId),
+    /// A manager with a quorum knows that the node was removed or demoted.
+    #[error("permission denied: node {0} was removed from this swarm, or demoted")]
+    Revoked(NodeId),
+    /// The manager has stopped voting.
+    #[error("this manager has stopped, and `swarmlite info` there says why")]
+    Stopped,
 }
 
 // === impl AccessDenied ===
@@ -159,9 +185,20 @@ impl AccessDenied {
             AccessDenied::Expired(_) | AccessDenied::UntrustedRoot(_) => {
                 tonic::Status::unauthenticated(self.to_string())
             }
+            AccessDenied::Stopped => tonic::Status::unavailable(self.to_string()),
+            AccessDenied::Revoked(_) => {
+                let mut status = tonic::Status::permission_denied(self.to_string());
+                status.metadata_mut().insert(REVOKED_KEY, tonic::metadata::MetadataValue::from_static("1"));
+                status
+            }
             _ => tonic::Status::permission_denied(self.to_string()),
         }
     }
+}
+
+/// Returns whether a status is that of [`AccessDenied::Revoked`].
+pub fn is_revocation(status: &tonic::Status) -> bool {
+    status.metadata().contains_key(REVOKED_KEY)
 }
 
 /// Returns the rule for a path.
@@ -180,12 +217,18 @@ pub fn authorize(
     our_cluster: &ClusterId,
     admission: &dyn Admission,
 ) -> Result<Option<Peer>, AccessDenied> {
+    if required_role != RequiredRole::Certified && admission.has_stopped() {
+        return Err(AccessDenied::Stopped);
+    }
     if required_role == RequiredRole::Anonymous {
         return Ok(None);
     }
     let (peer, issued) = caller.ok_or(AccessDenied::NoCertificate)?;
     if peer.cluster_id != *our_cluster {
         return Err(AccessDenied::OtherCluster { theirs: peer.cluster_id.clone(), ours: our_cluster.clone() });
+    }
+    if required_role == RequiredRole::Certified {
+        return admission.check_revocation(peer, issued).map(|()| Some(peer.clone()));
     }
     let node = &peer.node_id;
     let has_manager_cert = peer.role == Role::Manager;
@@ -223,7 +266,7 @@ mod tests {
 
     /// Returns the path of every RPC in the schemas, and whether it is streaming.
     fn all_rpcs() -> Vec<(String, bool)> {
-        let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image", "usage"]
+        let schemas = ["raft", "ca", "cluster", "dispatcher", "logs", "exec", "volume", "image", "usage", "history"]
             .map(|name| format!("../../proto/{name}.proto"));
         let set = protox::compile(&schemas, ["../../proto"]).unwrap();
         let mut rpcs = Vec::new();
@@ -296,6 +339,7 @@ mod tests {
         ] {
             for (required_role, allowed) in [
                 (RequiredRole::Anonymous, yes),
+                (RequiredRole::Certified, member),
                 (RequiredRole::Member, member),
                 (RequiredRole::Manager, managers),
                 (RequiredRole::RaftPeer, raft),

@@ -29,9 +29,9 @@ pub use channels::{ChannelTimings, Channels, InvalidAddress, JoinError};
 pub use connector::ConnectError;
 pub use server::{ServeConfig, ServerLimits, serve};
 pub use services::{
-    cluster_client, cluster_server, dispatcher_client, dispatcher_server, exec_client, exec_server, image_data_client,
-    image_data_server, logs_client, logs_server, node_ca_client, node_ca_server, raft_client, raft_server,
-    usage_client, usage_server, volume_data_client, volume_data_server,
+    cluster_client, cluster_server, dispatcher_client, dispatcher_server, exec_client, exec_server, history_client,
+    history_server, image_data_client, image_data_server, logs_client, logs_server, node_ca_client, node_ca_server,
+    raft_client, raft_server, usage_client, usage_server, volume_data_client, volume_data_server,
 };
 pub use status::{RemoteAddr, caller, describe, internal, not_sent, remote_addr};
 
@@ -53,6 +53,23 @@ pub mod proto {
     /// `proto/dispatcher.proto`
     pub mod dispatcher {
         tonic::include_proto!("swarmlite.dispatcher.v1");
+
+        impl From<HistoryMark> for model::HistoryMark {
+            fn from(HistoryMark { epoch, index, hash, changed_epoch, changed_index, signature }: HistoryMark) -> Self {
+                Self { epoch, index, hash, changed_epoch, changed_index, signature }
+            }
+        }
+
+        impl From<model::HistoryMark> for HistoryMark {
+            fn from(mark: model::HistoryMark) -> Self {
+                let model::HistoryMark { epoch, index, hash, changed_epoch, changed_index, signature } = mark;
+                Self { epoch, index, hash, changed_epoch, changed_index, signature }
+            }
+        }
+    }
+    /// `proto/history.proto`
+    pub mod history {
+        tonic::include_proto!("swarmlite.history.v1");
     }
     /// `proto/logs.proto`
     pub mod logs {

@@ -8,6 +8,8 @@ use crate::proto::dispatcher::dispatcher_client::DispatcherClient;
 use crate::proto::dispatcher::dispatcher_server::{Dispatcher, DispatcherServer};
 use crate::proto::exec::exec_client::ExecClient;
 use crate::proto::exec::exec_server::{Exec, ExecServer};
+use crate::proto::history::history_client::HistoryClient;
+use crate::proto::history::history_server::{History, HistoryServer};
 use crate::proto::image::image_data_client::ImageDataClient;
 use crate::proto::image::image_data_server::{ImageData, ImageDataServer};
 use crate::proto::logs::logs_client::LogsClient;
@@ -29,8 +31,8 @@ const CA_REQUEST_BYTES_MAX: usize = 64 * 1024;
 const EXEC_MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// The size limit for messages to the volume data service, which is twice the size of a chunk.
 const DATA_MESSAGE_BYTES_MAX: usize = 512 << 10;
-/// The size limit for requests to the image data service, which contain at most one digest.
-const IMAGE_REQUEST_BYTES_MAX: usize = 1024;
+/// The size limit for requests to the image data and history services, which contain a digest, an address or a mark.
+const SMALL_REQUEST_BYTES_MAX: usize = 1024;
 /// The size limit for requests to the usage service. The largest is a batch of reports.
 const USAGE_REQUEST_BYTES_MAX: usize = 2 << 20;
 
@@ -62,6 +64,7 @@ clients! {
     node_ca_client, NodeCaClient, "NodeCa";
     cluster_client, ClusterClient, "Cluster";
     dispatcher_client, DispatcherClient, "Dispatcher";
+    history_client, HistoryClient, "History";
     logs_client, LogsClient, "Logs";
     exec_client, ExecClient, "Exec";
     image_data_client, ImageDataClient, "ImageData";
@@ -74,9 +77,10 @@ servers! {
     node_ca_server, NodeCa, NodeCaServer, CA_REQUEST_BYTES_MAX, "NodeCa";
     cluster_server, Cluster, ClusterServer, RPC_MESSAGE_BYTES_MAX, "Cluster";
     dispatcher_server, Dispatcher, DispatcherServer, RPC_MESSAGE_BYTES_MAX, "Dispatcher", SESSION_MESSAGE_BYTES_MAX;
+    history_server, History, HistoryServer, SMALL_REQUEST_BYTES_MAX, "History";
     logs_server, Logs, LogsServer, RPC_MESSAGE_BYTES_MAX, "Logs";
     exec_server, Exec, ExecServer, EXEC_MESSAGE_BYTES_MAX, "Exec";
-    image_data_server, ImageData, ImageDataServer, IMAGE_REQUEST_BYTES_MAX, "ImageData";
+    image_data_server, ImageData, ImageDataServer, SMALL_REQUEST_BYTES_MAX, "ImageData";
     usage_server, Usage, UsageServer, USAGE_REQUEST_BYTES_MAX, "Usage";
     volume_data_server, VolumeData, VolumeDataServer, DATA_MESSAGE_BYTES_MAX, "VolumeData";
 }

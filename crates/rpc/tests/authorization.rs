@@ -40,13 +40,19 @@ async fn each_role_reaches_only_its_rpcs() {
     let removed = world.member('r', Role::Manager);
     world.state.0.lock().remove(&id::<model::NodeId>('r'));
 
-    let everything = [RequiredRole::Anonymous, RequiredRole::Member, RequiredRole::Manager, RequiredRole::RaftPeer];
+    let everything = [
+        RequiredRole::Anonymous,
+        RequiredRole::Certified,
+        RequiredRole::Member,
+        RequiredRole::Manager,
+        RequiredRole::RaftPeer,
+    ];
     let channel_for = |identity| world.channels(Some(identity)).manager(MANAGER_ADDR).unwrap();
     let anonymous = world.channels(None).anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap();
     for (what, channel, open) in [
         ("manager", channel_for(manager), &everything[..]),
-        ("worker", channel_for(worker), &everything[..2]),
-        ("demoted manager", channel_for(demoted), &everything[..2]),
+        ("worker", channel_for(worker), &everything[..3]),
+        ("demoted manager", channel_for(demoted), &everything[..3]),
         ("removed manager", channel_for(removed), &everything[..1]),
         ("anonymous", anonymous, &everything[..1]),
     ] {

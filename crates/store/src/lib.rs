@@ -11,9 +11,9 @@
 
 mod audit;
 mod changes;
+mod checkpoints;
 mod client;
 mod draft;
-mod history;
 mod object;
 mod releases;
 mod size;
@@ -23,9 +23,9 @@ mod table;
 mod transaction;
 
 pub use changes::{Changes, Commit, Delta, Event};
+pub use checkpoints::Checkpoint;
 pub use client::{LocalStore, ProposeError, ReadError, StoreClient};
 pub use draft::Draft;
-pub use history::Checkpoint;
 pub use object::{Kind, Object, ObjectId};
 pub use releases::newer_alert_setting;
 pub use size::{bytes_of, bytes_of_task};

@@ -52,6 +52,7 @@ pub struct Snapshot {
     /// derived from the objects, so [`Store::encode`](crate::Store::encode) persists it separately.
     last_allocated_addresses: Map<(NetworkId, bool), IpAddr>,
     pub(crate) audit: AuditLog,
+    pub(crate) history: Arc<model::History>,
     is_restricted: bool,
 }
 
@@ -79,6 +80,11 @@ impl Snapshot {
     /// Returns the log index of the last applied transaction.
     pub fn index(&self) -> u64 {
         self.index
+    }
+
+    /// Returns the epochs that have led to this state.
+    pub fn history(&self) -> &model::History {
+        &self.history
     }
 
     /// Returns the estimated size of the state in a snapshot file, in bytes.

@@ -2,10 +2,10 @@
 //! state for Raft snapshots.
 
 use crate::changes::{ChangeFeed, Changes, Commit, Delta};
-use crate::history::{Checkpoint, History};
+use crate::checkpoints::{Checkpoint, Checkpoints};
 use crate::{Change, Check, Conflict, DecodeError, Object, Snapshot, Transaction};
 use model::persisted::FORMAT;
-use model::{Feature, Meta, NetworkId, PackedAuditEntry};
+use model::{Feature, History, Meta, NetworkId, PackedAuditEntry, Role};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -16,7 +16,7 @@ pub struct Store {
     current: RwLock<Snapshot>,
     /// Locked while a transaction is applied, so that the stream is in log order.
     feed: Mutex<ChangeFeed>,
-    history: Mutex<History>,
+    checkpoints: Mutex<Checkpoints>,
 }
 
 /// The reason why a snapshot file cannot be restored.
@@ -45,6 +45,8 @@ struct PersistedState<'a> {
     newest_addresses: Vec<(NetworkId, IpAddr)>,
     #[serde(borrow, default, skip_serializing_if = "Vec::is_empty")]
     audit: Vec<PackedAuditEntry<&'a str>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<Arc<History>>,
 }
 
 #[derive(Deserialize)]
@@ -59,7 +61,7 @@ impl Default for Store {
         Store {
             current: RwLock::new(Snapshot::default()),
             feed: Mutex::new(ChangeFeed::new()),
-            history: Mutex::default(),
+            checkpoints: Mutex::default(),
         }
     }
 }
@@ -77,11 +79,11 @@ impl Store {
 
     /// Describes the state after the log entry `index`, if that entry is recent.
     pub fn checkpoint(&self, index: u64) -> Option<Checkpoint> {
-        self.history().at(index)
+        self.checkpoints().at(index)
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    fn checkpoints(&self) -> MutexGuard<'_, Checkpoints> {
+        self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Subscribes to all future changes.
@@ -95,6 +97,7 @@ impl Store {
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = self.snapshot();
         debug_assert!(index > next.index(), "Raft entry {index} was applied out of order, after {}", next.index());
+        let previous = next.index();
         next.set_index(index);
         let outcome = transaction.checks.iter().try_for_each(|check| verify_check(&next, check));
         let deltas: Vec<Delta> = match outcome {
@@ -105,7 +108,9 @@ impl Store {
             Err(_) => Vec::new(),
         };
         next.advance_address_cursors(&deltas);
-        self.history().record(index, Some(transaction.at), &deltas);
+        let user_change_at = deltas.iter().any(|delta| is_user_change(transaction, delta)).then_some(transaction.at);
+        Arc::make_mut(&mut next.history).record(transaction.epoch, previous, index, user_change_at);
+        self.checkpoints().record(index, Some(transaction.at), &deltas);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         if !deltas.is_empty() {
             let (by, by_user) = (transaction.by.clone(), transaction.by_user.clone());
@@ -118,7 +123,7 @@ impl Store {
     /// entry.
     pub fn advance(&self, index: u64) {
         let _feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
-        self.history().record(index, None, &[]);
+        self.checkpoints().record(index, None, &[]);
         self.current.write().unwrap_or_else(PoisonError::into_inner).set_index(index);
     }
 
@@ -144,6 +149,7 @@ impl Store {
                 .map(|(network, address)| (network.clone(), address))
                 .collect(),
             audit: snapshot.audit.iter().map(PackedAuditEntry::convert).collect(),
+            history: Some(snapshot.history.clone()).filter(|history| !history.epochs.is_empty()),
         };
         model::persisted::encode(&persisted).expect("a snapshot is plain data, which always encodes")
     }
@@ -159,6 +165,9 @@ impl Store {
         let persisted: PersistedState<'_> = model::persisted::decode(bytes).map_err(decode_error)?;
         let mut next = Snapshot::default();
         next.set_index(persisted.index);
+        next.history = persisted
+            .history
+            .unwrap_or_else(|| Arc::new(History { known_after: persisted.index, ..History::default() }));
         for object in persisted.objects {
             let object = next.share_spec(object);
             next.put(object);
@@ -167,7 +176,7 @@ impl Store {
             next.set_last_allocated_address(network, address);
         }
         next.audit = self.snapshot().audit.replaced_with(&persisted.audit);
-        *self.history() = History::starting_at(&next);
+        *self.checkpoints() = Checkpoints::starting_at(&next);
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         feed.reset();
@@ -198,6 +207,20 @@ pub(crate) fn verify_check(state: &Snapshot, check: &Check) -> Result<(), Confli
     }
 }
 
+/// Returns whether a change is a user's, so that the control loops would not simply make it again. The place of a
+/// volume's data counts too, because users' writes go there.
+fn is_user_change(tx: &Transaction, delta: &Delta) -> bool {
+    let places = |object: &Option<Object>| match object {
+        Some(Object::Volume(volume)) => {
+            volume.copies.iter().filter(|copy| !copy.services.is_empty()).map(|copy| copy.node.clone()).collect()
+        }
+        _ => Vec::new(),
+    };
+    let is_manager_join =
+        matches!((&delta.before, &delta.after), (None, Some(Object::Node(node))) if node.spec.role == Role::Manager);
+    !tx.by.is_empty() || is_manager_join || places(&delta.before) != places(&delta.after)
+}
+
 fn apply_change(state: &mut Snapshot, index: u64, tx: &Transaction, change: &Change) -> Option<Delta> {
     match change {
         Change::Put(object) => {
@@ -224,7 +247,7 @@ impl From<Snapshot> for Arc<Store> {
         Arc::new(Store {
             current: RwLock::new(snapshot),
             feed: Mutex::new(ChangeFeed::new()),
-            history: Mutex::default(),
+            checkpoints: Mutex::default(),
         })
     }
 }

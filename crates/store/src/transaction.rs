@@ -24,6 +24,13 @@ pub struct Transaction {
     pub checks: Vec<Check>,
     /// The changes to apply if all preconditions hold.
     pub changes: Vec<Change>,
+    /// The leader's [`model::Epoch`]. A proposer leaves it at zero, and the leader calls [`Transaction::stamp`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub epoch: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// A precondition of a transaction.
@@ -223,6 +230,17 @@ impl Transaction {
         // Drop the spare capacity. The cache of recent log entries measures entries by their length, so spare capacity
         // would use memory beyond the cache's size limit.
         Ok(bytes.into_boxed_slice().into())
+    }
+
+    /// Adds the epoch to the output of [`Transaction::encode`]. Decoding and encoding it again would drop the fields of a
+    /// proposer that runs a later release.
+    pub fn stamp(encoded: &[u8], epoch: u64) -> Bytes {
+        // MessagePack: the first byte counts the fields of a small map. The field's name and a 64-bit integer follow.
+        const FIELD: &[u8] = b"\xa5epoch\xcf";
+        match encoded {
+            [header @ 0x80..0x8f, fields @ ..] => [&[header + 1], fields, FIELD, &epoch.to_be_bytes()].concat().into(),
+            _ => Bytes::copy_from_slice(encoded),
+        }
     }
 
     /// Decodes the output of [`Transaction::encode`].

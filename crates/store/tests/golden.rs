@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 13] {
+fn samples() -> [Sample; 14] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -75,11 +75,20 @@ fn samples() -> [Sample; 13] {
             transaction: sample::rollouts::transaction(sample::backups::objects()),
             objects: sample::backups::objects(),
         },
+        Sample {
+            number: "7-histories",
+            transaction: sample::histories::transaction(),
+            objects: sample::histories::objects(),
+        },
     ]
 }
 
 fn snapshot_of(objects: Vec<Object>) -> Vec<u8> {
-    let mut transaction = Transaction::new(model::Timestamp(99));
+    snapshot_in_epoch(objects, 0)
+}
+
+fn snapshot_in_epoch(objects: Vec<Object>, epoch: u64) -> Vec<u8> {
+    let mut transaction = Transaction { epoch, ..Transaction::new(model::Timestamp(99)) };
     objects.into_iter().for_each(|o| _ = transaction.create(o));
     let store = Store::new();
     store.apply(5, &transaction).expect("the store is empty");
@@ -95,10 +104,21 @@ fn record() {
     let Ok(number) = std::env::var("SWARMLITE_RECORD_GOLDEN") else { return };
     let sample = samples().into_iter().find(|s| s.number == number).expect("a sample has this number");
     let transaction = sample.transaction.encode().expect("within the size limit").to_vec();
-    for (name, bytes) in [("transaction", transaction), ("snapshot", snapshot_of(sample.objects))] {
+    let snapshot = snapshot_in_epoch(sample.objects, sample.transaction.epoch);
+    for (name, bytes) in [("transaction", transaction), ("snapshot", snapshot)] {
         let path = dir().join(format!("{name}-{number}.msgpack"));
         assert!(!path.exists(), "golden file {} must not be overwritten", path.display());
         std::fs::write(path, bytes).expect("the golden file is written");
+    }
+}
+
+#[test]
+fn stamp_adds_only_the_epoch_to_a_transaction_of_any_release() {
+    for Sample { number, transaction, .. } in samples().into_iter().filter(|sample| sample.transaction.epoch == 0) {
+        for (name, bytes) in files(&format!("transaction-{number}.")) {
+            let stamped = Transaction::decode(&Transaction::stamp(&bytes, u64::MAX)).unwrap();
+            assert_eq!(stamped, Transaction { epoch: u64::MAX, ..transaction.clone() }, "{name}");
+        }
     }
 }
 
@@ -117,12 +137,13 @@ fn old_transactions_still_decode() {
 // Promise: store-old
 #[test]
 fn old_snapshots_still_restore() {
-    for Sample { number, objects, .. } in samples() {
+    for Sample { number, objects, transaction } in samples() {
         for (name, bytes) in files(&format!("snapshot-{number}.")) {
             let store = Store::new();
             store.restore(&bytes).unwrap_or_else(|e| panic!("{name}: {e}"));
             let snapshot = store.snapshot();
-            assert_eq!(snapshot.index(), 5, "{name}");
+            assert_eq!((snapshot.index(), snapshot.history().end()), (5, 5), "{name}");
+            assert_eq!(snapshot.history().mark().map_or(0, |mark| mark.epoch), transaction.epoch, "{name}");
             for expected in &objects {
                 let found = snapshot.get(&expected.id()).unwrap_or_else(|| panic!("{name} has no {}", expected.id()));
                 assert!(eq_ignoring_meta(found, expected.clone()), "{name}");

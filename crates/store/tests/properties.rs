@@ -107,6 +107,7 @@ fn transaction() -> impl Strategy<Value = Transaction> {
         at: Timestamp(at.into()),
         by: String::new(),
         by_user: String::new(),
+        epoch: 0,
         checks,
         changes,
     })

@@ -30,7 +30,7 @@ enum Fault {
     LoseBesideLaggard(Loss),
     /// The same with a disk from the moment at which the other manager stopped, which nobody present can know.
     UnwitnessedRestore,
-    /// Two managers are restored, learn that from the third, and restart without it.
+    /// Two managers are restored, learn that from the third, and restart without it. They wait for its return.
     RestoreMajority,
     /// A clone of a manager, or of the worker, starts beside its original.
     Clone {
@@ -169,11 +169,21 @@ fn restore_majority(lab: &mut DiskLab, victims: [usize; 2], intact: usize) -> Re
         lab.hosts[host].disk.restore(old_disk);
         lab.start(host);
     }
-    lab.run_for(Duration::from_secs(5))?;
+    lab.run_for(Duration::from_millis(100))?;
+    let has_stopped = |lab: &DiskLab, host: usize| {
+        lab.hosts[host].node().is_some_and(|node| node.local_view().state.as_str() == "error")
+    };
+    lab.until("both have stopped", |lab| victims.into_iter().all(|host| has_stopped(lab, host)).then_some(()))?;
+    lab.run_for(Duration::from_millis(100))?;
     victims.into_iter().chain([intact]).for_each(|host| lab.stop(host));
     victims.into_iter().for_each(|host| lab.start(host));
     lab.run_for(Duration::from_secs(3))?;
-    lab.leader().map_or(Ok(()), |_| Err("disk-no-lost-write: restored managers have elected a leader".into()))
+    if lab.leader().is_some() {
+        return Err("disk-no-lost-write: restored managers have elected a leader".into());
+    }
+    // The managers regroup from the intact state, whose writes the clients require.
+    lab.start(intact);
+    lab.settle().map(drop)
 }
 
 // Promise: disk-comparison
@@ -188,20 +198,11 @@ fn restore_unwitnessed(lab: &mut DiskLab, victim: usize, [laggard, intact]: [usi
     [victim, laggard].into_iter().for_each(|host| lab.start(host));
     lab.write()?;
     lab.start(intact);
-    // Either the intact manager is outvoted, or it has the later term and stops the other two, which nothing overwrites.
-    let is_stopped = |lab: &DiskLab| [victim, laggard].into_iter().any(|host| lab.view(host).is_none());
-    if lab.until("the fork is found", |lab| {
-        (is_stopped(lab) || lab.view(intact).is_some_and(|view| Some(view.raft_id) != old_id)).then(|| is_stopped(lab))
-    })? {
-        return Ok(());
-    }
-    until_replaced(lab, intact, old_id)?;
-    lab.forget_history();
-    lab.run_for(Duration::from_secs(5))
-}
-
-fn has_given_way(lab: &DiskLab, host: usize) -> bool {
-    lab.hosts[host].node().is_some_and(|node| node.member().is_none() && node.local_view().state.as_str() == "error")
+    // Both sides have writes that the other lacks, so neither may be given up.
+    lab.until("the fork is reported", |lab| api::Swarm::fork(&lab.hosts[intact].node()?))?;
+    lab.run_for(Duration::from_secs(10))?;
+    let is_replaced = lab.view(intact).is_some_and(|view| Some(view.raft_id) != old_id);
+    if is_replaced { Err("disk-no-lost-write: the manager with the lost writes was replaced".into()) } else { Ok(()) }
 }
 
 // Promise: disk-clone
@@ -235,6 +236,10 @@ fn move_disk(lab: &mut DiskLab, rand: &SeededRand, old: usize) -> Result<(), Str
     lab.hosts[old].disk.restore(&lab.hosts[SPARE].disk.copy());
     lab.start(old);
     Ok(())
+}
+
+fn has_given_way(lab: &DiskLab, host: usize) -> bool {
+    lab.hosts[host].node().is_some_and(|node| node.member().is_none() && node.local_view().state.as_str() == "error")
 }
 
 // Promise: disk-clone

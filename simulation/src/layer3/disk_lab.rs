@@ -109,12 +109,6 @@ impl DiskLab {
         Ok(())
     }
 
-    /// Checks the invariants again after a loss, for the writes and states from now on.
-    pub(super) fn forget_history(&mut self) {
-        *self.writes.lock() = Writes::default();
-        self.states.clear();
-    }
-
     pub(super) fn state(&self, host: usize) -> Option<Snapshot> {
         Some(self.hosts[host].node()?.watch_manager()?.store.local())
     }

@@ -145,7 +145,7 @@ impl Intruder {
 fn required_access(required: RequiredRole) -> AccessClass {
     match required {
         RequiredRole::Anonymous => AccessClass::Anyone,
-        RequiredRole::Member => AccessClass::Members,
+        RequiredRole::Certified | RequiredRole::Member => AccessClass::Members,
         RequiredRole::Manager => AccessClass::Managers,
         RequiredRole::RaftPeer => AccessClass::Raft,
     }

@@ -79,8 +79,9 @@ impl Runner {
                     task.service_name
                 ),
                 Ok(None) => format!(
-                    "it is missing on this node; if it has a backup, run `swarmlite volume restore {name}`, or to \
-                     start with an empty volume, run `docker volume create {name}` on the node"
+                    "it is missing on this node; if it has a backup, run `swarmlite volume restore {name}`; if another \
+                     node has a stale copy, run `swarmlite volume revert {name}`; or to start with an empty volume, run \
+                     `docker volume create {name}` on the node"
                 ),
                 Err(error) => format!("failed to check that it exists: {}", error.message),
             };

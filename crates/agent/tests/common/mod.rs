@@ -228,6 +228,7 @@ impl Dispatcher for MockManager {
             std::future::ready(None)
         });
         let hello = proto::SessionMessage {
+            forget_position: false,
             session_id: format!("{}-{number}", self.name),
             managers: vec![proto::Manager { node_id: self.name.into(), addr: "10.0.0.1:2377".into() }],
             heartbeat_period_ms: 500,

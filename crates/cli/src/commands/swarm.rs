@@ -255,9 +255,13 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Shows what is newer than a restored state. Asks only on a terminal, because scripts already pass a flag that forces.
+/// Shows what a forced cluster gives up. Asks only on a terminal, because scripts already pass a flag that forces.
 async fn confirm_outdated_state(ctx: &Context) -> Result<(), CliError> {
     let Info { swarm, .. } = ctx.client.get("/info", &[]).await?;
+    let question = "The swarm has split into two. Keep this side, and discard the changes that were made on the other?";
+    if !swarm.fork.is_empty() && crate::terminal::stdin_is_terminal() && !ctx.confirm(question).await? {
+        return Err(CliError::text("nothing was changed: answer y, or run the command on the other side to keep that"));
+    }
     if swarm.newer_than_state.is_empty() {
         return Ok(());
     }

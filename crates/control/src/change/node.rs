@@ -109,6 +109,8 @@ fn block_removed_node(cluster: &Arc<Cluster>, node: &Node, tx: &mut Transaction)
     cluster.removed_nodes.retain(|_, until| *until > now);
     cluster.removed_nodes.insert(node.id.clone(), cluster.certificates_expire_by(now).plus(CLOCK_SKEW));
     cluster.security.certificates.promoted_after.remove(&node.id);
+    cluster.security.certificates.demoted_after.remove(&node.id);
+    cluster.forks.dismiss(&node.id, now);
     // Rotate the keys, because the removed node still has the gossip key and the keys of its encrypted networks.
     // Blocking its certificate does not stop it from gossiping: all nodes share the gossip key, so the key does not
     // identify the sender.

@@ -97,6 +97,10 @@ pub fn clear_manager(state: &Snapshot, node_id: &NodeId, now: Timestamp) -> Opti
     if let (Some(out), Some(cluster)) = (node.manager.take(), state.cluster()) {
         let mut cluster = Cluster::clone(cluster);
         cluster.retire_raft_id(out.raft_id, node_id);
+        if node.spec.role == Role::Worker {
+            cluster.security.certificates.demoted_after.insert(node_id.clone(), state.index());
+            cluster.forks.dismiss(node_id, now);
+        }
         tx.update(cluster);
     }
     tx.update(node);

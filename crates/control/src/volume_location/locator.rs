@@ -233,6 +233,12 @@ fn waiting_target(
             describe_operation(snapshot, volume, operation)
         ));
     }
+    // The node may be serving the volume on the other side.
+    if obstacle == Obstacle::Down && crate::history::recorded_fork(snapshot).is_some() {
+        return PlacementTarget::Blocked(format!(
+            "{first}, which {state} on this side of a split swarm; choose a side first"
+        ));
+    }
     if obstacle.is_node_loss() {
         waiting.extend(waiting_services(snapshot, &service.spec.name, first));
     }

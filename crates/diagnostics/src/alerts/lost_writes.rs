@@ -22,6 +22,7 @@ pub(super) fn condition(snapshot: &Snapshot, volume: &Volume) -> Option<Conditio
             format!("was restored automatically, and its writes from {} to {end} are lost", backup.to_utc_text())
         }
         WriteLoss::Failover => format!("started empty on another node, and all its writes until {end} are lost"),
+        WriteLoss::Fork => format!("lacks the writes until {end} from a history that the swarm has given up"),
     };
     let (revert, remove) = (revert_command(volume, &copy), remove_command(snapshot, volume, &copy));
     let remedy = match snapshot.node(copy.node) {

@@ -27,6 +27,10 @@ const CERTIFICATE_CRITICAL_VALIDITY: Duration = Duration::from_secs(7 * 24 * 360
 pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
     let mut all: Vec<Condition> = snapshot.nodes().filter_map(|node| of_node(snapshot, node, delay, now)).collect();
     all.extend(quorum(snapshot, managers, delay));
+    all.extend(control::history::recorded_fork(snapshot).map(|summary| Condition {
+        is_critical: true,
+        ..Condition::new(AlertKind::StateMismatch.key("fork"), summary, Duration::ZERO)
+    }));
     all.extend(capacity(snapshot, delay));
     all.extend(cluster::conditions(snapshot, managers, delay, now));
     all.extend(volumes::conditions(snapshot, delay));

@@ -159,8 +159,7 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
             )
         }
         Some(Kind::StateMismatch) => {
-            "See \"Restore a manager from a disk snapshot\" and \"Restored and cloned machines\" in the recovery guide."
-                .to_owned()
+            "See \"Restore machines from disk snapshots\" and \"Cloned machines\" in the recovery guide.".to_owned()
         }
         Some(Kind::DiskFull) => FREE_SPACE.to_owned(),
         Some(Kind::WebhookFailing) => "Correct the webhook's URL, and run `swarmlite alert test`.".to_owned(),

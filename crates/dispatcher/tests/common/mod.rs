@@ -124,6 +124,7 @@ impl Manager {
         let leader_store = store.clone();
         tasks.spawn("lead", async move { reports.lead(leader_store, suspects_rx, unresponsive_rx).await });
         let parts = DispatcherParts {
+            search: Arc::new(NoOtherManagers),
             store: wrap(store.clone()),
             leader: leader_client.clone(),
             term: term_rx,
@@ -203,5 +204,14 @@ impl Session {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         });
+    }
+}
+
+struct NoOtherManagers;
+
+#[async_trait::async_trait]
+impl swarmlite_dispatcher::HistorySearch for NoOtherManagers {
+    async fn is_held_by_manager(&self, _: &model::History) -> bool {
+        false
     }
 }

@@ -2,9 +2,8 @@
 //! leader responds with the leader's address, if known. The search for clones works on every manager.
 
 use super::instances::{self, InstanceFinder};
-use crate::storage::raft_store::{not_leader, propose_locally};
+use crate::storage::raft_store::{RaftStore, not_leader, propose_locally};
 use crate::storage::store_machine::encode_conflict;
-use bytes::Bytes;
 use control::alert_kind::one_line;
 use dispatcher::{LeaderReports, ReportError};
 use model::{DiskIncident, ManagerStatus, NodeId, Role, Timestamp};
@@ -31,7 +30,7 @@ const CLONE_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct ClusterService {
     pub(crate) raft: Raft<TokioRuntime>,
     pub(crate) views: watch::Receiver<RaftView>,
-    pub(crate) store: Arc<dyn StoreClient>,
+    pub(crate) store: Arc<RaftStore>,
     pub(crate) reports: Arc<LeaderReports>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) instances: InstanceFinder,
@@ -164,7 +163,7 @@ fn is_raft_id_taken(state: &Snapshot, member: Option<&str>, node_id: &NodeId, ra
 #[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeResponse>, Status> {
-        let transaction = Bytes::from(request.into_inner().transaction);
+        let transaction = request.into_inner().transaction;
         // An undecodable transaction must not reach the log, where it would stop every manager.
         let read = Transaction::decode(&transaction).map_err(|e| Status::invalid_argument(e.to_string()))?;
         if self.ensure_leader().is_ok()
@@ -173,7 +172,7 @@ impl Cluster for ClusterService {
             let outcome = Some(pb::propose_response::Outcome::Conflict(encode_conflict(&full).to_vec()));
             return Ok(Response::new(pb::ProposeResponse { outcome }));
         }
-        Ok(Response::new(propose_locally(&self.raft, transaction).await))
+        Ok(Response::new(propose_locally(&self.store, &transaction).await))
     }
 
     async fn read_index(

@@ -122,7 +122,7 @@ impl Member {
     async fn update_trust(self: &Arc<Self>, session_info: &SessionInfo, state: &mut RenewalState) {
         let (roots, version) = (&session_info.root_certificate_pem, session_info.cluster_version);
         let identity = self.identity();
-        if roots.is_empty() || version < state.cluster_version {
+        if roots.is_empty() || version < state.cluster_version && !session_info.is_from_other_history {
             return;
         }
         if *roots == identity.root_pem {
@@ -147,6 +147,9 @@ impl Member {
     /// Obtains the desired certificate and switches to its role.
     async fn renew(self: &Arc<Self>, desired: &DesiredCertificate, state: &mut RenewalState) -> Result<(), String> {
         let renewed = self.request_renewal(desired).await?;
+        if renewed.identity.role == Role::Worker {
+            self.check_may_be_demoted().await?;
+        }
         // A manager whose clock is far behind issues expired certificates. Adopting one would lock this node out.
         let (until, now) = (renewed.identity.validity().1, self.context.env.clock.unix_now());
         if until < now && now <= self.identity().validity().1 {
@@ -206,6 +209,7 @@ impl Member {
             }
             (Role::Manager, Role::Worker) => {
                 state.manager_is_missing = false;
+                self.stop_comparing().await;
                 *self.healing.lock() = Default::default();
                 self.waiting_for_space.store(false, std::sync::atomic::Ordering::Relaxed);
                 self.stop_manager().await;

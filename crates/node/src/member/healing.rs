@@ -1,14 +1,17 @@
-//! Heals a manager that has lost state. It stays stopped, and changes no file, until the other managers show that they
-//! have a quorum without it. It then sets its Raft files aside, and joins under a new Raft ID. The rest of the member
-//! keeps running meanwhile. See ADR 24.
+//! Heals a manager that has lost state, or whose history has lost against another. It stays stopped, and changes no file,
+//! until `control::history` finds a manager with a quorum that can supply the state. It then sets its Raft files aside,
+//! and joins under a new Raft ID. If all managers have stopped, the one with the newest state starts a new Raft group.
+//! The rest of the member keeps running meanwhile. See ADR 24.
 
 use super::certificate::START_RETRY_DELAY;
 use super::join::new_raft_id;
 use super::{Member, REQUEST_TIMEOUT};
 use crate::context::NodeContext;
+use crate::history::{Refusals, StoppedHistory};
 use crate::manager::{Manager, ManagerError};
-use crate::recovery::force_new::open_offline;
+use crate::recovery::force_new::{ForceNewIntent, GroupOrigin, open_offline};
 use crate::storage::state::{KnownManager, Layout, Membership};
+use control::history::{HistoryReport, ManagerStep, Round, Verdict, describe_fork, next_step};
 use futures::future::select_ok;
 use raft::{LogPosition, MemoryLog, OfflineStorage, OpenLogError, StartError, StateLoss};
 use rpc::proto::cluster::{FindLocalInstancesRequest, ReadIndexRequest, read_index_response::Outcome};
@@ -24,15 +27,22 @@ const SET_ASIDE_MAX: usize = 3;
 type HealError = Box<dyn Error + Send + Sync>;
 
 /// The progress of healing.
-#[derive(Debug, Clone, Default)]
+#[derive(Default)]
 pub(super) enum Healing {
     /// No state is lost.
     #[default]
     Unneeded,
     /// The manager must not start.
-    Waiting(StateLoss),
+    Waiting(Box<StoppedManager>),
     /// The manager has a new Raft ID and an empty log.
     Replaced(StateLoss),
+}
+
+/// A manager that has stopped voting.
+pub(super) struct StoppedManager {
+    loss: StateLoss,
+    history: Option<Arc<StoppedHistory>>,
+    last_round: Option<Round>,
 }
 
 /// The result of [`inspect_storage`].
@@ -89,7 +99,27 @@ pub(crate) async fn inspect_storage(
 impl Member {
     /// Returns the loss that keeps the manager stopped.
     pub(crate) fn state_loss(&self) -> Option<StateLoss> {
-        if let Healing::Waiting(loss) = &*self.healing.lock() { Some(loss.clone()) } else { None }
+        self.with_stopped(|stopped| stopped.loss.clone())
+    }
+
+    /// Returns the last comparison of a stopped manager with the others.
+    pub(crate) fn last_round(&self) -> Option<Round> {
+        self.with_stopped(|stopped| stopped.last_round.clone())?
+    }
+
+    fn with_stopped<T>(&self, visit: impl FnOnce(&mut StoppedManager) -> T) -> Option<T> {
+        if let Healing::Waiting(stopped) = &mut *self.healing.lock() { Some(visit(stopped)) } else { None }
+    }
+
+    /// Describes the fork whose smaller side this stopped manager is on.
+    pub(crate) fn contested_fork(&self) -> Option<String> {
+        let (loss, round) = (self.state_loss()?, self.last_round());
+        let is_known = |rival: &raft::Member| round.iter().flat_map(|r| &r.peers).any(|peer| peer.addr == rival.addr);
+        let absent = match &loss {
+            StateLoss::Contested { rival } if !is_known(rival) => Some(rival.addr.as_str()),
+            _ => None,
+        };
+        describe_fork(round.iter().flat_map(Round::rivals).map(|rival| rival.addr.as_str()).chain(absent))
     }
 
     /// Describes the loss after which the manager got its Raft ID, or returns an empty text.
@@ -104,10 +134,18 @@ impl Member {
                         doctor` on another manager";
             return self.manager()?.raft.differs_from_leader().then(|| text.to_owned());
         };
+        if let Some(fork) = self.contested_fork() {
+            return Some(format!("this manager has stopped, because {fork}"));
+        }
         let remedy = match self.membership.borrow().other_managers().next() {
+            _ if matches!(loss, StateLoss::Revoked { .. }) => {
+                "To join that swarm again, run `swarmlite leave --force` here. To keep this one instead, switch the \
+                 other's managers off, and run `swarmlite init --force-new-cluster` here"
+            }
             Some(_) => {
-                "It rejoins as soon as its disk accepts writes and the other managers have a quorum without it. If they \
-                 cannot, run `swarmlite init --force-new-cluster` on the manager with the newest state"
+                "It continues by itself once its disk accepts writes, and the other managers have a quorum or all \
+                 answer. If one is lost for good, run `swarmlite init --force-new-cluster` on the manager with the \
+                 newest state"
             }
             None if loss == StateLoss::Damaged => {
                 "It is writing the state from its memory to new files. Do not restart the daemon; its log says if \
@@ -118,7 +156,7 @@ impl Member {
                  --force-new-cluster` to continue from the last snapshot, without the later changes"
             }
         };
-        Some(format!("this manager has stopped, because {loss}; its containers keep running. {remedy}"))
+        Some(format!("this manager has stopped, because {loss}; that stops no container. {remedy}"))
     }
 
     /// Returns whether the manager may start. Otherwise, records why not.
@@ -141,7 +179,10 @@ impl Member {
 
     /// Checks that a new cluster from this manager's incomplete state would replace no better one.
     pub(crate) async fn check_is_last_manager(&self, loss: &StateLoss) -> Result<(), String> {
-        let membership = self.membership();
+        let (membership, round) = (self.membership(), self.last_round());
+        if round.iter().flat_map(Round::rivals).next().is_some() {
+            return Ok(());
+        }
         if *loss == StateLoss::Damaged && membership.other_managers().next().is_none()
             || self.others_have_quorum().await
         {
@@ -164,7 +205,7 @@ impl Member {
 
     fn begin_healing(&self, loss: StateLoss) {
         self.add_witness(&loss);
-        *self.healing.lock() = Healing::Waiting(loss);
+        *self.healing.lock() = Healing::Waiting(Box::new(StoppedManager { loss, history: None, last_round: None }));
         self.waiting_for_space.store(false, std::sync::atomic::Ordering::Relaxed);
         tracing::error!("{}", self.state_error().unwrap_or_default());
     }
@@ -173,8 +214,11 @@ impl Member {
     pub(super) async fn stop_after_loss(&self, manager: &Manager, loss: StateLoss) {
         let view = manager.raft.view();
         self.begin_healing(loss.clone());
-        self.forget_forked_assignments(&loss).await;
         self.stop_manager().await;
+        // The swarm that has revoked this manager does not record its branch, and would be paused by its agent.
+        if let StateLoss::Revoked { .. } = loss {
+            self.forget_position().await;
+        }
         if loss == StateLoss::Damaged && view.voters == compact::set([view.raft_id]) {
             while let Err(error) = self.rewrite_from_memory(manager).await {
                 tracing::error!(%error, "failed to replace the damaged Raft log; retrying. A restart may lose the swarm's state");
@@ -224,39 +268,145 @@ impl Member {
     pub(super) async fn try_heal(&self) -> bool {
         let Some(loss) = self.state_loss() else { return true };
         self.add_witness(&loss);
-        // The log of a clone is outdated too, but a clone must not replace its original.
-        if !self.others_have_quorum().await || self.clone_guard.search().await.is_some() {
-            return false;
-        }
-        self.forget_forked_assignments(&loss).await;
-        if let Err(error) = self.replace_raft_id().await {
-            tracing::error!(%error, "failed to set this manager's Raft files aside; retrying");
-            return false;
-        }
-        let old_files = self.layout.set_aside();
-        tracing::warn!(old_files = %old_files.display(), "this manager is rejoining under a new Raft ID, because {loss}");
-        *self.healing.lock() = Healing::Replaced(loss);
-        true
+        let (round, refusals) = match self.compare_histories(&loss).await {
+            Ok(answers) => answers,
+            Err(error) => {
+                tracing::warn!(%error, "failed to compare this manager's history with the others'; retrying");
+                return false;
+            }
+        };
+        let is_fork =
+            matches!(loss, StateLoss::Yielded { .. } | StateLoss::Contested { .. } | StateLoss::Revoked { .. });
+        let healed = match next_step(&round) {
+            ManagerStep::Regroup if !self.injected_bugs.history.never_regroup.is_on() => self.regroup().await,
+            ManagerStep::Heal(supplier) => self.take_state(&loss, Some(supplier)).await,
+            // Managers of release 0.5.0 and earlier report no history.
+            _ if refusals.may_be_earlier_release && !is_fork && !round.peers.iter().any(HistoryReport::votes) => {
+                self.take_state(&loss, None).await
+            }
+            _ => Ok(false),
+        };
+        healed.unwrap_or_else(|error| {
+            tracing::error!(%error, "failed to replace this manager's Raft files; retrying");
+            false
+        })
     }
 
-    /// A manager that was restored to a time when it was the only one leads until the others reach it. Its agent would
-    /// then present assignments that the swarm has never issued, as if the swarm had gone back in time.
-    async fn forget_forked_assignments(&self, loss: &StateLoss) {
+    async fn compare_histories(&self, loss: &StateLoss) -> Result<(Round, Refusals), HealError> {
+        let history = match self.with_stopped(|stopped| stopped.history.clone()).flatten() {
+            Some(history) => history,
+            None => {
+                let (files, channels) = ((&self.layout, &self.context), self.channels.clone());
+                let (membership, identity) = (self.membership.subscribe(), self.identity.subscribe());
+                Arc::new(StoppedHistory::start(loss, files, membership, identity, channels, &self.tasks).await?)
+            }
+        };
+        self.with_stopped(|stopped| stopped.history = Some(history.clone()));
+        let (round, refusals) = history.exchange.round().await.ok_or("this manager has no report")?;
+        self.with_stopped(|stopped| stopped.last_round = Some(round.clone()));
+        Ok((round, refusals))
+    }
+
+    /// Fails if this manager has changes that only an administrator may give up. The other side of a fork may list it as a
+    /// worker, and a demotion deletes its files.
+    pub(super) async fn check_may_be_demoted(&self) -> Result<(), String> {
+        let round = match (self.manager(), self.state_loss()) {
+            (Some(manager), _) => manager.history.round().await.map(|(round, _)| round),
+            (None, Some(loss)) => self.compare_histories(&loss).await.ok().map(|(round, _)| round),
+            (None, None) => return Ok(()),
+        };
+        let is_kept = |(peer, verdict): (&HistoryReport, _)| {
+            peer.has_quorum() && matches!(verdict, Verdict::Contested { .. } | Verdict::Prevails(_))
+        };
+        match round {
+            Some(round) if round.verdicts().any(is_kept) => {
+                Err("this manager's history differs from the swarm's".into())
+            }
+            None if self.manager().is_some_and(|manager| manager.raft.view().stopped.is_none()) => {
+                Err("this manager has not compared its history yet".into())
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Stops answering for a state that is about to change, and releases the manager's port.
+    pub(super) async fn stop_comparing(&self) {
+        if let Some(history) = self.with_stopped(|stopped| stopped.history.take()).flatten() {
+            history.stop().await;
+        }
+    }
+
+    /// Starts a new Raft group from this manager's state. Returns whether it did.
+    async fn regroup(&self) -> Result<bool, HealError> {
+        if self.clone_guard.search().await.is_some() {
+            return Ok(false);
+        }
+        self.stop_comparing().await;
+        let membership = self.membership();
+        let (raft_id, Membership { listen_addr, advertise_addr, .. }) =
+            (new_raft_id(&*self.context.env.rand), &membership);
+        let (listen_addr, advertise_addr) = (*listen_addr, *advertise_addr);
+        let intent = ForceNewIntent { raft_id, listen_addr, advertise_addr, origin: GroupOrigin::Regrouped };
+        intent.save(&self.layout, &*self.context.env.disk).await?;
+        match intent.execute(&self.layout, &self.context, membership).await {
+            Ok(membership) => drop(self.membership.send_replace(membership)),
+            Err(error) => {
+                // Another manager may be the newest by the next start.
+                if error.left_disk_unchanged() {
+                    ForceNewIntent::remove(&self.layout, &*self.context.env.disk).await?;
+                }
+                return Err(error.into());
+            }
+        }
+        tracing::warn!("no quorum was left, and this manager has the newest state; the others will take it from here");
+        *self.healing.lock() = Healing::Unneeded;
+        Ok(true)
+    }
+
+    /// Sets this manager's files aside, if the other managers have a quorum without it. Returns whether it did.
+    async fn take_state(&self, loss: &StateLoss, supplier: Option<&HistoryReport>) -> Result<bool, HealError> {
+        if let Some(supplier) = supplier {
+            self.add_manager(supplier.node.as_str(), &supplier.addr);
+        }
+        // The other side answers no read of a node that is no manager there.
+        let is_manager_there = supplier.is_none_or(|other| other.managers.contains_key(&self.identity().node_id));
+        // The log of a clone is outdated too, but a clone must not replace its original.
+        if is_manager_there && !self.others_have_quorum().await || self.clone_guard.search().await.is_some() {
+            return Ok(false);
+        }
+        if supplier.is_none() && matches!(loss, StateLoss::Outdated { .. } | StateLoss::Diverged) {
+            self.forget_position().await;
+        }
+        self.stop_comparing().await;
+        self.replace_raft_id().await?;
+        let old_files = self.layout.set_aside();
+        tracing::warn!(old_files = %old_files.display(), "this manager is rejoining under a new Raft ID, because {loss}");
+        *self.healing.lock() = Healing::Replaced(loss.clone());
+        Ok(true)
+    }
+
+    /// Keeps the agent from presenting a branch that the swarm has not overruled, as if the swarm had gone back in time.
+    async fn forget_position(&self) {
         let forget = self
             .agent
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner)
             .as_ref()
             .map(agent::Agent::forget_position);
-        if let (Some(forget), StateLoss::Outdated { .. } | StateLoss::Diverged) = (forget, loss) {
+        if let Some(forget) = forget {
             forget.await;
         }
     }
 
     /// Adds the manager that reported the loss to the known ones. It may have joined after this disk was copied.
     fn add_witness(&self, loss: &StateLoss) {
-        if let StateLoss::Outdated { witness: Some(witness) } = loss
-            && let (Ok(node_id), Ok(addr)) = (witness.node_id.parse(), witness.addr.parse())
+        if let Some(witness) = loss.witness() {
+            self.add_manager(&witness.node_id, &witness.addr);
+        }
+    }
+
+    fn add_manager(&self, node_id: &str, addr: &str) {
+        if let (Ok(node_id), Ok(addr)) = (node_id.parse(), addr.parse())
             && !self.membership().managers.iter().any(|known| known.node_id == node_id)
         {
             self.membership.send_modify(|membership| membership.managers.push(KnownManager { node_id, addr }));

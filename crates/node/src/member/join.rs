@@ -316,6 +316,7 @@ pub(crate) async fn plan_init(
         encryption_since: Default::default(),
         route_dns: Default::default(),
         alerts: Default::default(),
+        forks: Default::default(),
         removed_nodes: Default::default(),
         security: ClusterSecurity {
             unlock_key,

@@ -10,6 +10,7 @@ use agent::{ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use ca::Identity;
 use compact::Sort;
+use futures::future::select_ok;
 use images::ImagePeer;
 use model::{
     DataChannel, HostFacts, NodeTls, ProbeReport, ProbeRequest, ProxyProbe, ProxyProbeReport, Role, VolumeFailure,
@@ -17,8 +18,9 @@ use model::{
 use network::linux::IngressNet;
 use parking_lot::Mutex;
 use rpc::Channels;
+use rpc::proto::history::CompareRequest;
 use seams::{Backoff, BoxStream, DedicatedRuntime, Env, RandExt as _};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -30,6 +32,18 @@ use tonic::transport::Channel;
 /// How long the agent avoids a manager after a failure. During this time, that manager is chosen only if no other
 /// manager is left.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
+
+/// After this many failures in a row, the agent looks for a manager whose port is open. Each attempt on a lost machine
+/// takes seconds, and a restored swarm waits only briefly for its nodes.
+const FAILURES_BEFORE_SEARCH: u32 = 2;
+/// The number of referrals that are kept, far more than a swarm has managers.
+const REFERRALS_MAX: usize = 32;
+/// The timeout for the search for an open port.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The head start, in that search, of the managers that have not failed recently.
+const HEAD_START: Duration = Duration::from_millis(500);
+/// The timeout for showing a manager the agent's history. The session goes ahead without an answer.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before the agent of a manager returns to its own manager. It grows while such returns fail.
 const RETURN_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(250), max: Duration::from_secs(60) };
@@ -75,6 +89,12 @@ pub(crate) struct ManagerLink {
     own_store_changed: tokio::sync::Notify,
     /// The number of returns to this node's own manager since one led to a session.
     returns: Mutex<u32>,
+    /// The managers that another one or a user has named since the last session.
+    referrals: Mutex<BTreeSet<SocketAddr>>,
+    /// The number of failures since the last session.
+    failures: Mutex<u32>,
+    /// The end of the history that the agent has seen.
+    mark: Mutex<Option<model::HistoryMark>>,
 }
 
 // === impl ManagerLink ===
@@ -105,6 +125,9 @@ impl ManagerLink {
             own_store: Mutex::default(),
             own_store_changed: Default::default(),
             returns: Mutex::default(),
+            referrals: Mutex::default(),
+            failures: Mutex::default(),
+            mark: Mutex::default(),
         }
     }
 
@@ -169,9 +192,23 @@ impl ManagerLink {
         if is_own { local_manager_addr(&membership, &*self.interfaces) } else { addr }
     }
 
+    /// Adds a manager to those that the agent tries until it has a session.
+    pub(crate) fn refer_to(&self, addr: SocketAddr) {
+        let mut referrals = self.referrals.lock();
+        if referrals.len() < REFERRALS_MAX {
+            referrals.insert(addr);
+        }
+    }
+
+    fn known(&self) -> Vec<SocketAddr> {
+        let known: Vec<SocketAddr> = self.membership.borrow().managers.iter().map(|m| m.addr).collect();
+        let referred: Vec<SocketAddr> = self.referrals.lock().iter().filter(|a| !known.contains(a)).copied().collect();
+        [known, referred].concat()
+    }
+
     fn pick(&self) -> Option<SocketAddr> {
+        let known = self.known();
         let membership = self.membership.borrow();
-        let known: Vec<SocketAddr> = membership.managers.iter().map(|m| m.addr).collect();
         let mut failed = self.failed.lock();
         failed.retain(|addr, at| at.elapsed() < FAILURE_COOLDOWN && known.contains(addr));
         let mut good: Vec<SocketAddr> = known.iter().filter(|a| !failed.contains_key(a)).copied().collect();
@@ -185,6 +222,28 @@ impl ManagerLink {
         let n = self.env.rand.below(good.len() as u64) as usize;
         good.get(n).copied()
     }
+
+    /// Returns the first manager that accepts a connection. `preferred` goes first, which spreads the nodes.
+    async fn search(&self, preferred: SocketAddr) -> Result<SocketAddr, ManagerUnreachable> {
+        let known = self.known();
+        if known.len() < 2 || *self.failures.lock() < FAILURES_BEFORE_SEARCH {
+            return Ok(preferred);
+        }
+        let probe = |addr: SocketAddr| {
+            let place = if addr == preferred { 0 } else { 1 + u32::from(self.failed.lock().contains_key(&addr)) };
+            Box::pin(async move {
+                tokio::time::sleep(HEAD_START * place / 2).await;
+                self.env.net.connect(self.dial_addr(addr)).await.map(|_| addr)
+            })
+        };
+        match tokio::time::timeout(SEARCH_TIMEOUT, select_ok(known.iter().copied().map(probe))).await {
+            Ok(Ok((addr, _))) => Ok(addr),
+            _ => {
+                let addrs: Vec<String> = known.iter().map(ToString::to_string).collect();
+                Err(ManagerUnreachable(format!("no manager accepts a connection ({})", addrs.join(", "))))
+            }
+        }
+    }
 }
 
 #[async_trait]
@@ -192,10 +251,26 @@ impl ManagerConnector for ManagerLink {
     async fn channel(&self) -> Result<Channel, ManagerUnreachable> {
         let addr =
             self.pick().ok_or_else(|| ManagerUnreachable("no manager of the swarm is known to this node".into()))?;
+        let addr = self.search(addr).await?;
         *self.current.lock() = Some(addr);
         *self.used.lock() = self.identity.borrow().clone();
         let channel =
             self.channels.manager(&self.dial_addr(addr).to_string()).map_err(|e| ManagerUnreachable(e.to_string()))?;
+        // A manager that refuses sessions may have lost the quorum, or this node's record, and needs the evidence.
+        if *self.failures.lock() > 0 {
+            let mark = self.mark.lock().and_then(|mark| model::persisted::encode(&mark).ok()).unwrap_or_default();
+            let (request, mut client) =
+                (CompareRequest { addr: String::new(), mark }, rpc::history_client(channel.clone()));
+            // The session reports any failure.
+            if let Ok(Ok(response)) = tokio::time::timeout(COMPARE_TIMEOUT, client.compare(request)).await {
+                response
+                    .into_inner()
+                    .managers
+                    .iter()
+                    .filter_map(|addr| addr.parse().ok())
+                    .for_each(|addr| self.refer_to(addr));
+            }
+        }
         if let Some(guard) = &self.clone_guard {
             guard.admit(&channel).await.map_err(ManagerUnreachable)?;
         }
@@ -208,6 +283,10 @@ impl ManagerConnector for ManagerLink {
         }
     }
 
+    fn on_history(&self, mark: Option<model::HistoryMark>) {
+        *self.mark.lock() = mark;
+    }
+
     fn claim(&self) -> model::IdentityClaim {
         self.clone_guard.as_ref().map(|guard| guard.claim()).unwrap_or_default()
     }
@@ -217,6 +296,7 @@ impl ManagerConnector for ManagerLink {
     }
 
     fn failed(&self, reason: &str) {
+        *self.failures.lock() += 1;
         if let Some(addr) = self.current.lock().take() {
             tracing::debug!(%addr, reason, "a session with a manager ended or failed to open");
             self.failed.lock().insert(addr, Instant::now());
@@ -266,6 +346,8 @@ impl ManagerConnector for ManagerLink {
     }
 
     fn on_session_info(&self, _info: &agent::SessionInfo) {
+        *self.failures.lock() = 0;
+        self.referrals.lock().clear();
         if self.uses_own_manager() {
             *self.returns.lock() = 0;
         }

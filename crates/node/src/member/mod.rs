@@ -395,6 +395,7 @@ impl Member {
             listen_addr,
             advertise_addr,
             restic: self.context.restic.clone(),
+            membership: self.membership.subscribe(),
             layout: self.layout.clone(),
             env: self.context.env.clone(),
             plain_disk: self.keys.plain_disk(),
@@ -411,6 +412,7 @@ impl Member {
             control_bug: self.injected_bugs.control,
             dispatcher_bug: self.injected_bugs.dispatcher,
             accept_removed: self.injected_bugs.accept_removed,
+            history_bugs: self.injected_bugs.history,
         };
         let manager = Manager::start(parts, &self.tasks).await?;
         *self.manager.write().unwrap_or_else(PoisonError::into_inner) = Some(manager.clone());

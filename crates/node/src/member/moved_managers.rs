@@ -6,13 +6,14 @@ use crate::manager::Manager;
 use crate::storage::state::Membership;
 use compact::Collect;
 use gossip::metadata_key;
-use model::{ManagerStatus, Node, NodeId, Timestamp};
+use model::{ManagerStatus, Node, NodeId, Role, Timestamp};
 use rpc::proto::ca::GetRootCertificateRequest;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{StoreClient as _, Transaction};
 use tokio::time::Instant;
+use tonic::transport::Channel;
 
 /// The interval at which a node without a session looks for managers in gossip.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +93,7 @@ impl Member {
                  init --force-new-cluster` on one (see \"A changed address\" in the manual)"
             }
             None => {
-                "If a manager has a new address, run `swarmlite swarm join-token worker` there, and the command that \
+                "If the managers have changed or moved, run `swarmlite swarm join-token worker` on one, and the command that \
                  it prints on this node, without leaving the swarm first"
             }
         };
@@ -100,7 +101,7 @@ impl Member {
         tracing::warn!("this node has had no session with a manager ({addrs}) for {ADVISE_AFTER:?}. {remedy}");
     }
 
-    /// Looks for a known manager at the new ones among `addrs`, and returns whether it found one.
+    /// Looks for a manager of this swarm at the new ones among `addrs`, and returns whether it found one.
     pub(crate) async fn find_manager_at(&self, addrs: &[SocketAddr]) -> bool {
         let Membership { managers, node_id, .. } = self.membership();
         for addr in addrs {
@@ -113,6 +114,11 @@ impl Member {
                     return true;
                 }
             }
+            // A restored worker may know none of today's managers.
+            if self.identity().role == Role::Worker && is_manager_at(self.channels.manager(&addr.to_string())).await {
+                self.link.refer_to(*addr);
+                return true;
+            }
         }
         false
     }
@@ -120,10 +126,7 @@ impl Member {
     /// Saves `addr` as the manager's address if the manager answers there. The TLS handshake proves its identity, so
     /// another node cannot redirect this one.
     async fn follow_manager(&self, node_id: &NodeId, addr: SocketAddr) -> bool {
-        let Ok(channel) = self.channels.dedicated_manager_node(&addr.to_string(), node_id) else { return false };
-        let mut client = rpc::node_ca_client(channel);
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.get_root_certificate(GetRootCertificateRequest {}));
-        if !matches!(response.await, Ok(Ok(_))) {
+        if !is_manager_at(self.channels.dedicated_manager_node(&addr.to_string(), node_id)).await {
             return false;
         }
         tracing::info!("manager {node_id} has moved to {addr}; reconnecting there");
@@ -140,6 +143,12 @@ impl Member {
         self.save().await;
         true
     }
+}
+
+async fn is_manager_at(channel: Result<Channel, rpc::InvalidAddress>) -> bool {
+    let Ok(mut client) = channel.map(rpc::node_ca_client) else { return false };
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, client.get_root_certificate(GetRootCertificateRequest {}));
+    matches!(response.await, Ok(Ok(_)))
 }
 
 #[cfg(test)]

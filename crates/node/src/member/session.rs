@@ -76,7 +76,8 @@ impl Member {
                 // The store may not have this node's new address yet.
                 next.set_manager_addr(&m.node_id, m.advertise_addr);
             }
-            if gossip_keys::may_replace(&next.gossip_keys, &session_info.gossip_keys) {
+            let known = if session_info.is_from_other_history { &[][..] } else { &next.gossip_keys };
+            if gossip_keys::may_replace(known, &session_info.gossip_keys) {
                 next.gossip_keys.clone_from(&session_info.gossip_keys);
             }
             if let Some(ticks) = session_info.raft_ticks {

@@ -6,7 +6,7 @@ use crate::addr;
 use crate::manager::Manager;
 use crate::member::Member;
 use crate::member::join::{self, internal};
-use crate::recovery::force_new::ForceNewIntent;
+use crate::recovery::force_new::{ForceNewIntent, GroupOrigin};
 use crate::storage::disk_keys::DiskKeys;
 use api::{InitOptions, SwarmError};
 use model::{NodeId, Role, Timestamp};
@@ -35,6 +35,9 @@ impl Node {
     ) -> Result<NodeId, SwarmError> {
         let intent = self.intent(&member, options)?;
         self.check_listen_addr(intent.listen_addr).await?;
+        if keep_working_side(&member).await? {
+            return Ok(member.identity().node_id.clone());
+        }
         ensure_only_manager(&member).await?;
         let (keys, layout) = (member.disk_keys(), &self.inner.layout);
         let disk = keys.encrypted_context(&self.inner.context).env.disk;
@@ -119,12 +122,32 @@ impl Node {
         let family = model::AddressFamily::of(now.advertise_addr.ip());
         let (listen_addr, advertise_addr) = join::addresses(config, context, listen, advertise, family)?;
         let raft_id = join::new_raft_id(&*self.inner.context.env.rand);
-        Ok(ForceNewIntent { raft_id, listen_addr, advertise_addr })
+        let known = member.last_round().map(|round| {
+            let mut forks = round.own.forks.clone();
+            round.update(&mut forks, Timestamp::from_unix(context.env.clock.unix_now()));
+            forks
+        });
+        Ok(ForceNewIntent { raft_id, listen_addr, advertise_addr, origin: GroupOrigin::Forced(known) })
     }
 }
 
 fn left_disk_unchanged(error: &OpenError) -> bool {
     matches!(error, OpenError::ForceNew(e) if e.left_disk_unchanged())
+}
+
+/// Chooses this side of a fork, if it has a quorum. Returns true if that is all that the command has to do.
+async fn keep_working_side(member: &Member) -> Result<bool, SwarmError> {
+    let has_rivals = |state: Snapshot| state.cluster().is_some_and(|cluster| !cluster.forks.rivals.is_empty());
+    let Some(manager) = member.manager().filter(|manager| has_rivals(manager.client.local())) else { return Ok(false) };
+    let Ok(Ok(state)) = tokio::time::timeout(QUORUM_CHECK_TIMEOUT, manager.client.current()).await else {
+        return Ok(false);
+    };
+    let now = Timestamp::from_unix(manager.env.clock.unix_now());
+    let Some(tx) = control::history::choose_own_side(&state, now) else { return Ok(false) };
+    let failed =
+        |error| SwarmError::Unavailable(format!("failed to record the choice of this side: {error}; try again"));
+    manager.client.propose(tx).await.map_err(failed)?;
+    Ok(!control::outdated_state::is_reported(&state))
 }
 
 /// Fails on a worker, which has no state to recover from. Also fails if a majority of the managers is alive, because no
@@ -252,14 +275,18 @@ mod tests {
             let old = Membership::load(&layout, disk).await.unwrap().unwrap();
             let raft_id = join::new_raft_id(&*encrypted.env.rand);
             let (listen_addr, advertise_addr) = (old.listen_addr, old.advertise_addr);
-            ForceNewIntent { raft_id, listen_addr, advertise_addr }.save(&layout, disk).await.unwrap();
+            let origin = GroupOrigin::default();
+            ForceNewIntent { raft_id, listen_addr, advertise_addr, origin: origin.clone() }
+                .save(&layout, disk)
+                .await
+                .unwrap();
             if written == "the new group too" {
                 let raft = open_offline(&layout, &encrypted).await.unwrap();
                 let store = Arc::new(Store::new());
                 let last = raft.replay(&StoreMachine::new(store.clone(), StoreBugs::default())).await.unwrap();
                 let founder =
                     NewManager { node_id: id.clone(), raft_id, addr: advertise_addr.to_string(), backup_time: None };
-                write_new_group(&raft, &store, last, &founder, &encrypted.env).await.unwrap();
+                write_new_group(&raft, &store, last, (&founder, &origin), &encrypted.env).await.unwrap();
             }
             drop((encrypted, keys));
             let node = Node::open(config.clone(), unencrypted.clone()).await.unwrap();

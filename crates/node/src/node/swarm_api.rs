@@ -35,6 +35,11 @@ impl Swarm for Node {
         self.local_view()
     }
 
+    fn fork(&self) -> Option<String> {
+        let member = self.member()?;
+        member.contested_fork().or_else(|| control::history::recorded_fork(&member.manager()?.client.local()))
+    }
+
     fn hostname(&self) -> Option<String> {
         self.config().hostname.clone()
     }

@@ -16,10 +16,10 @@ use control::key_ring::MAX_KEYS;
 use control::volume_location::node_name;
 use docker_api::GoTime;
 use model::{
-    AuditEntry, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role, SharedKey, Timestamp,
+    AuditEntry, Forks, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role, SharedKey, Timestamp,
 };
 use raft::{LogPosition, OfflineError, OfflineStorage, OpenLogError};
-use seams::{Disk, Env};
+use seams::{Disk, Env, RandExt as _};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -64,6 +64,24 @@ pub(crate) struct ForceNewIntent {
     pub(crate) listen_addr: SocketAddr,
     /// The node's new advertised address.
     pub(crate) advertise_addr: SocketAddr,
+    /// Who has decided.
+    #[serde(default)]
+    pub(crate) origin: GroupOrigin,
+}
+
+/// The reason for a new Raft group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum GroupOrigin {
+    /// An administrator has given up the other managers. If this one had stopped, the value has the forks that it knew.
+    Forced(Option<Forks>),
+    /// All managers have stopped voting, and this one has the newest state. The others stay managers.
+    Regrouped,
+}
+
+impl Default for GroupOrigin {
+    fn default() -> Self {
+        GroupOrigin::Forced(None)
+    }
 }
 
 /// The manager of the new cluster.
@@ -155,6 +173,51 @@ pub(crate) fn new_cluster_transaction(
     Some(tx)
 }
 
+/// Returns the transaction that makes this node the only member of the Raft group. The old group can never commit again,
+/// so nothing else has to change.
+fn regroup_transaction(state: &Snapshot, new_manager: &NewManager, now: Timestamp) -> Option<Transaction> {
+    let (mut cluster, mut tx) = (model::Cluster::clone(state.cluster()?), Transaction::new(now));
+    for node in state.nodes().filter(|node| node.manager.is_some() || node.id == new_manager.node_id) {
+        let mut node = Node::clone(node);
+        if let Some(old) = node.manager.take().filter(|old| old.raft_id != new_manager.raft_id) {
+            cluster.retire_raft_id(old.raft_id, &node.id);
+        }
+        if node.id == new_manager.node_id {
+            node.spec.role = Role::Manager;
+            node.manager = Some(ManagerStatus { raft_id: new_manager.raft_id, addr: new_manager.addr.clone() });
+        } else {
+            let cause = "too many managers had lost their state for a quorum".to_owned();
+            node.status.disk_incident = Some((model::DiskIncident::Healed { cause }, now));
+        }
+        tx.update(node);
+    }
+    tx.update(cluster);
+    Some(tx)
+}
+
+/// Returns the transaction that records what an administrator has given up, and ends a pause.
+fn choice_transaction(
+    state: &Snapshot,
+    new_manager: &NewManager,
+    known: Option<&Forks>,
+    at: (u64, Timestamp),
+) -> Transaction {
+    let mut tx = Transaction::new(at.1);
+    control::outdated_state::resume(state, &mut tx);
+    if let Some(cluster) = state.cluster() {
+        let mut cluster = model::Cluster::clone(cluster);
+        cluster.forks = known.cloned().unwrap_or(cluster.forks);
+        let others = state.managers().filter(|(node, _)| node.id != new_manager.node_id);
+        cluster.forks.former_managers.extend(others.map(|(node, status)| (node.id.clone(), status.addr.clone())));
+        // A backup may be restored beside its original, which must not be disturbed.
+        cluster.forks.former_managers.retain(|_, _| new_manager.backup_time.is_none());
+        cluster.forks.overrule_rivals(at.1);
+        cluster.forks.forced = Some(at);
+        tx.update(cluster);
+    }
+    tx
+}
+
 /// Describes the recovery. The entry has no user, because the node is stopped while it recovers.
 fn audit_entry(state: &Snapshot, new_manager: &NewManager, at: Timestamp) -> AuditEntry {
     let (action, origin) = match new_manager.backup_time {
@@ -183,7 +246,7 @@ pub(crate) async fn write_new_group(
     raft: &OfflineStorage,
     store: &Store,
     last: LogPosition,
-    new_manager: &NewManager,
+    (new_manager, origin): (&NewManager, &GroupOrigin),
     env: &Env,
 ) -> Result<Snapshot, ForceNewError> {
     let since_epoch = env.clock.unix_now();
@@ -191,11 +254,17 @@ pub(crate) async fn write_new_group(
     let mut key = [0; 32];
     env.rand.fill(&mut key);
     let now = Timestamp::from_unix(since_epoch);
-    let mut resumed = Transaction::new(now);
-    control::outdated_state::resume(&store.snapshot(), &mut resumed);
-    store.apply(at.index - 1, &resumed)?;
-    let tx = new_cluster_transaction(&store.snapshot(), new_manager, key, now).ok_or(ForceNewError::NoCluster)?;
-    store.apply(at.index, &tx)?;
+    let epoch = env.rand.next_u64().max(1);
+    let tx = match origin {
+        GroupOrigin::Regrouped => regroup_transaction(&store.snapshot(), new_manager, now),
+        GroupOrigin::Forced(known) => {
+            let choice = choice_transaction(&store.snapshot(), new_manager, known.as_ref(), (at.index - 1, now));
+            // The name makes it a user's change.
+            store.apply(at.index - 1, &Transaction { epoch, by: "host".to_owned(), ..choice })?;
+            new_cluster_transaction(&store.snapshot(), new_manager, key, now)
+        }
+    };
+    store.apply(at.index, &Transaction { epoch, ..tx.ok_or(ForceNewError::NoCluster)? })?;
     let state = store.snapshot();
     let me = raft::Member { addr: new_manager.addr.clone(), node_id: new_manager.node_id.to_string() };
     raft.force_new_group(new_manager.raft_id, me, at, &Bytes::from(Store::encode(&state))).await?;
@@ -257,7 +326,7 @@ impl ForceNewIntent {
         let addr = self.advertise_addr.to_string();
         let new_manager =
             NewManager { node_id: membership.node_id.clone(), raft_id: self.raft_id, addr, backup_time: None };
-        let state = write_new_group(&raft, &store, last, &new_manager, &context.env).await?;
+        let state = write_new_group(&raft, &store, last, (&new_manager, &self.origin), &context.env).await?;
         tracing::warn!(
             from = ?last,
             services = state.services().count(),

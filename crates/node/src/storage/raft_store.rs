@@ -38,6 +38,8 @@ pub(crate) struct RaftStore {
     views: watch::Receiver<RaftView>,
     store: Arc<Store>,
     channels: Channels,
+    /// A random number that is new for every start of the manager, from which its epochs are derived.
+    run: u64,
     /// The read index request that has not been sent yet. Readers that arrive in the meantime share it.
     next_read: Arc<Mutex<Option<SharedRead>>>,
     /// Locked while a read index request is in flight, so that only one is sent at a time.
@@ -67,9 +69,16 @@ impl RaftStore {
         views: watch::Receiver<RaftView>,
         store: Arc<Store>,
         channels: Channels,
+        run: u64,
     ) -> Arc<RaftStore> {
         let (next_read, reading, lagging) = Default::default();
-        Arc::new(RaftStore { raft, views, store, channels, next_read, reading, lagging })
+        Arc::new(RaftStore { raft, views, store, channels, run, next_read, reading, lagging })
+    }
+
+    /// Adds this leader's [`model::Epoch`] to an encoded transaction. A leader that restarts may continue its term, so
+    /// the term alone would not tell a restored machine from the original.
+    fn stamp(&self, transaction: &[u8]) -> Bytes {
+        Transaction::stamp(transaction, self.run.wrapping_add(self.views.borrow().term).max(1))
     }
 
     /// Returns whether the leader recently reported a member as lagging.
@@ -88,7 +97,7 @@ impl RaftStore {
             let attempt = match view.leader_member() {
                 Some((id, _)) if id == view.raft_id => {
                     control::check_state_quota(&self.store.snapshot(), transaction)?;
-                    classify(self.raft.propose(bytes.clone(), time_left(deadline)).await)?
+                    classify(self.raft.propose(self.stamp(&bytes), time_left(deadline)).await)?
                 }
                 Some((_, member)) => self.propose_to(&member, bytes.clone(), deadline).await?,
                 None => Attempt::Retry,
@@ -271,7 +280,8 @@ impl StoreClient for LeaderStore {
     }
 
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
-        let outcome = self.store.raft.propose_in_term(self.term, transaction.encode()?, LEADER_TIMEOUT).await;
+        let stamped = self.store.stamp(&transaction.encode()?);
+        let outcome = self.store.raft.propose_in_term(self.term, stamped, LEADER_TIMEOUT).await;
         if matches!(outcome, Err(raft::ProposeError::NotLeader { .. })) {
             return Err(ProposeError::Deposed { term: self.term });
         }
@@ -290,9 +300,10 @@ impl StoreClient for LeaderStore {
 }
 
 /// Handles `Cluster.Propose`. It proposes only locally, so that no proposal is forwarded twice.
-pub(crate) async fn propose_locally(raft: &Raft<TokioRuntime>, transaction: Bytes) -> pb::ProposeResponse {
+pub(crate) async fn propose_locally(store: &RaftStore, transaction: &[u8]) -> pb::ProposeResponse {
     use pb::propose_response::Outcome;
-    let outcome = match raft.propose(transaction, LEADER_TIMEOUT).await {
+    let raft = &store.raft;
+    let outcome = match raft.propose(store.stamp(transaction), LEADER_TIMEOUT).await {
         Ok(applied) if applied.response.is_empty() => {
             // The caller responds to its client once it has applied the entry itself.
             raft.announce_commit(applied.index);

@@ -13,6 +13,7 @@ pub(crate) fn objects() -> Vec<Object> {
         status.admitted_format = 6;
         status.disk_incident = Some((DiskIncident::Healed { cause: "its Raft log is missing".into() }, Timestamp(97)));
         status.newer_state = Some(Box::new(NewerState {
+            used_at: Default::default(),
             index: 9,
             is_proven: true,
             changes: Some(vec!["service web has newer tasks".into()]),

@@ -5,6 +5,7 @@ pub(crate) mod backups;
 pub(crate) mod disks;
 pub(crate) mod existing_data;
 pub(crate) mod faults;
+pub(crate) mod histories;
 pub(crate) mod local_data;
 pub(crate) mod maintenance;
 pub(crate) mod release_checks;
@@ -72,6 +73,7 @@ pub(crate) fn cluster() -> Cluster {
         root_ca: RootCa { cert_pem: "CERT".into(), key_pem: "KEY".into() },
         join_tokens: JoinTokens { worker: "SWMTKN-1-w".into(), manager: "SWMTKN-1-m".into() },
         gossip_keys: vec![SharedKey { id: 3, key: [9; 32] }],
+        forks: Default::default(),
         removed_nodes: [(id('r'), Timestamp(8))].into(),
         security: security(),
         ..testing::cluster()
@@ -87,6 +89,7 @@ fn security() -> ClusterSecurity {
         }),
         force_rotate: 2,
         certificates: CertificateHistory {
+            demoted_after: Default::default(),
             promoted_after: [(id('n'), 6)].into(),
             retired_raft_ids: vec![(41, id('r'))],
             longest_until: Timestamp(20),

@@ -26,12 +26,12 @@ pub struct Checkpoint {
 
 /// The recent checkpoints, in log order.
 #[derive(Debug, Default)]
-pub(crate) struct History(VecDeque<Checkpoint>);
+pub(crate) struct Checkpoints(VecDeque<Checkpoint>);
 
-impl History {
-    pub(crate) fn starting_at(state: &Snapshot) -> History {
+impl Checkpoints {
+    pub(crate) fn starting_at(state: &Snapshot) -> Checkpoints {
         let digest = state.objects().map(|object| hash(&object)).fold(0, u64::wrapping_add);
-        History([Checkpoint { index: state.index(), digest, ..Checkpoint::default() }].into())
+        Checkpoints([Checkpoint { index: state.index(), digest, ..Checkpoint::default() }].into())
     }
 
     /// Records a log entry. `at` is the time of its transaction, if it has one.
