@@ -55,6 +55,9 @@ pub struct Args {
     /// Run the scenario in which clients and leaders are killed during concurrent deployments of a stack.
     #[arg(long, conflicts_with_all = ["expiry", "disks", "inject_bug", "layer"])]
     deployments: bool,
+    /// Run the scenario in which machines return from earlier moments, and new clusters are forced.
+    #[arg(long, conflicts_with_all = ["expiry", "disks", "deployments", "layer"])]
+    restores: bool,
     /// Number of seeds to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
@@ -91,7 +94,11 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 impl Args {
     fn layer(&self) -> u8 {
-        self.layer.unwrap_or_else(|| self.inject_bug.map_or(3, Bug::layer))
+        self.layer.unwrap_or_else(|| self.inject_bug.filter(|_| !self.restores).map_or(3, Bug::layer))
+    }
+
+    fn runs_restores(&self) -> bool {
+        self.restores || self.inject_bug.is_some_and(|bug| Bug::OF_RESTORES.contains(&bug))
     }
 
     /// Returns the flag that selects the same kind of run.
@@ -99,6 +106,7 @@ impl Args {
         match (self.disks, self.deployments) {
             (true, _) => "--disks".to_owned(),
             (_, true) => "--deployments".to_owned(),
+            _ if self.runs_restores() => "--restores".to_owned(),
             _ => format!("--layer={}", self.layer()),
         }
     }
@@ -171,9 +179,13 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     log_to_stderr();
     exit_on_panic(seed);
     spawn_stall_watchdog(seed);
-    if args.expiry || args.disks {
+    if args.expiry || args.disks || args.runs_restores() {
         let (outcome, meaning) = match args.disks {
             true => (layer3::run_disk_scenario(seed, args.trace), "the managers recovered from every disk fault"),
+            false if args.runs_restores() => (
+                layer3::run_restore_scenario(seed, args.trace, args.inject_bug),
+                "the swarm continued with one history",
+            ),
             false => (
                 layer3::run_expiry_scenario(seed, args.trace),
                 "the partitioned node is down, and all other nodes renewed their certificates in time",
@@ -266,7 +278,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
         }
     });
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if args.inject_bug.is_none() && !args.disks {
+    if args.inject_bug.is_none() && !args.disks && !args.restores {
         let coverage = coverage.into_inner().unwrap_or_else(PoisonError::into_inner);
         eprintln!("total {coverage}");
         let count = seeds.end - seeds.start;

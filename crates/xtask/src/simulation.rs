@@ -15,6 +15,8 @@ pub(crate) const FUZZER: &str = "swarmlite-fuzz";
 const LAYER_2_SEEDS: u64 = 200;
 /// With fewer than 13 seeds, the simulator does not require that a move goes back.
 const LAYER_3_SEEDS: u64 = 13;
+/// Any five consecutive seeds of the restore scenario cover its three kinds of disaster.
+const RESTORE_SEEDS: u64 = 10;
 /// How many inputs each fuzz target gets. The limit is a count rather than a duration, so that every host tests the
 /// same inputs.
 const FUZZ_ITERATIONS: &str = "10000";
@@ -38,6 +40,15 @@ pub(crate) fn disks(context: Context) -> StepResult {
     Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--disks", "--seeds", &seeds])))
 }
 
+pub(crate) fn restores(context: Context) -> StepResult {
+    run_restores(context, 0, RESTORE_SEEDS)
+}
+
+fn run_restores(context: Context, first: u64, count: u64) -> StepResult {
+    let seeds = format!("{first}..{}", first.saturating_add(count));
+    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--restores", "--seeds", &seeds])))
+}
+
 /// Runs the deployment scenario. With four seeds, the simulator requires its main events to occur.
 pub(crate) fn deployments(context: Context) -> StepResult {
     Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--deployments", "--seeds", "0..4"])))
@@ -47,7 +58,8 @@ pub(crate) fn deployments(context: Context) -> StepResult {
 pub(crate) fn random_seeds(context: Context) -> StepResult {
     let first = context.seed.unwrap_or(LAYER_2_SEEDS);
     let layer_2 = run_seeds(context.logging_to("sim-random-2"), "2", first, LAYER_2_SEEDS / 2)?;
-    Ok(layer_2.and(run_seeds(context.logging_to("sim-random-3"), "3", first, LAYER_3_SEEDS / 2)?))
+    let layer_3 = run_seeds(context.logging_to("sim-random-3"), "3", first, LAYER_3_SEEDS / 2)?;
+    Ok(layer_2.and(layer_3).and(run_restores(context.logging_to("sim-random-restores"), first, 3 * RESTORE_SEEDS)?))
 }
 
 fn run_seeds(context: Context, layer: &str, first: u64, count: u64) -> StepResult {

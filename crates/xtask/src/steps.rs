@@ -76,6 +76,7 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("sim-layer-2", "simulation of Raft, the store and the control loops", Background, 30, simulation::layer_2),
     step("sim-layer-3", "simulation of complete nodes", Background, 30, simulation::layer_3),
     step("sim-disks", "simulation of restored, cloned and failing disks", Background, 30, simulation::disks),
+    step("sim-restores", "simulation of restored machines and forced clusters", Background, 30, simulation::restores),
 ];
 
 /// The steps that `--all` adds. They are slow, or their result depends on chance or on third-party releases.

@@ -55,11 +55,17 @@ pub enum Bug {
     DropLostTasks,
     /// The removal of an expired stack copy leaves its volumes behind.
     KeepCopiedVolumes,
+    /// A manager keeps voting whatever the other managers report about their histories.
+    IgnoreForks,
+    /// A node that has seen a newer state gets a session, and nobody asks where the volumes are.
+    SkipWitnesses,
+    /// The manager with the newest state never starts a new Raft group.
+    NeverRegroup,
 }
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 24] = [
+    pub const ALL: [Bug; 27] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -84,7 +90,13 @@ impl Bug {
         Bug::StopStableTasks,
         Bug::DropLostTasks,
         Bug::KeepCopiedVolumes,
+        Bug::IgnoreForks,
+        Bug::SkipWitnesses,
+        Bug::NeverRegroup,
     ];
+
+    /// The bugs that only the restore scenario detects. Each of them selects that scenario.
+    pub const OF_RESTORES: &[Bug] = &[Bug::IgnoreForks, Bug::SkipWitnesses, Bug::NeverRegroup];
 
     /// Returns the bug's name on the command line.
     pub fn name(self) -> &'static str {
@@ -113,6 +125,9 @@ impl Bug {
             Bug::StopStableTasks => "stop-stable-tasks",
             Bug::DropLostTasks => "drop-lost-tasks",
             Bug::KeepCopiedVolumes => "keep-copied-volumes",
+            Bug::IgnoreForks => "ignore-forks",
+            Bug::SkipWitnesses => "skip-witnesses",
+            Bug::NeverRegroup => "never-regroup",
         }
     }
 
@@ -152,6 +167,9 @@ impl Bug {
             | Bug::StopStableTasks
             | Bug::DropLostTasks
             | Bug::KeepCopiedVolumes
+            | Bug::IgnoreForks
+            | Bug::SkipWitnesses
+            | Bug::NeverRegroup
             | Bug::SkipEncryptionStages
             | Bug::OfferEarly => &[],
         }
@@ -186,6 +204,9 @@ impl Bug {
             Bug::StopStableTasks => bugs.control.stop_stable_tasks = BugSwitch::ON,
             Bug::DropLostTasks => bugs.control.drop_lost_tasks = BugSwitch::ON,
             Bug::KeepCopiedVolumes => bugs.control.keep_copied_volumes = BugSwitch::ON,
+            Bug::IgnoreForks => bugs.history.ignore_forks = BugSwitch::ON,
+            Bug::SkipWitnesses => bugs.dispatcher.skip_witnesses = BugSwitch::ON,
+            Bug::NeverRegroup => bugs.history.never_regroup = BugSwitch::ON,
             Bug::SkipEncryptionStages => bugs.dispatcher.skip_encryption_stages = BugSwitch::ON,
             Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }

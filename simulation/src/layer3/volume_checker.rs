@@ -22,7 +22,7 @@ use std::sync::Arc;
 use store::Snapshot;
 
 pub(super) const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
-const TASK_LABEL: &str = "com.docker.swarm.task.id";
+pub(super) const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// The number of steps between comparisons of the data. The data is also compared whenever an operation has changed.
 const COMPARE_INTERVAL: u64 = 10;
 /// In one of every `FOREIGN_SEEDS` runs, the database takes over a foreign volume. In another, a foreign volume with
