@@ -11,7 +11,7 @@ const FIRST_RELEASE: &str = "a7a6904";
 pub(crate) const RELEASE_0_2: &str = "2686d0be";
 /// The commits of the releases that have no tag. Every later commit must stay compatible with the data of all releases
 /// and with users' scripts for them.
-const RELEASES: [&str; 5] = [FIRST_RELEASE, "377fb0c", RELEASE_0_2, "4920bd8e", "542cc370"];
+const RELEASES: [&str; 6] = [FIRST_RELEASE, "377fb0c", RELEASE_0_2, "4920bd8e", "542cc370", "1ed5b488"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {
