@@ -34,10 +34,11 @@ fn compose_rejects_all_significant_keys_at_once() {
 }
 
 #[test]
-fn compose_rejects_a_route_or_backup_label_on_the_container() {
+fn compose_moves_a_route_or_backup_label_to_the_service() {
     for label in ["swarmlite.route: a.test", "swarmlite.backup.schedule: '@daily'"] {
         let labels = format!("labels: {{{label}}}");
-        assert!(compose(&web(&labels)).unwrap_err().contains("move it to `deploy.labels`"), "{label}");
+        let spec = |text: &str| compose(&web(text)).unwrap().0.services.remove(0).spec;
+        assert_eq!(spec(&labels), spec(&format!("deploy: {{{labels}}}")), "{label}");
         assert!(read_file(&web(&labels)).unwrap().1.contains("move it to `deploy.labels`"), "{label}");
         compose(&web(&format!("{labels}, deploy: {{{labels}}}"))).unwrap();
     }

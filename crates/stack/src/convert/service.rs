@@ -7,6 +7,7 @@ use super::reader::{Field, Section};
 use super::unsupported;
 use super::{Definitions, IMAGE_LABEL, StackScope, StackService, container, networks, ports, secret_env};
 use crate::file_source::Variables;
+use compact::Collect;
 use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec, is_reference};
 use std::collections::BTreeMap;
 
@@ -90,22 +91,22 @@ pub(super) fn service(
     let mut labels = scope.label(deploy.labels("labels"));
     networks::rename_in_labels(&definitions.networks, &mut labels);
     networks::rename_in_labels(&definitions.networks, &mut container.labels);
+    let protects_data =
+        |label: &str| label.starts_with(labels::BACKUP_PREFIX) || label.starts_with(labels::VOLUME_PREFIX);
+    if is_compose {
+        // Compose users know only `labels`. On the container, a changed route would also restart the tasks.
+        let is_for_service = |label: &str| protects_data(label) || label.starts_with(labels::ROUTE);
+        let moved = container.labels.extract_if(.., |label, _| is_for_service(label) && !labels.contains_key(label));
+        labels.append(&mut moved.collect_map());
+    }
     let is_route = |label: &&String| label.starts_with("traefik.") && !is_compose || label.starts_with(labels::PREFIX);
     let misplaced_route = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own)));
     // Traefik and Swarmlite labels belong in `deploy.labels`, not on the container. Warn if the container has such
     // labels and `deploy.labels` has none. The check is stricter for backup and volume labels, because data is at risk:
     // warn if any of them is on the container but not in `deploy.labels`.
-    let protects_data =
-        |label: &str| label.starts_with(labels::BACKUP_PREFIX) || label.starts_with(labels::VOLUME_PREFIX);
     let misplaced_data = container.labels.keys().find(|label| protects_data(label) && !labels.contains_key(*label));
-    let lost_route = container.labels.keys().find(|label| *label == labels::ROUTE && !labels.contains_key(*label));
-    let advice =
-        |label: &String| format!("the label `{label}` has no effect on the container: move it to `deploy.labels`");
-    // `deploy` does not report success for a site that is offline, or for data without backups.
-    if let Some(label) = misplaced_data.or(lost_route).filter(|_| is_compose) {
-        field.error(advice(label));
-    } else if let Some(label) = misplaced_data.or(misplaced_route) {
-        field.note(advice(label));
+    if let Some(label) = misplaced_data.or(misplaced_route) {
+        field.note(format_args!("the label `{label}` has no effect on the container: move it to `deploy.labels`"));
     }
     labels.extend(gpus.or(all_gpus).map(|gpus| (labels::GPUS.to_owned(), gpus)));
     labels.extend(access_labels);
