@@ -11,6 +11,7 @@ use crate::commands::{
 use crate::context::Context;
 use crate::contexts::Endpoint;
 use crate::error::CliError;
+use crate::project_flags::{self, ProjectFlags};
 use crate::target::TargetArgs;
 use crate::tls::{Tls, TlsArgs, TlsFiles};
 #[cfg(daemon)]
@@ -48,6 +49,8 @@ struct GlobalArgs {
     debug: bool,
     #[command(flatten)]
     tls: TlsArgs,
+    #[arg(skip)]
+    project: ProjectFlags,
 }
 
 #[derive(Subcommand, Debug)]
@@ -182,7 +185,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns the command tree used for parsing, completion scripts and man pages.
 pub(crate) fn command() -> clap::Command {
-    help::extend(with_go_flag_rules(Cli::command()))
+    help::extend(with_go_flag_rules(project_flags::add_to(Cli::command())))
 }
 
 /// Makes flags behave like Docker's: a boolean flag accepts a value (`--detach=false`), and the last occurrence of a
@@ -209,9 +212,11 @@ fn with_go_flag_rules(command: clap::Command) -> clap::Command {
 /// Parses the command line and runs the command.
 pub(crate) fn main(args: Vec<OsString>) -> ExitCode {
     let mut command = command();
-    let parsed = command
-        .try_get_matches_from_mut(&args)
-        .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|e| e.with_cmd(&command)));
+    let parsed = command.try_get_matches_from_mut(&args).and_then(|matches| {
+        let mut cli = Cli::from_arg_matches(&matches).map_err(|e| e.with_cmd(&command))?;
+        cli.global.project = ProjectFlags::from_matches(&matches);
+        Ok(cli)
+    });
     match parsed {
         Ok(cli) => {
             // A server would otherwise keep the definitions of all commands.
@@ -340,7 +345,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         _ => None,
     };
     let client = Client::new(host, tls, env.net, tasks.clone()).with_fallbacks(endpoint.fallbacks, endpoint.swarm_id);
-    let ctx = Context { client, clock: env.clock, disk: env.disk, is_redirected: false };
+    let ctx = Context { client, clock: env.clock, disk: env.disk, project: global.project, is_redirected: false };
     let result = client_command(&ctx, command).await;
     tasks.stop();
     result.map(|()| ExitCode::SUCCESS)

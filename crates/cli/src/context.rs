@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::error::{CliError, EXIT_INTERRUPTED, EXIT_PIPE};
+use crate::project_flags::ProjectFlags;
 use bytes::Bytes;
 use docker_api::client::Transport;
 use futures::future::LocalBoxFuture;
@@ -29,6 +30,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     /// Access to the files given in flags.
     pub(crate) disk: Arc<dyn Disk>,
+    /// The Compose project that the command line selects.
+    pub(crate) project: ProjectFlags,
     /// Whether output goes to standard error, because standard output is reserved for a JSON document.
     pub(crate) is_redirected: bool,
 }

@@ -26,6 +26,7 @@ mod journal;
 #[cfg(daemon)]
 mod logging;
 mod opts;
+mod project_flags;
 #[cfg(daemon)]
 mod supervision;
 #[cfg(daemon)]

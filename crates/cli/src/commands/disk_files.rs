@@ -2,6 +2,7 @@
 
 use crate::context::MAX_FILE_BYTES;
 use crate::error::CliError;
+use crate::project_flags::ProjectFlags;
 use deploy::project::Workspace;
 use stack::FileSource;
 use std::cell::RefCell;
@@ -10,8 +11,10 @@ use std::io::{self, ErrorKind, Read as _};
 use std::path::PathBuf;
 
 /// Gives the loader access to the disk and the environment. Each path is read once, because it may be a pipe.
-#[derive(Default)]
-pub(super) struct DiskFiles(RefCell<BTreeMap<String, io::Result<Vec<u8>>>>);
+pub(super) struct DiskFiles {
+    read: RefCell<BTreeMap<String, io::Result<Vec<u8>>>>,
+    flags: ProjectFlags,
+}
 
 /// Reads at most [`MAX_FILE_BYTES`] bytes, so that a path such as `/dev/zero` cannot exhaust the memory.
 #[allow(clippy::disallowed_methods)] // `FileSource` is the loader's I/O trait, and this is its implementation.
@@ -24,9 +27,15 @@ fn read_bounded(path: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+impl DiskFiles {
+    pub(super) fn new(flags: &ProjectFlags) -> DiskFiles {
+        DiskFiles { read: RefCell::default(), flags: flags.clone() }
+    }
+}
+
 impl FileSource for DiskFiles {
     fn read(&self, path: &str) -> io::Result<Vec<u8>> {
-        match self.0.borrow_mut().entry(path.to_owned()).or_insert_with(|| read_bounded(path)) {
+        match self.read.borrow_mut().entry(path.to_owned()).or_insert_with(|| read_bounded(path)) {
             Ok(bytes) => Ok(bytes.clone()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 Err(io::Error::new(error.kind(), "no such file or directory"))
@@ -36,7 +45,7 @@ impl FileSource for DiskFiles {
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        std::env::var(name).ok()
+        self.flags.variable(name).or_else(|| std::env::var(name).ok())
     }
 }
 

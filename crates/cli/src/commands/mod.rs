@@ -19,6 +19,7 @@ pub(crate) mod migrate;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod plan;
+mod project_files;
 mod provisioning;
 pub(crate) mod rebalance;
 pub(crate) mod recover;

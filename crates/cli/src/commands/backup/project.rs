@@ -2,7 +2,7 @@
 
 use crate::client::ClientError;
 use crate::commands::ShowArgs;
-use crate::commands::stack::{project_name, required_project_name};
+use crate::commands::project_files::{project_name, required_project_name};
 use crate::commands::volume::backups::{parse_time, selecting_time};
 use crate::commands::volume::operation::Output;
 use crate::commands::volume::stack_backup::back_up_all;

@@ -3,14 +3,13 @@
 
 use super::{get, list::find_task};
 use crate::client::{ClientError, decode, escape};
-use crate::commands::disk_files::DiskFiles;
+use crate::commands::project_files::optional_project;
 use crate::context::{Context, map_write_error};
 use crate::error::CliError;
 use crate::opts;
 use crate::terminal::{self, RawModeGuard};
 use clap::Args;
 use compact::Sort;
-use deploy::project::Project;
 use docker_api::stdcopy::{Decoder, Stream as From};
 use docker_api::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecStartRequest, Service, Task};
 use std::path::Path;
@@ -155,7 +154,7 @@ pub(super) async fn find_service(ctx: &Context, name: &str) -> Result<Option<Ser
         Err(error) => matches!(error, CliError::Client(ClientError::Daemon { status: 400, .. })),
     };
     if is_inexact
-        && let Some(stack) = project_name()
+        && let Some(stack) = optional_project(ctx).await
         && let Some(own) = look_up(ctx, &model::compose_service_name(&stack, name)).await?
         && own.spec.labels.get(model::STACK_LABEL) == Some(&stack)
         // The task `web.2` is not the service `web-2`.
@@ -170,11 +169,6 @@ pub(super) async fn find_service(ctx: &Context, name: &str) -> Result<Option<Ser
 fn compose_key(service: &Service) -> Option<&str> {
     let labels = &service.spec.task_template.container_spec.as_ref()?.labels;
     labels.get(model::ComposeMember::SERVICE_LABEL).map(String::as_str)
-}
-
-/// Returns the project of the working directory. A broken Compose file must not prevent the use of task names and IDs.
-fn project_name() -> Option<String> {
-    Project::new(Vec::new(), Vec::new(), Box::new(DiskFiles::default())).find_name(None).ok().flatten()
 }
 
 async fn look_up(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {

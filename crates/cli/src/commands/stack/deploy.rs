@@ -6,11 +6,11 @@ mod copy;
 mod follow;
 mod with_data;
 
-use super::files::{self, FileFlags};
 use super::{git, relative_mounts, secret_commands, stack_name};
 use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
+use crate::commands::project_files::{self, FileFlags, required_project_name};
 use crate::commands::service::auth;
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
@@ -264,8 +264,8 @@ impl<'a> Invocation<'a> {
 
     async fn deploy(&mut self, args: &DeployArgs, named: Option<&str>) -> Result<(), CliError> {
         let (ctx, copy) = (&self.ctx, args.copy.flags());
-        let project = files::open(ctx, &args.files).await?;
-        let name = project.name(named, "name the file with --compose-file")?;
+        let project = project_files::open(ctx, &args.files).await?;
+        let name = project.name(named.or(ctx.project.name.as_deref()), "name the file with --compose-file")?;
         self.report.progress.stack.clone_from(&name);
         let builds = if args.build.unwrap_or(self.policy.builds) { BuildMode::Always } else { BuildMode::Never };
         let dialect = if self.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };
@@ -310,7 +310,7 @@ impl<'a> Invocation<'a> {
     }
 
     async fn rollback(&mut self, args: &RollbackArgs, named: Option<&str>) -> Result<(), CliError> {
-        let name = files::open(&self.ctx, &FileFlags::default()).await?.name(named, "name the stack")?;
+        let name = required_project_name(&self.ctx, named).await?;
         self.report.progress.stack.clone_from(&name);
         let options = Options { force: args.force, ..self.options() };
         let session = self.open("Rolling back", &name).await?;

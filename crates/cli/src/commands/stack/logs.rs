@@ -1,8 +1,8 @@
 //! The `stack logs` and `logs` commands, which stream the output of a stack's services.
 
-use super::files::{self, FileFlags};
 use super::status;
 use crate::client::{ClientError, escape};
+use crate::commands::project_files::required_project_name;
 use crate::commands::service::logs::{LogFlags, LogSource, print};
 use crate::context::Context;
 use crate::error::CliError;
@@ -43,8 +43,7 @@ pub(super) async fn run(ctx: &Context, args: &StackLogsArgs) -> Result<(), CliEr
 
 /// Prints the output of the project's services.
 pub(crate) async fn run_project(ctx: &Context, args: &ProjectLogsArgs) -> Result<(), CliError> {
-    let stack =
-        files::open(ctx, &FileFlags::default()).await?.name(args.stack.as_deref(), "name the stack with --stack")?;
+    let stack = required_project_name(ctx, args.stack.as_deref()).await?;
     let mut services = Vec::new();
     if !args.services.is_empty() {
         let report = status::request(ctx, Some(&stack)).await?;

@@ -2,7 +2,6 @@
 
 mod build;
 pub(crate) mod deploy;
-mod files;
 mod git;
 mod history;
 mod list;
@@ -14,6 +13,7 @@ pub(crate) mod status;
 
 use crate::client::ClientError;
 use crate::commands::LsArgs;
+use crate::commands::project_files as files;
 use crate::commands::service::stop::{self, Scope};
 use crate::commands::tasks::{self, PsFlags};
 use crate::context::Context;
@@ -102,16 +102,6 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
             crate::commands::service::ls(ctx, LsArgs { filter, ..args.flags }).await
         }
     }
-}
-
-/// Returns the stack that the user has named, or else that of the project in this directory, if there is one.
-pub(super) async fn project_name(ctx: &Context, named: Option<&str>) -> Result<Option<String>, CliError> {
-    files::open(ctx, &files::FileFlags::default()).await?.find_name(named)
-}
-
-/// Like [`project_name`], but fails outside a project.
-pub(super) async fn required_project_name(ctx: &Context, named: Option<&str>) -> Result<String, CliError> {
-    files::open(ctx, &files::FileFlags::default()).await?.name(named, "name the stack")
 }
 
 /// Adds the stack's label filter to the user's filters.

@@ -1,8 +1,8 @@
 //! The `status` command.
 
-use super::files::{self, FileFlags};
 use super::git;
 use crate::client::ClientError;
+use crate::commands::project_files::project_name;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::{aligned, duration, stale_copy};
@@ -31,7 +31,7 @@ pub(crate) struct StatusArgs {
 
 /// Prints the status, and exits with 1 if something is down.
 pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError> {
-    let name = files::open(ctx, &FileFlags::default()).await?.find_name(args.stack.as_deref())?;
+    let name = project_name(ctx, args.stack.as_deref()).await?;
     let mut report = request(ctx, name.as_deref()).await?;
     if name.is_some() && args.format.is_none() {
         add_sizes(ctx, &mut report).await;

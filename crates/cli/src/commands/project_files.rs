@@ -5,7 +5,7 @@ use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::CliError;
 use clap::Args;
 use deploy::project::Project;
-use stack::Source;
+use stack::{FileSource as _, Source};
 use std::path::Path;
 use tokio::io::AsyncReadExt as _;
 
@@ -44,7 +44,7 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
 /// Reads the files that the flags name. Without any, the project is the one in the working directory.
 pub(super) async fn open(ctx: &Context, flags: &FileFlags) -> Result<Project, CliError> {
     let mut sources = Vec::new();
-    for name in &flags.compose_file {
+    for name in ctx.project.files.iter().chain(&flags.compose_file) {
         let text = if name == "-" {
             let mut text = Vec::new();
             let read = tokio::io::stdin().take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text).await;
@@ -56,5 +56,29 @@ pub(super) async fn open(ctx: &Context, flags: &FileFlags) -> Result<Project, Cl
         };
         sources.push(Source { name: name.clone(), text });
     }
-    Ok(Project::new(sources, flags.profile.clone(), Box::new(DiskFiles::default())))
+    let files = DiskFiles::new(&ctx.project);
+    for name in &ctx.project.env_files {
+        files.read(name).map_err(|error| cannot_read(Path::new(name), error.to_string()))?;
+    }
+    Ok(Project::new(sources, flags.profile.clone(), Box::new(files)))
+}
+
+/// Returns the stack that the user has named, or else that of the selected project, if there is one.
+pub(super) async fn project_name(ctx: &Context, named: Option<&str>) -> Result<Option<String>, CliError> {
+    match named.or(ctx.project.name.as_deref()) {
+        Some(name) => Ok(Some(name.to_owned())),
+        None => open(ctx, &FileFlags::default()).await?.find_name(None),
+    }
+}
+
+/// Like [`project_name`], but fails outside a project.
+pub(super) async fn required_project_name(ctx: &Context, named: Option<&str>) -> Result<String, CliError> {
+    project_name(ctx, named).await?.ok_or_else(|| {
+        CliError::text("no compose.yaml found in this directory: change to the project's directory, or name the stack with `swarmlite -p NAME`")
+    })
+}
+
+/// Returns the project in which short names are looked up. A broken Compose file must not prevent the use of full names.
+pub(super) async fn optional_project(ctx: &Context) -> Option<String> {
+    project_name(ctx, None).await.ok().flatten()
 }
