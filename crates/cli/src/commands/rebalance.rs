@@ -3,6 +3,7 @@
 
 use crate::client::decode;
 use crate::commands::plan::{self, PlanFlag};
+use crate::commands::service::names;
 use crate::context::Context;
 use crate::error::CliError;
 use clap::Args;
@@ -21,7 +22,8 @@ pub(crate) struct RebalanceArgs {
 }
 
 /// Starts rebalancing, which continues in the background, one task per service at a time.
-pub(crate) async fn run(ctx: &Context, args: RebalanceArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, mut args: RebalanceArgs) -> Result<(), CliError> {
+    names::expand(ctx, &mut args.services).await?;
     let request = RebalanceRequest { services: args.services };
     if args.plan.plan {
         return plan::post(ctx, PATH, &[], &request, &[]).await;

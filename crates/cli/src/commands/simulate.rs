@@ -2,6 +2,7 @@
 
 use crate::client::decode;
 use crate::commands::plan;
+use crate::commands::service::names;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
@@ -36,7 +37,8 @@ fn parse_scale(text: &str) -> Result<(String, u64), String> {
 
 /// Requests and prints the simulation, without changing anything. As with `--plan`, the exit code is 2 if the result
 /// contains changes, and 0 if it does not.
-pub(crate) async fn run(ctx: &Context, args: SimulateArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, mut args: SimulateArgs) -> Result<(), CliError> {
+    names::expand(ctx, args.scale.iter_mut().map(|(service, _)| service)).await?;
     if args.kill.is_empty() && args.drain.is_empty() && args.scale.is_empty() {
         return Err(CliError::text("nothing to simulate: specify at least one of --kill, --drain or --scale"));
     }

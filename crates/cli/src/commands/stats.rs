@@ -21,7 +21,7 @@ pub(crate) struct ServiceStatsArgs {
     tasks: bool,
     /// Service names or IDs (default: all services)
     #[arg(value_name = "SERVICE")]
-    services: Vec<String>,
+    pub(super) services: Vec<String>,
 }
 
 /// Arguments of `node stats`.

@@ -17,7 +17,7 @@ pub(crate) struct WhyArgs {
     format: Option<String>,
     /// Name or ID of the service or task to diagnose
     #[arg(value_name = "NAME|ID")]
-    name: String,
+    pub(super) name: String,
 }
 
 /// Subcommands of `task`.

@@ -1,6 +1,7 @@
 //! The `network why` command, which traces a connection from one service to another.
 
 use crate::client::{decode, escape};
+use crate::commands::service::names;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::template::GoTemplate;
@@ -23,7 +24,8 @@ pub(crate) struct WhyArgs {
 }
 
 /// Traces the connection. Exits with status 1 if it would fail.
-pub(super) async fn run(ctx: &Context, args: WhyArgs) -> Result<(), CliError> {
+pub(super) async fn run(ctx: &Context, mut args: WhyArgs) -> Result<(), CliError> {
+    names::expand(ctx, [&mut args.from]).await?;
     let format = args.format.as_deref().unwrap_or_default();
     let template = if matches!(format, "" | "json") { None } else { Some(GoTemplate::new(format)?) };
     let path = format!("/swarmlite/services/{}/way", escape(&args.from));

@@ -2,6 +2,7 @@
 
 use super::printable;
 use crate::commands::ShowArgs;
+use crate::commands::service::names;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::{expiry, whole_seconds};
@@ -43,7 +44,8 @@ pub(crate) struct ListArgs {
 }
 
 /// Lists the routes.
-pub(super) async fn run(ctx: &Context, args: ListArgs) -> Result<(), CliError> {
+pub(super) async fn run(ctx: &Context, mut args: ListArgs) -> Result<(), CliError> {
+    names::expand(ctx, &mut args.service).await?;
     let query: Vec<_> = args.service.into_iter().map(|service| ("service", service)).collect();
     let mut routes: Vec<RouteSummary> = ctx.client.get("/swarmlite/routes", &query).await?;
     routes.sort_compact_by(|a, b| {

@@ -2,6 +2,7 @@
 
 use super::printable;
 use crate::client::decode;
+use crate::commands::service::names;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::template::GoTemplate;
@@ -39,7 +40,8 @@ pub(crate) struct LogsArgs {
 }
 
 /// Prints the access log to stdout, and warnings about missing entries to stderr.
-pub(super) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
+pub(super) async fn run(ctx: &Context, mut args: LogsArgs) -> Result<(), CliError> {
+    names::expand(ctx, &mut args.service).await?;
     let template = match args.format.as_str() {
         "" | "text" | "json" => None,
         template => Some(GoTemplate::new(template)?),

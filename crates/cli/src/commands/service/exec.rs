@@ -1,9 +1,9 @@
 //! The `service exec` command, which runs a command in a service's container on any node. The daemon routes the
 //! request, so the client uses Docker's ordinary exec API.
 
-use super::{get, list::find_task};
-use crate::client::{ClientError, decode, escape};
-use crate::commands::project_files::optional_project;
+use super::list::find_task;
+use super::names::find_service;
+use crate::client::{decode, escape};
 use crate::context::{Context, map_write_error};
 use crate::error::CliError;
 use crate::opts;
@@ -139,43 +139,6 @@ pub(super) async fn find_container(ctx: &Context, name: &str, allows_stopped: bo
         }
         Some(task) => container_of(&task).map(str::to_owned).ok_or_else(not_running),
         None => Err(CliError::text(format!("no such task or service: {name}"))),
-    }
-}
-
-/// Finds a service by its exact name or ID, or else by its name in the Compose project of the working directory, or
-/// else by an ID prefix. Prefixes come last, because any ID may start with a name such as `db`.
-pub(super) async fn find_service(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
-    let found = look_up(ctx, name).await;
-    let is_inexact = match &found {
-        Ok(found) => {
-            found.as_ref().is_none_or(|service| service.id != name && !service.spec.name.eq_ignore_ascii_case(name))
-        }
-        // Several IDs have this prefix.
-        Err(error) => matches!(error, CliError::Client(ClientError::Daemon { status: 400, .. })),
-    };
-    if is_inexact
-        && let Some(stack) = optional_project(ctx).await
-        && let Some(own) = look_up(ctx, &model::compose_service_name(&stack, name)).await?
-        && own.spec.labels.get(model::STACK_LABEL) == Some(&stack)
-        // The task `web.2` is not the service `web-2`.
-        && (!name.contains('.') || compose_key(&own) == Some(name))
-    {
-        return Ok(Some(own));
-    }
-    found
-}
-
-/// Returns the service's key in the Compose file, if that has dots.
-fn compose_key(service: &Service) -> Option<&str> {
-    let labels = &service.spec.task_template.container_spec.as_ref()?.labels;
-    labels.get(model::ComposeMember::SERVICE_LABEL).map(String::as_str)
-}
-
-async fn look_up(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
-    match get(ctx, name).await {
-        Ok(service) => Ok(Some(service)),
-        Err(CliError::Client(ClientError::Daemon { status: 404, .. })) => Ok(None),
-        Err(e) => Err(e),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The `service ls` and `service ps` commands.
 
+use super::names::find_service;
 use crate::commands::LsArgs;
 use crate::commands::tasks::{self, PsFlags, without_digest};
 use crate::context::Context;
@@ -48,7 +49,7 @@ pub(crate) async fn ls(ctx: &Context, args: LsArgs) -> Result<(), CliError> {
 pub(crate) async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
     let (mut filters, mut missing) = (Vec::new(), Vec::new());
     for name in &args.services {
-        match find(ctx, name).await? {
+        match find_service(ctx, name).await? {
             Some(service) => filters.push(("service".to_owned(), service.id)),
             None => missing.push(format!("no such service: {name}")),
         }
@@ -58,15 +59,6 @@ pub(crate) async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
         tasks::list(ctx, &args.flags, &opts::filters_query(&filters)).await?;
     }
     if missing.is_empty() { Ok(()) } else { Err(CliError::text(missing.join("\n"))) }
-}
-
-/// Finds a service by ID, name or unique ID prefix.
-async fn find(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
-    match ctx.client.get(&format!("/services/{}", crate::client::escape(name)), &[]).await {
-        Ok(service) => Ok(Some(service)),
-        Err(crate::client::ClientError::Daemon { status: 404, .. }) => Ok(None),
-        Err(e) => Err(e.into()),
-    }
 }
 
 fn service_row(service: &Service) -> Row {

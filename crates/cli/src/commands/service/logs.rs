@@ -20,7 +20,7 @@ pub(crate) struct LogsArgs {
     flags: LogFlags,
     /// Service or task
     #[arg(value_name = "SERVICE|TASK")]
-    name: String,
+    pub(super) name: String,
 }
 
 /// The flags of `service logs` and `stack logs`.

@@ -15,6 +15,7 @@ mod golden_tests;
 mod host_ip_tests;
 mod list;
 pub(crate) mod logs;
+pub(crate) mod names;
 mod port_forward;
 mod pretty;
 pub(crate) mod progress;
@@ -75,11 +76,11 @@ pub(crate) enum ServiceCommand {
     /// Scale one or multiple replicated services
     Scale(ScaleArgs),
     /// Start a stopped service
-    Start(stop::StartArgs),
+    Start(ServiceArgs<stop::StartFlags>),
     /// Display the resource usage and traffic of services
     Stats(super::stats::ServiceStatsArgs),
     /// Stop a service, and keep its settings, data and ports
-    Stop(stop::StopArgs),
+    Stop(ServiceArgs<stop::StopFlags>),
     /// Update a service
     Update(Box<args::UpdateArgs>),
     /// Explain why a service's tasks are not in their desired state
@@ -94,6 +95,15 @@ pub(crate) struct InspectArgs {
     /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
+}
+
+/// Arguments of `service stop` and `service start`.
+#[derive(Args, Debug)]
+pub(crate) struct ServiceArgs<T: Args> {
+    #[command(flatten)]
+    flags: T,
+    /// Service name or ID
+    name: String,
 }
 
 /// Arguments of `service rm`.
@@ -135,7 +145,21 @@ pub(crate) struct ScaleArgs {
 }
 
 /// Runs a subcommand.
-pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, mut command: ServiceCommand) -> Result<(), CliError> {
+    // `rm` takes only full names, so that a command in the wrong directory removes nothing.
+    match &mut command {
+        ServiceCommand::Inspect(args) => names::expand(ctx, &mut args.services).await?,
+        ServiceCommand::Logs(args) => names::expand(ctx, [&mut args.name]).await?,
+        ServiceCommand::Promote(args) | ServiceCommand::Rollback(args) => {
+            names::expand(ctx, [&mut args.service]).await?
+        }
+        ServiceCommand::Start(ServiceArgs { name, .. }) | ServiceCommand::Stop(ServiceArgs { name, .. }) => {
+            names::expand(ctx, [name]).await?;
+        }
+        ServiceCommand::Stats(args) => names::expand(ctx, &mut args.services).await?,
+        ServiceCommand::Why(args) => names::expand(ctx, [&mut args.name]).await?,
+        _ => {}
+    }
     match command {
         ServiceCommand::Create(args) => create(ctx, &args.0).await,
         ServiceCommand::Inspect(args) => {
@@ -161,8 +185,8 @@ pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), Cl
         }),
         ServiceCommand::Rollback(args) => rollback(ctx, &args).await,
         ServiceCommand::Run(args) => run::run(ctx, args).await,
-        ServiceCommand::Start(args) => stop::start(ctx, Scope::Service, &args).await,
-        ServiceCommand::Stop(args) => stop::stop(ctx, Scope::Service, &args).await,
+        ServiceCommand::Start(args) => stop::start(ctx, Scope::Service, &args.name, &args.flags).await,
+        ServiceCommand::Stop(args) => stop::stop(ctx, Scope::Service, &args.name, &args.flags).await,
         ServiceCommand::Scale(args) => scale(ctx, &args).await,
         ServiceCommand::Update(args) => run_update(ctx, &args.0).await,
         ServiceCommand::Cp(args) => cp::run(ctx, args).await,
@@ -241,7 +265,8 @@ async fn create(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
 }
 
 async fn run_update(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
-    let name = flags.text("service");
+    let mut name = flags.text("service");
+    names::expand(ctx, [&mut name]).await?;
     let service = get(ctx, &name).await?;
     let mut spec = service.spec.clone();
     let mut query = vec![("registryAuthFrom", "spec")];
@@ -308,7 +333,9 @@ async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
         let scale_one = async {
             let invalid = |e| CliError::text(format!("invalid replicas value {replicas}: {e}"));
             let number = crate::opts::uint(replicas).map_err(invalid)?;
-            let service = get(ctx, name).await?;
+            let mut full_name = name.to_owned();
+            names::expand(ctx, [&mut full_name]).await?;
+            let service = get(ctx, &full_name).await?;
             let mut spec = service.spec.clone();
             spec::set_replicas(&mut spec, number)?;
             let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &[], auth: &[] };

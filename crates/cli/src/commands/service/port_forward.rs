@@ -1,6 +1,6 @@
 //! The `service port-forward` command. Each local connection is one request, for which the manager chooses a task.
 
-use super::exec::find_service;
+use super::names::find_service;
 use crate::client::{ClientError, Hijacked, escape};
 use crate::context::Context;
 use crate::error::{CliError, until_interrupted};

@@ -1,6 +1,6 @@
 //! The `service run` command, which runs a one-off command. `features::one_off` describes the sequence.
 
-use super::exec;
+use super::{exec, names};
 use crate::client::{ClientError, decode, escape};
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::tasks::is_alive;
@@ -92,7 +92,7 @@ pub(super) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
         open_stdin: args.interactive,
         shared_volumes: args.shared_volumes,
     };
-    let found = exec::find_service(ctx, service).await?;
+    let found = names::find_service(ctx, service).await?;
     let service = found.as_ref().map_or(service, |found| &found.spec.name);
     let path = format!("/swarmlite/services/{}/run", escape(service));
     if args.plan.plan {

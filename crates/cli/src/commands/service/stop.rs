@@ -24,9 +24,9 @@ pub(crate) enum Scope {
     Stack,
 }
 
-/// The arguments that both commands have.
+/// The flags that both commands have.
 #[derive(Args, Debug)]
-struct CommonArgs {
+struct CommonFlags {
     /// Exit immediately instead of waiting for the tasks
     #[arg(short, long)]
     detach: bool,
@@ -35,40 +35,38 @@ struct CommonArgs {
     /// Maximum time to wait for each service
     #[arg(long, default_value = "10m", value_parser = opts::duration, value_name = "duration")]
     timeout: GoDuration,
-    /// Name of the stack (for `stack`) or of the service (for `service`)
-    name: String,
 }
 
-/// Arguments of `stack stop` and `service stop`.
+/// The flags of `stack stop` and `service stop`.
 #[derive(Args, Debug)]
-pub(crate) struct StopArgs {
+pub(crate) struct StopFlags {
     #[command(flatten)]
-    common: CommonArgs,
+    common: CommonFlags,
     /// HTML file with which the routes answer until the start, instead of the default maintenance page
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
 }
 
-/// Arguments of `stack start` and `service start`.
+/// The flags of `stack start` and `service start`.
 #[derive(Args, Debug)]
-pub(crate) struct StartArgs {
+pub(crate) struct StartFlags {
     #[command(flatten)]
-    common: CommonArgs,
+    common: CommonFlags,
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
 }
 
-pub(crate) async fn stop(ctx: &Context, scope: Scope, args: &StopArgs) -> Result<(), CliError> {
+pub(crate) async fn stop(ctx: &Context, scope: Scope, name: &str, args: &StopFlags) -> Result<(), CliError> {
     let page = match &args.page {
         Some(path) => Some(ctx.read_text(path).await?),
         None => None,
     };
     let wait = async |service: &Service| wait_until_stopped(ctx, service).await;
-    args.common.run(ctx, scope, "stop", &StopRequest { page }, wait).await
+    args.common.run(ctx, (scope, name), "stop", &StopRequest { page }, wait).await
 }
 
-pub(crate) async fn start(ctx: &Context, scope: Scope, args: &StartArgs) -> Result<(), CliError> {
+pub(crate) async fn start(ctx: &Context, scope: Scope, name: &str, args: &StartFlags) -> Result<(), CliError> {
     let wait = async |service: &Service| {
         // The progress bars of several services would overwrite each other.
         let is_stack = matches!(scope, Scope::Stack);
@@ -85,7 +83,7 @@ pub(crate) async fn start(ctx: &Context, scope: Scope, args: &StartArgs) -> Resu
             _ => Ok(()),
         }
     };
-    args.common.run(ctx, scope, "start", &StopRequest::default(), wait).await
+    args.common.run(ctx, (scope, name), "start", &StopRequest::default(), wait).await
 }
 
 /// Waits until the service runs no task, except on nodes that are down.
@@ -111,28 +109,28 @@ pub(crate) async fn wait_until_stopped(ctx: &Context, service: &Service) -> Resu
     }
 }
 
-// === impl CommonArgs ===
+// === impl CommonFlags ===
 
-impl CommonArgs {
+impl CommonFlags {
     /// Sends or plans the request `verb`, and waits for each service.
     async fn run(
         &self,
         ctx: &Context,
-        scope: Scope,
+        (scope, name): (Scope, &str),
         verb: &str,
         body: &StopRequest,
         wait: impl AsyncFn(&Service) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let (kind, mut services) = match scope {
-            Scope::Service => ("services", vec![service::get(ctx, &self.name).await?]),
-            Scope::Stack => ("stacks", deploy::list_in_stack(ctx, "/services", &self.name).await?),
+            Scope::Service => ("services", vec![service::get(ctx, name).await?]),
+            Scope::Stack => ("stacks", deploy::list_in_stack(ctx, "/services", name).await?),
         };
-        let path = format!("/swarmlite/{kind}/{}/{verb}", escape(&self.name));
+        let path = format!("/swarmlite/{kind}/{}/{verb}", escape(name));
         if self.plan.plan {
             return plan::post(ctx, &path, &[], body, &[]).await;
         }
         ctx.client.post(&path, &[], body).await?;
-        ctx.line(&self.name)?;
+        ctx.line(name)?;
         for command in services.iter().filter(|service| !service.one_off_of.is_empty()) {
             ctx.note(format_args!("Note: the one-off command {} keeps running", command.spec.name));
         }

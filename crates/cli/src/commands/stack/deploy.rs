@@ -30,11 +30,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use with_data::{DataRollback, ShownBackup};
 
-/// Arguments of `stack deploy` and `stack rollback`.
+/// Arguments of `stack deploy`.
 #[derive(Args, Debug)]
-pub(crate) struct StackArgs<T: Args> {
+pub(crate) struct StackDeployArgs {
     #[command(flatten)]
-    flags: T,
+    flags: DeployArgs,
     /// Stack name
     #[arg(value_parser = stack_name)]
     stack: String,
@@ -171,17 +171,15 @@ fn resolve_image_parser() -> impl TypedValueParser<Value = ResolveImage> {
 }
 
 /// Runs `stack deploy`.
-pub(super) async fn stack_deploy(ctx: &Context, args: &StackArgs<DeployArgs>) -> Result<(), CliError> {
+pub(super) async fn stack_deploy(ctx: &Context, args: &StackDeployArgs) -> Result<(), CliError> {
     Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::STACK_DEPLOY, false)
         .deploy(&args.flags, Some(&args.stack))
         .await
 }
 
 /// Runs `stack rollback`.
-pub(super) async fn stack_rollback(ctx: &Context, args: &StackArgs<RollbackArgs>) -> Result<(), CliError> {
-    Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::STACK_DEPLOY, false)
-        .rollback(&args.flags, Some(&args.stack))
-        .await
+pub(super) async fn stack_rollback(ctx: &Context, named: Option<&str>, args: &RollbackArgs) -> Result<(), CliError> {
+    Invocation::new(ctx, &args.flags, DeploymentPolicy::STACK_DEPLOY, false).rollback(args, named).await
 }
 
 /// Runs `swarmlite deploy`.

@@ -5,22 +5,18 @@ use crate::error::CliError;
 use crate::format::duration;
 use crate::format::view::{Row, TableView, row};
 use clap::Args;
-use deploy::stack_name;
 use docker_api::StackVersion;
 use docker_api::client::{ClientError, escape};
 
-/// Arguments of `stack history`.
+/// The flags of `stack history`.
 #[derive(Args, Debug)]
-pub(crate) struct HistoryArgs {
+pub(crate) struct HistoryFlags {
     /// Show how this version differs from the one before it
     #[arg(long, value_name = "version")]
     diff: Option<u64>,
     /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template
     #[arg(long, value_name = "string")]
     format: Option<String>,
-    /// Stack name
-    #[arg(value_parser = stack_name)]
-    stack: String,
 }
 
 const VIEW: TableView = TableView {
@@ -62,14 +58,14 @@ pub(super) async fn request(ctx: &Context, stack: &str) -> Result<Vec<StackVersi
     };
     if versions.is_empty() {
         return Err(CliError::text(format!(
-            "no version of stack {stack} is recorded: only `swarmlite stack deploy` and the dashboard record versions"
+            "no version of stack {stack} is recorded: it does not exist, or was deployed by a client that records none, \
+             such as `docker stack deploy`"
         )));
     }
     Ok(versions)
 }
 
-pub(super) async fn run(ctx: &Context, args: &HistoryArgs) -> Result<(), CliError> {
-    let stack = &args.stack;
+pub(super) async fn run(ctx: &Context, stack: &str, args: &HistoryFlags) -> Result<(), CliError> {
     let mut versions = request(ctx, stack).await?;
     if let Some(number) = args.diff {
         versions.retain(|version| version.version == number);

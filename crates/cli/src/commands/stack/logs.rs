@@ -13,16 +13,6 @@ use clap::Args;
 /// How Docker and the releases up to 0.2.0 begin their response to an unknown route.
 const RELEASED_UNKNOWN_ROUTE: &str = "page not found";
 
-/// Arguments of `stack logs`.
-#[derive(Args, Debug)]
-pub(crate) struct StackLogsArgs {
-    #[command(flatten)]
-    flags: LogFlags,
-    /// Stack name
-    #[arg(value_parser = stack_name)]
-    stack: String,
-}
-
 /// Arguments of `logs`.
 #[derive(Args, Debug)]
 pub(crate) struct ProjectLogsArgs {
@@ -37,8 +27,8 @@ pub(crate) struct ProjectLogsArgs {
 }
 
 /// Prints the output of the stack's tasks.
-pub(super) async fn run(ctx: &Context, args: &StackLogsArgs) -> Result<(), CliError> {
-    print_stack(ctx, &args.flags, &args.stack, LogSource::default()).await
+pub(super) async fn run(ctx: &Context, stack: &str, flags: &LogFlags) -> Result<(), CliError> {
+    print_stack(ctx, flags, stack, LogSource::default()).await
 }
 
 /// Prints the output of the project's services.

@@ -14,6 +14,7 @@ pub(crate) mod status;
 use crate::client::ClientError;
 use crate::commands::LsArgs;
 use crate::commands::project_files as files;
+use crate::commands::service::logs::LogFlags;
 use crate::commands::service::stop::{self, Scope};
 use crate::commands::tasks::{self, PsFlags};
 use crate::context::Context;
@@ -30,47 +31,43 @@ pub(crate) enum StackCommand {
     Config(files::ConfigArgs),
     /// Deploy a new stack or update an existing stack
     #[command(visible_alias = "up")]
-    Deploy(deploy::StackArgs<deploy::DeployArgs>),
+    Deploy(deploy::StackDeployArgs),
     /// List the last versions of a stack, or show what one of them changed
-    History(history::HistoryArgs),
+    History(StackArgs<history::HistoryFlags>),
     /// Fetch the logs of all services in the stack
-    Logs(logs::StackLogsArgs),
+    Logs(StackArgs<LogFlags>),
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(list::LsArgs),
     /// List the tasks in the stack
-    Ps(PsArgs),
+    Ps(StackArgs<PsFlags>),
     /// Remove one or more stacks
     #[command(visible_aliases = ["remove", "down"])]
     Rm(remove::RmArgs),
     /// Roll back a stack to its previous version, or to an earlier one
-    Rollback(deploy::StackArgs<deploy::RollbackArgs>),
+    Rollback(StackArgs<deploy::RollbackArgs>),
     /// List the services in the stack
-    Services(ServicesArgs),
+    Services(StackArgs<LsArgs>),
     /// Start a stopped stack, in the order of its dependencies
-    Start(stop::StartArgs),
+    Start(StackArgs<stop::StartFlags>),
     /// Stop a stack, and keep its settings, data and ports
-    Stop(stop::StopArgs),
+    Stop(StackArgs<stop::StopFlags>),
 }
 
-/// Arguments of `stack ps`.
+/// The arguments of a command for one stack.
 #[derive(Args, Debug)]
-pub(crate) struct PsArgs {
+pub(crate) struct StackArgs<T: Args> {
     #[command(flatten)]
-    flags: PsFlags,
-    /// Stack name
+    flags: T,
+    /// Stack name (default: the name of the Compose project)
     #[arg(value_parser = stack_name)]
-    stack: String,
+    stack: Option<String>,
 }
 
-/// Arguments of `stack services`.
-#[derive(Args, Debug)]
-pub(crate) struct ServicesArgs {
-    #[command(flatten)]
-    flags: LsArgs,
-    /// Stack name
-    #[arg(value_parser = stack_name)]
-    stack: String,
+impl<T: Args> StackArgs<T> {
+    async fn name(&self, ctx: &Context) -> Result<String, CliError> {
+        files::required_project_name(ctx, self.stack.as_deref()).await
+    }
 }
 
 /// Runs a subcommand.
@@ -78,25 +75,27 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
     match command {
         StackCommand::Config(args) => files::config(ctx, &args).await,
         StackCommand::Deploy(args) => deploy::stack_deploy(ctx, &args).await,
-        StackCommand::History(args) => history::run(ctx, &args).await,
-        StackCommand::Logs(args) => logs::run(ctx, &args).await,
+        StackCommand::History(args) => history::run(ctx, &args.name(ctx).await?, &args.flags).await,
+        StackCommand::Logs(args) => logs::run(ctx, &args.name(ctx).await?, &args.flags).await,
         StackCommand::Ls(args) => list::run(ctx, &args).await,
         StackCommand::Ps(args) => {
-            let filters = with_stack(&args.stack, &args.flags.filter);
+            let stack = args.name(ctx).await?;
+            let filters = with_stack(&stack, &args.flags.filter);
             if is_empty(ctx, "/tasks", &filters).await? {
-                return Err(CliError::text(format!("nothing found in stack: {}", args.stack)));
+                return Err(CliError::text(format!("nothing found in stack: {stack}")));
             }
             tasks::list(ctx, &args.flags, &opts::filters_query(&filters)).await
         }
         StackCommand::Rm(args) => remove::run(ctx, &args).await,
-        StackCommand::Rollback(args) => deploy::stack_rollback(ctx, &args).await,
-        StackCommand::Start(args) => stop::start(ctx, Scope::Stack, &args).await,
-        StackCommand::Stop(args) => stop::stop(ctx, Scope::Stack, &args).await,
+        StackCommand::Rollback(args) => deploy::stack_rollback(ctx, args.stack.as_deref(), &args.flags).await,
+        StackCommand::Start(args) => stop::start(ctx, Scope::Stack, &args.name(ctx).await?, &args.flags).await,
+        StackCommand::Stop(args) => stop::stop(ctx, Scope::Stack, &args.name(ctx).await?, &args.flags).await,
         StackCommand::Services(args) => {
-            let filter = with_stack(&args.stack, &args.flags.filter);
+            let stack = args.name(ctx).await?;
+            let filter = with_stack(&stack, &args.flags.filter);
             if is_empty(ctx, "/services", &filter).await? {
                 // As in Docker, an empty stack is an error for `stack ps` but not for `stack services`.
-                ctx.note(format_args!("Nothing found in stack: {}", args.stack));
+                ctx.note(format_args!("Nothing found in stack: {stack}"));
                 return Ok(());
             }
             crate::commands::service::ls(ctx, LsArgs { filter, ..args.flags }).await

@@ -28,7 +28,7 @@ pub(crate) struct ListArgs {
     flags: ShowArgs,
     /// Volume name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
-    volume: String,
+    pub(super) volume: String,
 }
 
 /// Arguments of `volume restore`.
@@ -47,7 +47,7 @@ pub(crate) struct RestoreArgs {
     force: bool,
     /// Restore the backups of another volume into VOLUME, which may be new
     #[arg(long, value_name = "volume", value_parser = NonEmptyStringValueParser::new())]
-    from: Option<String>,
+    pub(super) from: Option<String>,
     /// Node to restore the volume on; by default, the swarm selects one
     #[arg(long, value_name = "node", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
@@ -57,7 +57,7 @@ pub(crate) struct RestoreArgs {
     wait: WaitFlags,
     /// Volume name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
-    volume: String,
+    pub(super) volume: String,
 }
 
 const VIEW: TableView = TableView {

@@ -15,8 +15,9 @@ pub(crate) use operation::get_with_retries;
 pub(crate) use remove::delete_all;
 
 use super::plan::{self, PlanFlag};
+use super::project_files::optional_project;
 use super::{ShowArgs, inspect};
-use crate::client::escape;
+use crate::client::{ClientError, escape};
 use crate::context::Context;
 use crate::error::CliError;
 use clap::builder::NonEmptyStringValueParser;
@@ -117,7 +118,8 @@ pub(crate) struct RevertArgs {
 }
 
 /// Runs a subcommand.
-pub(crate) async fn run(ctx: &Context, command: VolumeCommand) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<(), CliError> {
+    expand_names(ctx, &mut command).await?;
     match command {
         VolumeCommand::Backup(args) => {
             operation::start(ctx, &format!("{}/backup", path(&args.volume)), &json!({}), args.wait).await
@@ -139,6 +141,40 @@ pub(crate) async fn run(ctx: &Context, command: VolumeCommand) -> Result<(), Cli
         VolumeCommand::Rm(args) => remove::rm(ctx, &args).await,
         VolumeCommand::Verify(args) => verify::verify(ctx, &args).await,
     }
+}
+
+/// Replaces the names from the project's Compose file by the volumes' names in the swarm.
+async fn expand_names(ctx: &Context, command: &mut VolumeCommand) -> Result<(), CliError> {
+    // A volume that the swarm has lost still has its name in the repository.
+    let reads_backups = matches!(command, VolumeCommand::Backups(_) | VolumeCommand::Restore(_));
+    let names: Vec<&mut String> = match command {
+        VolumeCommand::Backup(BackupArgs { volume, .. })
+        | VolumeCommand::Backups(backups::ListArgs { volume, .. })
+        | VolumeCommand::Cancel(CancelArgs { volume })
+        | VolumeCommand::Move(MoveArgs { volume, .. })
+        | VolumeCommand::Revert(RevertArgs { volume, .. })
+        | VolumeCommand::Verify(verify::VerifyArgs { volume, .. }) => vec![volume],
+        VolumeCommand::Inspect(args) => args.volumes.iter_mut().collect(),
+        // With `--from`, the target may be new, so its name must not select a volume that has data.
+        VolumeCommand::Restore(args) => vec![args.from.as_mut().unwrap_or(&mut args.volume)],
+        VolumeCommand::Ls(_) | VolumeCommand::Rm(_) => return Ok(()),
+    };
+    let Some(stack) = optional_project(ctx).await else { return Ok(()) };
+    let exists = async |name: &str| match ctx.client.get::<serde_json::Value>(&path(name), &[]).await {
+        Err(ClientError::Daemon { status: 404, .. }) => Ok(false),
+        found => found.map(|_| true),
+    };
+    let has_backups = async |name: &str| {
+        let listed = ctx.client.get::<Vec<serde_json::Value>>(&format!("{}/backups", path(name)), &[]).await;
+        listed.is_ok_and(|backups| !backups.is_empty())
+    };
+    for name in names {
+        let in_project = format!("{stack}_{name}");
+        if exists(&in_project).await? && !exists(name).await? && !(reads_backups && has_backups(name).await) {
+            *name = in_project;
+        }
+    }
+    Ok(())
 }
 
 /// Runs `backup check`. The daemon runs the check as a volume operation.

@@ -26,7 +26,7 @@ pub(crate) struct VerifyArgs {
     quiet: bool,
     /// Volume name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
-    volume: String,
+    pub(super) volume: String,
 }
 
 /// Requests a drill, and waits for its result.
