@@ -1,6 +1,7 @@
 //! The command tree, and dispatch from a parsed command line to its command.
 
 use crate::client::{Client, DEFAULT_HOST, Host};
+use crate::commands::compose_verbs::{self, ServicesArgs};
 #[cfg(daemon)]
 use crate::commands::restore;
 use crate::commands::{
@@ -81,6 +82,23 @@ enum Command {
     Logs(stack::logs::ProjectLogsArgs),
     /// Return the project to its previous good version
     Rollback(stack::deploy::ProjectArgs<stack::deploy::RollbackArgs>),
+    /// Deploy the project, like `deploy`; it waits for the outcome even with -d
+    #[command(mut_arg("stack", |arg| arg.hide(true)), mut_arg("detach", |arg| arg.hide(true)))]
+    Up(Box<stack::deploy::ProjectArgs<stack::deploy::DeployArgs>>),
+    /// List the project's tasks
+    Ps(ServicesArgs<compose_verbs::ListFlags>),
+    /// Run a command in a service's container, on any node
+    Exec(compose_verbs::ProjectExecArgs),
+    /// Run a one-off command in a new container of a service
+    Run(compose_verbs::ProjectRunArgs),
+    /// Replace the tasks of services, in the order of an update
+    Restart(ServicesArgs<compose_verbs::RestartFlags>),
+    /// Stop services, and keep their settings, data and ports
+    Stop(ServicesArgs<service::stop::StopFlags>),
+    /// Start stopped services
+    Start(ServicesArgs<service::stop::StartFlags>),
+    /// Remove the project's stack, and keep its volumes
+    Down(compose_verbs::DownArgs),
     /// Manage the swarm's settings, join tokens and certificates
     #[command(subcommand)]
     Swarm(swarm::SwarmCommand),
@@ -372,6 +390,14 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Status(args) => stack::status::run(ctx, &args).await,
         Command::Logs(args) => stack::logs::run_project(ctx, &args).await,
         Command::Rollback(args) => stack::deploy::rollback(ctx, &args).await,
+        Command::Up(args) => stack::deploy::up(ctx, *args).await,
+        Command::Ps(args) => compose_verbs::ps(ctx, args).await,
+        Command::Exec(args) => compose_verbs::exec(ctx, args).await,
+        Command::Run(args) => compose_verbs::run(ctx, args).await,
+        Command::Restart(args) => compose_verbs::restart(ctx, &args).await,
+        Command::Stop(args) => compose_verbs::stop(ctx, &args).await,
+        Command::Start(args) => compose_verbs::start(ctx, &args).await,
+        Command::Down(args) => compose_verbs::down(ctx, &args).await,
         Command::Swarm(command) => swarm::run(ctx, command).await,
         Command::Init(args) => swarm::run(ctx, swarm::SwarmCommand::Init(args)).await,
         Command::Join(args) => swarm::run(ctx, swarm::SwarmCommand::Join(args)).await,

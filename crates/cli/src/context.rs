@@ -108,6 +108,11 @@ impl Context {
         !self.is_redirected && std::io::stdout().is_terminal()
     }
 
+    /// Returns whether a user can answer a question. A CI job may have a terminal too, and must not hang.
+    pub(crate) fn has_user(&self) -> bool {
+        self.is_terminal() && crate::terminal::stdin_is_terminal() && std::env::var_os("CI").is_none()
+    }
+
     /// Time since the Unix epoch.
     pub(crate) fn now(&self) -> Duration {
         self.clock.unix_now()

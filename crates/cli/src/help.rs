@@ -10,6 +10,7 @@ use examples::EXAMPLES;
 /// The heading and the command paths of each topic, in display order.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Essential commands", &["node add", "deploy", "status", "logs", "rollback"]),
+    ("As in Docker Compose", &["up", "ps", "exec", "run", "restart", "stop", "start", "down"]),
     ("Other ways to start", &["dev", "init", "join", "migrate"]),
     ("Applications", &["stack", "service", "task", "image", "network", "route", "volume", "secret", "config"]),
     ("Cluster management", &["swarm", "node", "leave", "backup", "recover", "restore"]),

@@ -4,7 +4,23 @@
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 /// The commands that act on the project in the working directory.
-const COMMANDS: &[&str] = &["deploy", "status", "logs", "rollback", "backup run", "backup ls", "backup restore"];
+const COMMANDS: &[&str] = &[
+    "deploy",
+    "status",
+    "logs",
+    "rollback",
+    "up",
+    "ps",
+    "exec",
+    "run",
+    "restart",
+    "stop",
+    "start",
+    "down",
+    "backup run",
+    "backup ls",
+    "backup restore",
+];
 
 const FILE: &str = "project-file";
 const NAME: &str = "project-name";

@@ -9,13 +9,36 @@ use std::process::ExitCode;
 
 /// Top-level commands of similar tools, each with the commands that do its job here.
 const GUESSES: &[(&str, &[&str])] = &[
-    ("down", &["stack rm", "stack stop"]),
-    ("exec", &["service exec"]),
-    ("ps", &["service ls", "service ps", "stack ps"]),
-    ("run", &["service run", "service create"]),
-    ("start", &["stack start", "service start"]),
-    ("stop", &["stack stop", "service stop"]),
-    ("up", &["deploy"]),
+    ("attach", &["logs", "exec"]),
+    ("build", &["deploy"]),
+    ("compose", &["up", "ps", "logs", "exec", "down"]),
+    ("cp", &["service cp"]),
+    ("create", &["deploy"]),
+    ("history", &["stack history"]),
+    ("images", &["status", "image ls"]),
+    ("kill", &["stop"]),
+    ("ls", &["stack ls"]),
+    ("pause", &["stop"]),
+    ("port", &["status", "service port-forward"]),
+    ("pull", &["deploy"]),
+    ("push", &["deploy", "image push"]),
+    ("rm", &["down", "service rm"]),
+    ("scale", &["service scale"]),
+    ("stats", &["service stats"]),
+    ("top", &["service stats", "exec"]),
+    ("unpause", &["start"]),
+    ("volumes", &["volume ls"]),
+    ("wait", &["deploy"]),
+    ("watch", &["deploy"]),
+];
+
+/// Flags of Docker Compose, each with a flag that the command must have, and with what does its job there.
+const FLAG_GUESSES: &[(&str, &str, &str)] = &[
+    ("-f", "compose-file", "-c"),
+    ("--dry-run", "plan", "--plan"),
+    ("--force-recreate", "compose-file", "swarmlite restart"),
+    ("--no-build", "build", "--build=false"),
+    ("--scale", "compose-file", "swarmlite service scale"),
 ];
 
 /// A usage error's message and exit code.
@@ -92,7 +115,7 @@ fn locate<'a>(command: &'a mut Command, args: &[OsString]) -> (String, &'a mut C
     (path, target)
 }
 
-/// Drops an unknown command and its arguments, which can look like commands, as in `swarmlite exec web node`.
+/// Drops an unknown command and its arguments, which can look like commands, as in `swarmlite top web node`.
 fn before_unknown_command<'a>(error: &clap::Error, args: &'a [OsString]) -> &'a [OsString] {
     let Some(ContextValue::String(wrong)) = error.get(ContextKind::InvalidSubcommand) else { return args };
     let end = args.iter().rposition(|arg| arg.to_str() == Some(wrong.as_str()));
@@ -109,6 +132,9 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
     };
     let flag = text(ContextKind::InvalidArg).unwrap_or_default();
     let value = text(ContextKind::InvalidValue).unwrap_or_default();
+    let has_flag = |long: &str| target.get_arguments().any(|arg| arg.get_long() == Some(long));
+    let guess = FLAG_GUESSES.iter().find(|(wrong, needed, _)| *wrong == flag && has_flag(needed));
+    let guess = guess.map(|(.., right)| (*right).to_owned());
     let general = |message: String| UsageError { message: format!("swarmlite: {message}"), code: 1 };
     let usage = |message: String| UsageError { message, code: EXIT_USAGE };
     match error.kind() {
@@ -124,11 +150,10 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
             general(format!("unknown command: {path} {wrong}{hint}"))
         }
         ErrorKind::UnknownArgument if flag.starts_with("--") => {
-            usage(format!("unknown flag: {flag}{}", suggestion(text(ContextKind::SuggestedArg))))
+            usage(format!("unknown flag: {flag}{}", suggestion(guess.or_else(|| text(ContextKind::SuggestedArg)))))
         }
         ErrorKind::UnknownArgument if flag.starts_with('-') => {
-            let takes_file = flag == "-f" && target.get_arguments().any(|arg| arg.get_long() == Some("compose-file"));
-            let hint = suggestion(takes_file.then(|| "-c".to_owned()));
+            let hint = suggestion(guess);
             usage(format!("unknown shorthand flag: '{0}' in -{0}{hint}", flag.trim_start_matches('-')))
         }
         ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument | ErrorKind::TooManyValues => {
@@ -227,6 +252,7 @@ mod tests {
             ("swarmlite service create", 1, "swarmlite: 'swarmlite service create' requires at least 1 argument"),
             ("swarmlite service rm", 1, "swarmlite: 'swarmlite service rm' requires at least 1 argument"),
             ("swarmlite -H unix:///x node ls --foo", 125, "unknown flag: --foo"),
+            ("swarmlite up --dry-run", 125, "unknown flag: --dry-run\nDid you mean: --plan"),
             ("swarmlite node ls -x", 125, "unknown shorthand flag: 'x' in -x"),
             ("swarmlite service create --limit-cpu", 125, "flag needs an argument: --limit-cpu"),
             (

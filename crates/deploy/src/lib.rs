@@ -47,7 +47,7 @@ pub use context::{Context, print_notes};
 pub use copy::{CopyFlags, copy_urls, find_copy, list_copies, load_project};
 pub use deployment::backup::StackBackup;
 pub use deployment::guards::Consent;
-pub use deployment::partial::update_data;
+pub use deployment::partial::{restart, update_data};
 pub use deployment::problems::with_problems;
 pub use deployment::rollback::rollback;
 pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, deploy};

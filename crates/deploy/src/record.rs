@@ -60,6 +60,9 @@ pub struct VersionStamp {
     /// The names of the variables that the files used, and that were not empty. Their values may be secret.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub variables: BTreeSet<String>,
+    /// The version whose release it only restarted. A rollback goes back from that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_of: Option<u64>,
 }
 
 /// A version of a stack.
@@ -339,21 +342,29 @@ impl DeploymentRecord {
         })
     }
 
-    /// Returns the last good version before the current one. After a rollback, that is the one before its target.
+    /// Returns the last good version before the one that introduced the current release.
     pub(super) fn previous_good(&self) -> Option<&RecordedVersion> {
-        let mut origin = self.effective().next()?.stamp.number;
-        for RecordedVersion { stamp, .. } in &self.versions {
-            if let (true, VersionKind::Rollback(target)) = (stamp.number == origin, stamp.kind) {
-                origin = target;
-            }
-        }
+        let origin = self.origin()?;
         self.good().find(|version| version.stamp.number < origin)
     }
 
-    /// Adds a version, and gives it the next number and the time. A series of failures does not push the last two good
-    /// versions out.
+    /// Returns the number of the version that introduced the current release, before any rollback to it or restart.
+    pub(super) fn origin(&self) -> Option<u64> {
+        let mut origin = self.effective().next()?.stamp.number;
+        for RecordedVersion { stamp, .. } in &self.versions {
+            match (stamp.number == origin, stamp.kind, stamp.restart_of) {
+                (true, VersionKind::Rollback(earlier), _) | (true, _, Some(earlier)) => origin = earlier,
+                _ => {}
+            }
+        }
+        Some(origin)
+    }
+
+    /// Adds a version, and gives it the next number and the time. A series of failures or restarts does not push the
+    /// last two good releases out.
     pub(super) fn push(&mut self, ctx: &dyn Context, stamp: VersionStamp, specs: DeployedSpecs) {
-        let needed: Vec<u64> = self.good().take(2).map(|version| version.stamp.number).collect();
+        let needed: Vec<u64> =
+            self.good().take(2).chain(self.previous_good()).map(|version| version.stamp.number).collect();
         let oldest = self.versions.iter().rposition(|version| !needed.contains(&version.stamp.number));
         if let Some(oldest) = oldest.filter(|_| self.versions.len() >= MAX_VERSIONS) {
             self.versions.remove(oldest);

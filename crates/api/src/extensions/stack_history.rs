@@ -110,6 +110,7 @@ fn describe(
         VersionKind::Found => ("found", None, "found by the next deployment: ".to_owned()),
     };
     let summary = match previous {
+        _ if stamp.restart_of.is_some() => "restart".to_owned(),
         Some(_) => summarize(stack, &differences),
         None if stamp.number == 1 => "first version".to_owned(),
         None => "oldest recorded version".to_owned(),

@@ -5,6 +5,7 @@ pub(crate) mod alert;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod completion;
+pub(crate) mod compose_verbs;
 pub(crate) mod config;
 pub(crate) mod dashboard;
 pub(crate) mod debug;

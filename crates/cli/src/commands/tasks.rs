@@ -62,9 +62,19 @@ struct ObjectNames {
 
 /// Lists the tasks that match `query`.
 pub(crate) async fn list(ctx: &Context, flags: &PsFlags, query: Query<'_>) -> Result<(), CliError> {
-    let tasks: Vec<Task> = ctx.client.get("/tasks", query).await?;
+    show(ctx, flags, ctx.client.get("/tasks", query).await?, VIEW.table).await
+}
+
+/// Prints tasks. `table` is the template of the default format.
+pub(crate) async fn show(
+    ctx: &Context,
+    flags: &PsFlags,
+    tasks: Vec<Task>,
+    table: &'static str,
+) -> Result<(), CliError> {
     let names = if flags.quiet || flags.no_resolve { ObjectNames::default() } else { resolve(ctx, &tasks).await };
-    ctx.out(&render(tasks, &names, flags, ctx.now())?)
+    let rows = rows(tasks, &names, flags, ctx.now());
+    ctx.out(&TableView { table, ..VIEW }.render(&rows, flags.format.as_deref(), flags.quiet)?)
 }
 
 /// Looks up the names. An object that no longer exists is shown by its ID.
@@ -87,7 +97,7 @@ async fn resolve(ctx: &Context, tasks: &[Task]) -> ObjectNames {
     names
 }
 
-fn render(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Result<String, CliError> {
+fn rows(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Vec<Row> {
     let mut named: Vec<(String, Task)> = tasks.into_iter().map(|t| (task_name(&t, names), t)).collect();
     // Within a slot, the newest task comes first.
     named.sort_compact_by(|(a, x), (b, y)| {
@@ -96,15 +106,14 @@ fn render(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration)
     let format = flags.format.as_deref();
     let is_table = format.is_none_or(|f| f.starts_with("table"));
     let mut previous = None;
-    let rows: Vec<Row> = named
+    named
         .iter()
         .map(|(name, task)| {
             let is_history = previous.replace(name) == Some(name);
             let shown_name = if is_history && is_table { format!(" \\_ {name}") } else { name.clone() };
             task_row(task, shown_name, names, flags, now)
         })
-        .collect();
-    Ok(VIEW.render(&rows, format, flags.quiet)?)
+        .collect()
 }
 
 fn task_row(task: &Task, name: String, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Row {
@@ -181,7 +190,8 @@ mod tests {
             task("a", 2, "n1", ("running", "running"), "", 2),
         ];
         // 2026-01-01T01:00:00Z.
-        render(tasks, &names, &flags, Duration::from_secs(1_767_229_200)).unwrap()
+        let rows = rows(tasks, &names, &flags, Duration::from_secs(1_767_229_200));
+        VIEW.render(&rows, flags.format.as_deref(), flags.quiet).unwrap()
     }
 
     fn flags() -> PsFlags {

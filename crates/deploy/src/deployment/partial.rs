@@ -19,6 +19,17 @@ use model::DependencyKind;
 use stack::STACK_LABEL;
 use std::collections::BTreeMap;
 
+/// The change that a new version records.
+#[derive(Clone, Copy)]
+enum VersionCause<'a> {
+    /// The data of a secret or config.
+    Data,
+    /// The new spec of a service.
+    Service(&'a ServiceSpec),
+    /// New tasks with the same specs.
+    Restart,
+}
+
 /// Replaces the secret or config `current` by `new`, if one stack uses it and `swarmlite deploy` manages that stack.
 /// Returns the stack if so, and otherwise changes nothing.
 ///
@@ -62,7 +73,7 @@ pub(crate) async fn update_service(
     let alone = plan::request(session, &path, &version, spec, &[]).await?;
     let changes = StackChanges { services: vec![spec.clone()], ..StackChanges::default() };
     if is_plan {
-        return Ok(Some(match new_version(session, Some(spec)).await? {
+        return Ok(Some(match new_version(session, VersionCause::Service(spec)).await? {
             None => alone,
             deployment => plan::request_joint(session, &StackChanges { deployment, ..changes }).await?,
         }));
@@ -74,12 +85,44 @@ pub(crate) async fn update_service(
     Ok(None)
 }
 
+/// Replaces the tasks of these services as `swarmlite deploy` would, which starts a server's new task first. Returns
+/// `None`, and changes nothing, if that command does not manage the stack.
+///
+/// # Errors
+/// Fails if the swarm rejects the change.
+pub async fn restart(session: &StackSession<'_>, names: &[String]) -> Result<Option<CommitResponse>, CommandError> {
+    for _ in 0..MAX_CONFLICT_RETRIES {
+        let Some(request) = new_version(session, VersionCause::Restart).await? else { return Ok(None) };
+        let mut services = Vec::from_iter(stack_services(session, session.stack).await?.into_iter().map(|s| s.spec));
+        services.retain(|spec| names.contains(&spec.name));
+        for task in services.iter_mut().map(|spec| &mut spec.task_template) {
+            task.force_update = task.force_update.saturating_add(1);
+        }
+        let changes = StackChanges { services, deployment: Some(request), ..StackChanges::default() };
+        let response: CommitResponse =
+            decode(&format!("POST {PATH}"), &session.client().post(PATH, &[], &changes).await?)?;
+        if let Some(error) = response.errors.first() {
+            return Err(CommandError::text(format!("cannot restart service {}: {}", error.name, error.message)));
+        }
+        if !response.is_outdated {
+            return Ok(Some(response).filter(|response| !response.is_too_large));
+        }
+        session.refresh().await?;
+    }
+    Err(kept_changing(session))
+}
+
+fn kept_changing(session: &StackSession<'_>) -> CommandError {
+    CommandError::text(format!("cannot change stack {}: other clients kept changing it; try again", session.stack))
+}
+
 /// Commits a change with a new version. Returns `None`, and changes nothing, if the leader would not judge it.
 async fn commit(session: &StackSession<'_>, mut changes: StackChanges) -> Result<Option<CommitResponse>, CommandError> {
     // The user has seen the plan of a service's change, which does not show that its job is running.
     let mut accepted = changes.services.first().map(|_| Vec::new());
     for _ in 0..MAX_CONFLICT_RETRIES {
-        let Some(request) = new_version(session, changes.services.first()).await? else { return Ok(None) };
+        let cause = changes.services.first().map_or(VersionCause::Data, VersionCause::Service);
+        let Some(request) = new_version(session, cause).await? else { return Ok(None) };
         changes.deployment = Some(DeploymentRequest { accepted: accepted.clone(), ..request });
         let response: CommitResponse =
             decode(&format!("POST {PATH}"), &session.client().post(PATH, &[], &changes).await?)?;
@@ -98,7 +141,7 @@ async fn commit(session: &StackSession<'_>, mut changes: StackChanges) -> Result
         }
         session.refresh().await?;
     }
-    Err(CommandError::text(format!("cannot change stack {}: other clients kept changing it; try again", session.stack)))
+    Err(kept_changing(session))
 }
 
 /// Returns the stack of the services that use a secret or config, if they all belong to one.
@@ -114,11 +157,11 @@ async fn only_stack(ctx: &dyn Context, object: &SecretOrConfig) -> Result<Option
     Ok(stacks.pop_first().flatten().filter(|_| stacks.is_empty()).cloned())
 }
 
-/// Returns the request that records the services as they are now, but with the spec `edited`. Returns `None` if the
+/// Returns the request that records the services as they are now, but with an edited spec. Returns `None` if the
 /// leader would not judge it.
 async fn new_version(
     session: &StackSession<'_>,
-    edited: Option<&ServiceSpec>,
+    cause: VersionCause<'_>,
 ) -> Result<Option<DeploymentRequest>, CommandError> {
     let stack = session.stack;
     let Some(state) = session.state().filter(|state| state.checks_releases && state.policy.rolls_back_stack) else {
@@ -130,7 +173,9 @@ async fn new_version(
         stack_services(session, stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
     let live = LiveStack::read(session, &existing).await?;
     let mut now = live.replaced_by(running.specs.clone(), &names(&running.specs.services));
-    if let Some((edited, old)) = edited.and_then(|spec| Some((spec, &existing.get(&spec.name)?.spec))) {
+    if let VersionCause::Service(edited) = cause
+        && let Some(old) = existing.get(&edited.name).map(|service| &service.spec)
+    {
         for recorded in now.services.iter_mut().filter(|recorded| recorded.name == edited.name) {
             let mut new = live.without_ids(edited);
             // The API reports defaults for the options that the file left unset.
@@ -144,9 +189,11 @@ async fn new_version(
     let options = Options { policy: state.policy, commit: running.stamp.commit.clone(), ..Options::default() };
     let (policy, timeout) = (options.policy, options.timeout);
     let deployment = Deployment { existing, ..Deployment::new(session, options) };
-    let variables = deployment.variable_names(&record);
+    let (variables, origin) = (deployment.variable_names(&record), record.origin());
     let repeats = deployment.add_version(&mut record, &live, &user_name(session).await, &now);
     record.versions[0].stamp.variables = variables;
+    record.versions[0].stamp.restart_of =
+        origin.filter(|_| matches!(cause, VersionCause::Restart) && repeats.is_some());
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
     let as_in_file = running.specs.services.iter().filter(|spec| deployment.existing.contains_key(&spec.name));
     Ok(Some(DeploymentRequest {

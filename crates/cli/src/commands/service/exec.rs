@@ -45,7 +45,7 @@ pub(crate) struct ExecArgs {
     privileged: bool,
     /// Allocate a pseudo-TTY
     #[arg(short, long)]
-    tty: bool,
+    pub(crate) tty: bool,
     /// Username or UID (format: "<name|uid>[:<group|gid>]")
     #[arg(short, long, value_name = "string", default_value = "", hide_default_value = true)]
     user: String,
@@ -54,7 +54,7 @@ pub(crate) struct ExecArgs {
     workdir: String,
     /// Service (uses its first running task), task name such as web.2, or task ID, followed by the command
     #[arg(required = true, num_args = 2.., trailing_var_arg = true, allow_hyphen_values = true, value_names = ["SERVICE|TASK", "COMMAND"])]
-    words: Vec<String>,
+    pub(crate) words: Vec<String>,
 }
 
 /// Runs the command and exits with its exit code.
@@ -79,7 +79,7 @@ pub(crate) async fn run(ctx: &Context, args: ExecArgs) -> Result<(), CliError> {
         attach_stdout: attached,
         attach_stderr: attached,
         env,
-        cmd: command.to_vec(),
+        cmd: command.strip_prefix(&["--".to_owned()]).unwrap_or(command).to_vec(),
         ..ExecCreateRequest::default()
     };
     let path = format!("/containers/{}/exec", escape(&container));

@@ -4,7 +4,7 @@ mod args;
 pub(crate) mod auth;
 mod changes;
 mod cp;
-mod exec;
+pub(super) mod exec;
 mod extensions;
 mod flag;
 mod flag_table;
@@ -22,12 +22,12 @@ pub(crate) mod progress;
 mod promote;
 mod references;
 mod removal;
-mod run;
+pub(super) mod run;
 mod spec;
 mod spec_fields;
 #[cfg(test)]
 mod spec_tests;
-pub(super) mod stop;
+pub(crate) mod stop;
 
 pub(crate) use list::ls;
 

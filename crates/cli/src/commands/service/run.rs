@@ -50,7 +50,7 @@ pub(crate) struct RunArgs {
     shared_volumes: bool,
     /// Allocate a pseudo-TTY
     #[arg(short, long)]
-    tty: bool,
+    pub(crate) tty: bool,
     /// Username or UID (format: "<name|uid>[:<group|gid>]")
     #[arg(short, long, value_name = "string")]
     user: Option<String>,
@@ -59,7 +59,7 @@ pub(crate) struct RunArgs {
     workdir: Option<String>,
     /// Service name or ID, followed by the command (default: the service's own)
     #[arg(required = true, num_args = 1.., trailing_var_arg = true, value_name = "SERVICE")]
-    words: Vec<String>,
+    pub(crate) words: Vec<String>,
 }
 
 /// The job of a running command.
@@ -69,7 +69,7 @@ struct Job<'a> {
 }
 
 /// Runs the command and exits with its exit code.
-pub(super) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, args: RunArgs) -> Result<(), CliError> {
     let Some((service, command)) = args.words.split_first() else {
         return Err(CliError::text("a service is required"));
     };

@@ -3,7 +3,7 @@
 
 mod converge;
 mod copy;
-mod follow;
+pub(crate) mod follow;
 mod with_data;
 
 use super::{git, relative_mounts, secret_commands, stack_name};
@@ -15,7 +15,7 @@ use crate::commands::service::auth;
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::format::short_id;
-use crate::{opts, terminal};
+use crate::opts;
 use async_trait::async_trait;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -70,7 +70,7 @@ pub(crate) struct DeployArgs {
         hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
     build: Option<bool>,
     /// Prune services that are no longer referenced
-    #[arg(long)]
+    #[arg(long, alias = "remove-orphans")]
     prune: bool,
     /// Query the registry to resolve image digest and supported platforms
     #[arg(long, value_parser = resolve_image_parser(), default_value = "always", value_name = "string")]
@@ -189,6 +189,18 @@ pub(crate) async fn deploy(ctx: &Context, args: &ProjectArgs<DeployArgs>) -> Res
     invocation.print_json(ctx, result)
 }
 
+/// Runs `swarmlite up`. Compose users pass `-d` to get their shell back, and still need to learn the outcome.
+pub(crate) async fn up(ctx: &Context, mut args: ProjectArgs<DeployArgs>) -> Result<(), CliError> {
+    if let Some(name) = args.stack {
+        return Err(CliError::text(format!(
+            "`swarmlite up` deploys the whole project, and leaves unchanged services alone: omit {name}, or name a stack \
+             with `-p {name}`"
+        )));
+    }
+    args.flags.flags.detach = None;
+    deploy(ctx, &args).await
+}
+
 /// Runs `swarmlite rollback`.
 pub(crate) async fn rollback(ctx: &Context, args: &ProjectArgs<RollbackArgs>) -> Result<(), CliError> {
     let mut invocation = Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::DEPLOY, args.format.is_some());
@@ -233,13 +245,11 @@ impl<'a> Invocation<'a> {
         Options { plan, timeout, waits, policy: self.policy, ..Options::default() }
     }
 
-    /// A question needs a user who watches a terminal. A script may have a terminal too, and must not hang.
     fn consent(&self, args: &DeployArgs) -> Consent {
-        let is_script = self.flags.quiet || self.flags.detach == Some(true) || std::env::var_os("CI").is_some();
-        let has_terminal = self.ctx.is_terminal() && terminal::stdin_is_terminal();
+        let is_script = self.flags.quiet || self.flags.detach == Some(true);
         match args.yes {
             true => Consent::Given,
-            false if self.policy.refuses_hazards && has_terminal && !is_script => Consent::Asked,
+            false if self.policy.refuses_hazards && self.ctx.has_user() && !is_script => Consent::Asked,
             false => Consent::Unattended,
         }
     }

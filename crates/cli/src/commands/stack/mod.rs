@@ -7,7 +7,7 @@ mod history;
 mod list;
 pub(crate) mod logs;
 mod relative_mounts;
-mod remove;
+pub(super) mod remove;
 mod secret_commands;
 pub(crate) mod status;
 

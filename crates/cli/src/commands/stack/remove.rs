@@ -38,8 +38,15 @@ pub(crate) struct RmArgs {
     stacks: Vec<String>,
 }
 
+impl RmArgs {
+    /// Returns the arguments that remove one stack, and wait for its tasks.
+    pub(crate) fn waiting(stack: String, volumes: bool, force: bool) -> RmArgs {
+        RmArgs { detach: false, force, timeout: GoDuration::from_secs(600), volumes, stacks: vec![stack] }
+    }
+}
+
 /// Checks all steps for all stacks before it removes anything.
-pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
     let removals = removal::plan(ctx, &args.stacks, args.volumes).await?;
     for removal in &removals {
         confirm(ctx, removal.stack, removal.volume_names(), args).await?;

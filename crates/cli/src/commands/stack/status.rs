@@ -47,19 +47,23 @@ pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError
 }
 
 /// Requests the status of a stack, which must exist, or of the swarm.
-pub(super) async fn request(ctx: &Context, stack: Option<&str>) -> Result<StatusReport, CliError> {
+pub(crate) async fn request(ctx: &Context, stack: Option<&str>) -> Result<StatusReport, CliError> {
     let query = Vec::from_iter(stack.map(|stack| ("stack", stack.to_owned())));
     match (ctx.client.get::<StatusReport>("/swarmlite/status", &query).await, stack) {
         (Err(ClientError::Daemon { status: 404, .. }), _) => Err(CliError::text(
             "this command needs a manager of Swarmlite 0.5.0 or later: upgrade it, or use the `swarmlite service` commands",
         )),
-        (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(CliError::text(format!(
-            "stack {stack} is not deployed at {}: if `swarmlite stack ls` shows it under another name, set that `name` \
-             in the Compose file; otherwise run `swarmlite deploy`",
-            ctx.client.host()
-        ))),
+        (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(not_deployed(ctx, stack)),
         (result, _) => Ok(result?),
     }
+}
+
+pub(crate) fn not_deployed(ctx: &Context, stack: &str) -> CliError {
+    CliError::text(format!(
+        "stack {stack} is not deployed at {}: if `swarmlite stack ls` shows it under another name, set that `name` in \
+         the Compose file; otherwise run `swarmlite deploy`",
+        ctx.client.host()
+    ))
 }
 
 /// Asks the nodes for the sizes of the stale copies, if there are any. A failure leaves the sizes unknown.

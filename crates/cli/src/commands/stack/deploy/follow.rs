@@ -23,7 +23,7 @@ const VERDICT_MARGIN: Duration = Duration::from_secs(30);
 
 /// Updates `progress` until the deployment has ended or needs a user, or has made no progress for `timeout`. Returns
 /// the failures whose log lines it has printed.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     ctx: &Context,
     progress: &mut DeploymentProgress,
     timeout: Option<Duration>,
@@ -87,7 +87,7 @@ fn describe(failure: &DeploymentFailure, printed: &[DeploymentFailure]) -> Strin
 }
 
 /// Prints the warnings, and fails with the cause unless the deployment has succeeded or waits for a promotion.
-pub(super) async fn check(
+pub(crate) async fn check(
     ctx: &Context,
     progress: &DeploymentProgress,
     printed: &[DeploymentFailure],

@@ -1,0 +1,282 @@
+//! The daily commands of Docker Compose. Each is a form of a `stack` or `service` command, with Compose's defaults.
+
+use super::project_files::required_project_name;
+use super::service::stop::{self, Scope, StartFlags, StopFlags};
+
+use super::service::{self, exec, progress};
+use super::stack::deploy::follow;
+use super::stack::{remove, status};
+use super::tasks::{self, PsFlags};
+use crate::context::{Context, each};
+use crate::error::{CliError, until_interrupted};
+use crate::{opts, terminal};
+use clap::{Arg, ArgAction, Args};
+use deploy::project::{find_service, short_name};
+use deploy::{ServiceUpdate, StackSession};
+use docker_api::{Service, Task};
+
+/// The table of `ps`, which fits a terminal better than that of `stack ps`.
+const PS_TABLE: &str = "{{.Name}}\t{{.Node}}\t{{.Image}}\t{{.CurrentState}}\t{{.Error}}";
+
+/// The arguments of a command for some or all services of the project.
+#[derive(Args, Debug)]
+pub(crate) struct ServicesArgs<T: Args> {
+    #[command(flatten)]
+    flags: T,
+    /// Services, by their names in the Compose file (default: all)
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+}
+
+/// The flags of `ps`.
+#[derive(Args, Debug)]
+pub(crate) struct ListFlags {
+    /// Also list the tasks that have ended
+    #[arg(short, long)]
+    all: bool,
+    /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template
+    #[arg(long, value_name = "string")]
+    format: Option<String>,
+    /// Do not truncate output
+    #[arg(long)]
+    no_trunc: bool,
+    /// Only display task IDs
+    #[arg(short, long)]
+    quiet: bool,
+    /// Only display the names of the services
+    #[arg(long = "services")]
+    only_services: bool,
+}
+
+/// The flags of `restart`.
+#[derive(Args, Debug)]
+pub(crate) struct RestartFlags {
+    /// Accepted as in `docker compose restart`; no other service is restarted
+    #[arg(long = "no-deps", hide = true)]
+    _no_deps: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+/// Arguments of `exec`.
+#[derive(Args, Debug)]
+#[command(override_usage = "swarmlite exec [OPTIONS] SERVICE COMMAND [ARG...]")]
+#[command(mut_arg("interactive", on_by_default), mut_arg("tty", |arg| arg.hide(true)))]
+#[command(mut_arg("words", |arg| arg.value_names(["SERVICE", "COMMAND"]).help("Service, followed by the command")))]
+pub(crate) struct ProjectExecArgs {
+    #[command(flatten)]
+    exec: exec::ExecArgs,
+    /// Number of the replica (default: the first that runs)
+    #[arg(long, value_name = "number")]
+    index: Option<u64>,
+    #[command(flatten)]
+    terminal: TtyFlag,
+}
+
+/// Arguments of `run`.
+#[derive(Args, Debug)]
+#[command(override_usage = "swarmlite run [OPTIONS] SERVICE [COMMAND] [ARG...]")]
+#[command(mut_arg("interactive", on_by_default), mut_arg("tty", |arg| arg.hide(true)))]
+pub(crate) struct ProjectRunArgs {
+    #[command(flatten)]
+    run: service::run::RunArgs,
+    /// Accepted as in `docker compose run`; no other service is started
+    #[arg(long = "no-deps", hide = true)]
+    _no_deps: bool,
+    #[command(flatten)]
+    terminal: TtyFlag,
+}
+
+#[derive(Args, Debug)]
+struct TtyFlag {
+    /// Allocate no pseudo-TTY, even on a terminal
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    no_tty: bool,
+}
+
+/// Arguments of `down`.
+#[derive(Args, Debug)]
+pub(crate) struct DownArgs {
+    /// Accepted as in `docker compose down`; all services of the stack are removed
+    #[arg(long = "remove-orphans", hide = true)]
+    _remove_orphans: bool,
+    /// Also delete the volumes that the stack created; their backups are kept
+    #[arg(short, long)]
+    volumes: bool,
+    /// Ask no question, not even before deleting volumes
+    #[arg(short, long, visible_alias = "force")]
+    yes: bool,
+}
+
+/// The project's stack, and its services in the swarm.
+struct DeployedProject {
+    stack: String,
+    services: Vec<Service>,
+}
+
+fn on_by_default(flag: Arg) -> Arg {
+    let flag = flag.action(ArgAction::Set).num_args(0..=1).require_equals(true).value_parser(opts::go_bool);
+    flag.default_missing_value("true").default_value("true").hide(true)
+}
+
+/// Lists the tasks that should run, or with `--all` all tasks.
+pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(), CliError> {
+    let (project, ListFlags { all, format, no_trunc, quiet, only_services }) =
+        (DeployedProject::read(ctx).await?, args.flags);
+    let services = project.select(&args.services)?;
+    if only_services {
+        return services.iter().try_for_each(|service| ctx.line(short_name(&project.stack, &service.spec.name)));
+    }
+    let filters = Vec::from_iter(services.iter().map(|service| ("service".to_owned(), service.id.clone())));
+    let mut tasks: Vec<Task> = ctx.client.get("/tasks", &opts::filters_query(&filters)).await?;
+    let is_current =
+        |task: &Task| !matches!(task.desired_state.as_str(), "shutdown" | "remove") && tasks::is_alive(task);
+    tasks.retain(|task| all || is_current(task));
+    let flags = PsFlags { filter: Vec::new(), format, no_resolve: false, no_trunc, quiet };
+    tasks::show(ctx, &flags, tasks, PS_TABLE).await
+}
+
+/// Runs a command in a task's container.
+pub(crate) async fn exec(ctx: &Context, args: ProjectExecArgs) -> Result<(), CliError> {
+    let ProjectExecArgs { mut exec, index, terminal } = args;
+    DeployedProject::read(ctx).await?.expand_first(&mut exec.words)?;
+    if let (Some(name), Some(index)) = (exec.words.first_mut(), index) {
+        *name = format!("{name}.{index}");
+    }
+    exec.tty = terminal.wants_tty(ctx, exec.tty);
+    exec::run(ctx, exec).await
+}
+
+/// Runs a command in a new container.
+pub(crate) async fn run(ctx: &Context, args: ProjectRunArgs) -> Result<(), CliError> {
+    let ProjectRunArgs { mut run, terminal, .. } = args;
+    DeployedProject::read(ctx).await?.expand_first(&mut run.words)?;
+    run.tty = terminal.wants_tty(ctx, run.tty);
+    service::run::run(ctx, run).await
+}
+
+/// Replaces the tasks of services. Without names, it leaves out those that do not run, so that no migration runs again.
+pub(crate) async fn restart(ctx: &Context, args: &ServicesArgs<RestartFlags>) -> Result<(), CliError> {
+    let (project, quiet) = (DeployedProject::read(ctx).await?, args.flags.quiet);
+    let (stack, mut services) = (&project.stack, project.select(&args.services)?);
+    if args.services.is_empty() {
+        let report = status::request(ctx, Some(stack)).await?;
+        let reports = Vec::from_iter(report.stacks.iter().flat_map(|stack| &stack.services));
+        let is_idle =
+            |name: &str| reports.iter().any(|s| s.name == name && ["completed", "inactive"].contains(&&*s.health));
+        let is_job =
+            |service: &Service| service.spec.mode.replicated_job.is_some() || service.spec.mode.global_job.is_some();
+        services.retain(|service| !is_job(service) && !is_idle(&service.spec.name));
+        if services.is_empty() {
+            return Err(CliError::text(format!(
+                "no service of stack {stack} runs: use `swarmlite start` or `swarmlite deploy`"
+            )));
+        }
+    }
+    if let Some(stopped) = services.iter().find(|service| service.is_stopped) {
+        let name = short_name(stack, &stopped.spec.name);
+        return Err(CliError::text(format!("service {name} is stopped: run `swarmlite start {name}`")));
+    }
+    let names = Vec::from_iter(services.iter().map(|service| service.spec.name.clone()));
+    let committed = deploy::restart(&StackSession::open(ctx, stack).await?, &names).await?;
+    let wait = async {
+        match committed.map(|response| response.deployment) {
+            Some(Some(mut progress)) => {
+                let printed = follow::wait(ctx, &mut progress, None, quiet).await?;
+                follow::check(ctx, &progress, &printed, true).await
+            }
+            Some(None) => {
+                each!(ctx, &services, async |own: &Service| progress::wait_for_run(ctx, &own.id, quiet).await)
+            }
+            None => each!(ctx, &services, async |service: &Service| force_update(ctx, &service.id, quiet).await),
+        }
+    };
+    until_interrupted(wait).await?;
+    ctx.line(format!("Restarted {}", Vec::from_iter(names.iter().map(|name| short_name(stack, name))).join(", ")))
+}
+
+/// Restarts a service of a stack that `stack deploy` manages, in the order of its own `update_config`.
+async fn force_update(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
+    let service = service::get(ctx, id).await?;
+    let mut spec = service.spec.clone();
+    spec.task_template.force_update = spec.task_template.force_update.saturating_add(1);
+    let extra_query = &[("registryAuthFrom", "spec")];
+    ServiceUpdate { service: &service, spec: &spec, extra_query, auth: &[] }.send(ctx).await?;
+    progress::wait_for_run(ctx, id, quiet).await
+}
+
+/// Stops the stack, or some of its services.
+pub(crate) async fn stop(ctx: &Context, args: &ServicesArgs<StopFlags>) -> Result<(), CliError> {
+    let (scope, names) = DeployedProject::read(ctx).await?.targets(&args.services)?;
+    each!(ctx, &names, async |name: &String| stop::stop(ctx, scope, name, &args.flags).await)
+}
+
+/// Starts the stack, or some of its services.
+pub(crate) async fn start(ctx: &Context, args: &ServicesArgs<StartFlags>) -> Result<(), CliError> {
+    let (scope, names) = DeployedProject::read(ctx).await?.targets(&args.services)?;
+    each!(ctx, &names, async |name: &String| stop::start(ctx, scope, name, &args.flags).await)
+}
+
+/// Removes the stack, and waits until its tasks have stopped.
+pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError> {
+    let stack = required_project_name(ctx, None).await?;
+    // With `--volumes`, the removal asks its own question, even without a terminal.
+    if !args.yes && !args.volumes && ctx.has_user() {
+        let host = ctx.client.host();
+        let question = format!(
+            "This takes stack {stack} at {host} offline, and removes its secrets and its history. Its volumes are kept.\n\
+             Are you sure you want to continue?"
+        );
+        if !ctx.confirm(&question).await? {
+            return Err(CliError::text(format!(
+                "stack {stack} was not removed: to only pause it, run `swarmlite stop`"
+            )));
+        }
+    }
+    remove::run(ctx, &remove::RmArgs::waiting(stack, args.volumes, args.yes)).await
+}
+
+impl TtyFlag {
+    /// A pseudo-TTY would change the bytes of a dump that is redirected to or from a file.
+    fn wants_tty(&self, ctx: &Context, is_requested: bool) -> bool {
+        !self.no_tty && (is_requested || ctx.is_terminal() && terminal::stdin_is_terminal())
+    }
+}
+
+impl DeployedProject {
+    async fn read(ctx: &Context) -> Result<DeployedProject, CliError> {
+        let stack = required_project_name(ctx, None).await?;
+        let mut services: Vec<Service> = deploy::list_in_stack(ctx, "/services", &stack).await?;
+        services.retain(|service| service.one_off_of.is_empty());
+        services.sort_by_cached_key(|service| service.spec.name.clone());
+        if services.is_empty() {
+            Err(status::not_deployed(ctx, &stack))
+        } else {
+            Ok(DeployedProject { stack, services })
+        }
+    }
+
+    fn full_name(&self, name: &str) -> Result<String, CliError> {
+        let known = Vec::from_iter(self.services.iter().map(|service| service.spec.name.as_str()));
+        find_service(&self.stack, &known, name).map(str::to_owned)
+    }
+
+    fn expand_first(&self, words: &mut [String]) -> Result<(), CliError> {
+        words.iter_mut().take(1).try_for_each(|name| self.full_name(name).map(|full| *name = full))
+    }
+
+    /// Returns the named services, or all for no names.
+    fn select(&self, names: &[String]) -> Result<Vec<&Service>, CliError> {
+        let names = names.iter().map(|name| self.full_name(name)).collect::<Result<Vec<_>, _>>()?;
+        Ok(self.services.iter().filter(|service| names.is_empty() || names.contains(&service.spec.name)).collect())
+    }
+
+    /// Returns the named services, or the stack for no names.
+    fn targets(&self, names: &[String]) -> Result<(Scope, Vec<String>), CliError> {
+        if names.is_empty() {
+            return Ok((Scope::Stack, vec![self.stack.clone()]));
+        }
+        Ok((Scope::Service, names.iter().map(|name| self.full_name(name)).collect::<Result<_, _>>()?))
+    }
+}
