@@ -7,6 +7,7 @@ mod unix;
 pub(crate) use docker_api::client::{API_VERSION, ClientError, Query, decode, escape, without_rpc_prefix};
 pub(crate) use hijack::Hijacked;
 
+use crate::local_daemon::has_local_daemon;
 use crate::tls::Tls;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -150,9 +151,9 @@ fn denied_advice(host: &Host) -> &'static str {
     }
 }
 
-/// Returns further advice for a failed connection. A client build usually runs on a machine that has no daemon.
-fn no_daemon_advice(host: &Host, error: std::io::ErrorKind, is_client_build: bool) -> &'static str {
-    if is_client_build && error == std::io::ErrorKind::NotFound && host.to_string() == DEFAULT_HOST {
+/// Returns further advice for a failed connection. The advice is for a machine without a daemon, such as a laptop.
+fn no_daemon_advice(host: &Host, error: std::io::ErrorKind, lacks_daemon: bool) -> &'static str {
+    if lacks_daemon && error == std::io::ErrorKind::NotFound && host.to_string() == DEFAULT_HOST {
         " To reach a swarm on other machines, pass `-H ssh://USER@HOST` or `--context NAME`. To create one, run \
          `swarmlite node add USER@HOST`."
     } else {
@@ -349,7 +350,7 @@ impl Client {
                 ClientError::NoDaemon(format!("{}: {e}", self.host))
             }
             kind => {
-                let advice = no_daemon_advice(&self.host, kind, !cfg!(daemon));
+                let advice = no_daemon_advice(&self.host, kind, !cfg!(daemon) || !has_local_daemon());
                 ClientError::NoDaemon(format!("{}. Is the swarmlite daemon running?{advice}", self.host))
             }
         })?;
@@ -452,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn client_build_without_a_local_socket_suggests_a_remote_swarm() {
+    fn machine_without_a_daemon_suggests_a_remote_swarm() {
         use std::io::ErrorKind::{ConnectionRefused, NotFound};
         let advice = |host, error, is_client| no_daemon_advice(&Host::parse(host, false).unwrap(), error, is_client);
         assert!(advice(DEFAULT_HOST, NotFound, true).contains("`-H ssh://USER@HOST` or `--context NAME`"));

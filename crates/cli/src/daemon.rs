@@ -280,7 +280,7 @@ impl Settings {
         };
         let health_addr = self.health_addr.as_deref().filter(|a| !a.is_empty());
         let health_addr = health_addr.map(|a| address("health-addr", a, "0.0.0.0:2378")).transpose()?;
-        let data_dir = self.data_dir.unwrap_or_else(|| crate::target::DEFAULT_DATA_DIR.into());
+        let data_dir = self.data_dir.unwrap_or_else(|| crate::local_daemon::DEFAULT_DATA_DIR.into());
         let log_level = self.log_level.unwrap_or_else(|| if debug { "debug" } else { "info" }.to_owned());
         let log_format = self.log_format.unwrap_or(LogFormat::Text);
         let driver_socket = self.network_socket.unwrap_or_else(|| DEFAULT_NETWORK_SOCKET.into());

@@ -23,6 +23,7 @@ mod format;
 mod help;
 #[cfg(daemon)]
 mod journal;
+mod local_daemon;
 #[cfg(daemon)]
 mod logging;
 mod opts;

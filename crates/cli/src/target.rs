@@ -3,15 +3,9 @@
 use crate::client::DEFAULT_HOST;
 use crate::contexts::{Endpoint, Store};
 use crate::error::CliError;
+use crate::local_daemon::has_local_daemon;
 use clap::Args;
 use std::io::IsTerminal as _;
-use std::path::Path;
-
-/// The daemon's default data directory.
-pub(crate) const DEFAULT_DATA_DIR: &str = "/var/lib/swarmlite";
-/// This machine has a daemon if any of these paths exists. Checking only the socket could miss a stopped daemon, which
-/// may have removed its socket.
-const DAEMON_PATHS: [&str; 3] = ["/run/swarmlite.sock", DEFAULT_DATA_DIR, "/etc/swarmlite/daemon.toml"];
 
 /// The global flags that select a daemon.
 #[derive(Args, Debug, Default, Clone, PartialEq, Eq)]
@@ -98,11 +92,6 @@ fn require_one_node(endpoint: Endpoint, node_command: Option<&str>, source: &str
         ))),
         _ => Ok(endpoint),
     }
-}
-
-/// Returns whether this machine has a daemon, running or not. A path that cannot be checked counts as present.
-fn has_local_daemon() -> bool {
-    DAEMON_PATHS.iter().any(|path| Path::new(path).try_exists().unwrap_or(true))
 }
 
 #[cfg(test)]

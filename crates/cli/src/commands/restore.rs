@@ -3,7 +3,7 @@
 use super::backup::{KeyArgs, absolute, describe, read};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::target::DEFAULT_DATA_DIR;
+use crate::local_daemon::DEFAULT_DATA_DIR;
 use backup_file::Backup;
 use clap::Args;
 use node::backup::RestoreError;

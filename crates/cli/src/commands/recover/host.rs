@@ -3,7 +3,7 @@
 use crate::commands::restore::explain;
 use crate::context::{Context, MAX_FILE_BYTES};
 use crate::error::CliError;
-use crate::target::DEFAULT_DATA_DIR;
+use crate::local_daemon::DEFAULT_DATA_DIR;
 use clap::{Args, Subcommand};
 use control::backup_settings::RecoveryFile;
 use http::Uri;
