@@ -490,6 +490,29 @@ mod tests {
 
     // Promise: certificate-failed
     #[test]
+    fn deployment_retries_orders_within_the_rate_limits() {
+        let twelve_minutes = at(1).plus(Duration::from_secs(720));
+        for (failures, is_limited, stack, expected) in [
+            (3, false, "shop", at(1)),
+            (4, false, "shop", twelve_minutes),
+            (1, true, "shop", at(2)),
+            (1, false, "blog", at(2)),
+        ] {
+            let order = CertificateOrder { failures, is_limited, try_at: at(2), ..CertificateOrder::default() };
+            let store = store(DIRECTORY, &["a.org"], &[("a.org", order)]);
+            let (mut tx, mut service) =
+                (Transaction::new(at(1)), (**store.snapshot().services().next().unwrap()).clone());
+            service.spec.labels.insert(model::STACK_LABEL.into(), "shop".into());
+            tx.update(service);
+            store.apply(2, &tx).unwrap();
+            let retried = control::change::order_retry::after_deployment(&store.snapshot(), stack, at(1));
+            let order = retried.map(|cluster| cluster.acme.orders["a.org"].clone());
+            assert_eq!(order.map_or((failures, at(2)), |order| (order.failures, order.try_at)), (failures, expected));
+        }
+    }
+
+    // Promise: certificate-failed
+    #[test]
     fn forced_update_retries_orders_immediately() {
         let open = Some(OpenOrder { url: "u".into(), key_pem: "k".into(), answers: BTreeMap::new(), dns_record: None });
         let order = CertificateOrder { open: open.clone(), failures: 4, ..CertificateOrder::default() };

@@ -85,6 +85,12 @@ async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -
             .notes
             .extend(Vec::from_iter(earlier_notes.iter().filter(|note| !applied.notes.contains(note)).cloned()));
         let mut tx = applied.draft.merged(api.now());
+        let changes_cluster = tx.changes.iter().any(|change| matches!(change, Change::Put(Object::Cluster(_))));
+        if let Some(stack) = stack.filter(|_| !changes_cluster)
+            && let Some(cluster) = control::change::order_retry::after_deployment(&state, stack, api.now())
+        {
+            tx.update(cluster);
+        }
         tx.checks.extend_from_slice(&applied.checks);
         tx.checks
             .extend(stack.into_iter().flat_map(|stack| revision_checks(&state, stack)).chain(api.grant_check(&state)));

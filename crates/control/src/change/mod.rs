@@ -16,6 +16,7 @@ pub mod import;
 pub mod login;
 pub mod network;
 pub mod node;
+pub mod order_retry;
 pub(crate) mod quota;
 pub mod registry_auth;
 pub mod secret;

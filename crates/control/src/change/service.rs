@@ -10,9 +10,9 @@ use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depe
 use compact::Collect;
 use model::limits::GOSSIP_PORT;
 use model::{
-    CertificateOrder, Cluster, ContainerSpec, DependencyRef, Feature, HostAccess, JobRun, Meta, PortConfig, Protocol,
-    PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec,
-    Timestamp, UpdateState,
+    Cluster, ContainerSpec, DependencyRef, Feature, HostAccess, JobRun, Meta, PortConfig, Protocol, PublishMode,
+    Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec, Timestamp,
+    UpdateState,
 };
 use seams::Rand;
 use std::collections::BTreeSet;
@@ -246,7 +246,7 @@ fn build_update(
     }
     let is_forced = new.spec.task.force_update > service.spec.task.force_update;
     let cluster = state.cluster().filter(|_| is_forced);
-    if let Some(cluster) = cluster.and_then(|cluster| reset_failed_orders(cluster, &new.spec)) {
+    if let Some(cluster) = cluster.and_then(|cluster| super::order_retry::after_forced_update(cluster, &new.spec)) {
         tx.update(cluster);
     }
     tx.update(new);
@@ -354,22 +354,6 @@ pub fn autoscaling_warning(service: &Service, update: &ServiceUpdate, requested:
             "the replica count {requested} is ignored, because service {name} is autoscaled: change min= and max= in the label {label}, or remove the label"
         )
     })
-}
-
-/// Resets the failed ACME certificate orders for the hostnames in a service's routes, so that they are retried
-/// immediately, for example after a DNS change. Returns `None` if no order needs a reset.
-fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
-    let hosts: BTreeSet<String> =
-        routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect_set();
-    let orders = hosts.iter().filter_map(|host| crate::tls::wildcard::order_for(cluster, host));
-    let ordered: BTreeSet<&String> = orders.map(|(name, _)| name).collect_set();
-    let should_reset =
-        |host: &String, order: &CertificateOrder| order.failures > 0 && !order.is_limited && ordered.contains(host);
-    let mut new = cluster.clone();
-    for (_, order) in new.acme.orders.iter_mut().filter(|(host, order)| should_reset(host, order)) {
-        *order = CertificateOrder { open: order.open.take(), ..CertificateOrder::default() };
-    }
-    (new.acme != cluster.acme).then_some(new)
 }
 
 /// Returns true if the only change being rolled out is new secret or config data.
