@@ -31,11 +31,8 @@ const MIN_URGENT_RETRY_DELAY: Duration = RETRY_DELAYS[1];
 pub(crate) const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
 /// The maximum number of concurrent orders.
 const MAX_CONCURRENT_ORDERS: usize = 8;
-/// Identifies a public CA by its directory URL. Public CAs do not issue certificates for private names (RFC 6761, RFC
-/// 6762, RFC 8375).
+/// Identifies a public CA by its directory URL.
 const PUBLIC_CA_MARKER: &str = "letsencrypt.org/";
-const PRIVATE_SUFFIXES: [&str; 8] =
-    [".localhost", ".local", ".internal", ".test", ".invalid", ".example", ".home.arpa", ".lan"];
 
 /// A certificate that is stored in the swarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -161,10 +158,7 @@ fn acme_policy(snapshot: &Snapshot) -> Option<(&Cluster, &AcmePolicy)> {
 
 /// Returns the hosts and wildcards that need a certificate and that the ACME server can issue one for.
 fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy, existing: &[Certificate]) -> BTreeSet<String> {
-    let is_eligible = |host: &String| {
-        let is_private = !host.contains('.') || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end));
-        !is_private || !policy.directory.contains(PUBLIC_CA_MARKER)
-    };
+    let is_eligible = |host: &String| !routes::is_private_host(host) || !policy.directory.contains(PUBLIC_CA_MARKER);
     let parsed_labels = routing::parsed_labels(snapshot);
     let settings = AcmeSettings::of(snapshot);
     let mut names: Vec<&Host> = settings.wildcards.iter().collect();

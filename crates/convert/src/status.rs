@@ -12,9 +12,10 @@ use diagnostics::service_health::{Health, ServiceHealth};
 use diagnostics::why::RouteHealth;
 use diagnostics::why::route_list::{self, RouteStatus};
 use docker_api::{MountReport, NodeReport, RouteCertificate, ServiceReport, StackReport, StatusReport, VolumeReport};
-use model::{Availability, DataSource, NodeState, Protocol, STACK_LABEL, Service, ServiceId, Timestamp};
+use model::{Availability, DataSource, Node, NodeState, Protocol, STACK_LABEL, Service, ServiceId, Timestamp};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use store::Snapshot;
 
 /// The maximum number of problems that come from the alert rules.
@@ -57,8 +58,12 @@ pub fn report(state: &Snapshot, only: Option<&str>, inputs: &AlertInputs, now: T
     let mut risks = protection::risks(state, &protection::data_mounts(state, services.iter().copied()), now);
     // An empty swarm and a stack copy have nothing to alert about.
     risks.extend(protection::missing_webhook(state).filter(|_| services.iter().any(|s| !state.is_of_stack_copy(s))));
+    let runs_proxy = |node: &&Arc<Node>| state.cluster().is_some_and(|cluster| cluster.spec.policy.is_route_node(node));
+    let proxies = state.nodes().filter(|_| only.is_some()).filter(runs_proxy);
+    let proxy_addresses = proxies.flat_map(|node| features::route_dns::public_addresses(node)).collect_set();
     StatusReport {
         is_down,
+        proxy_addresses: proxy_addresses.iter().map(ToString::to_string).collect(),
         stacks,
         nodes,
         problems,

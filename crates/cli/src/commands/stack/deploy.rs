@@ -4,9 +4,10 @@
 mod converge;
 mod copy;
 pub(crate) mod follow;
+mod https;
 mod with_data;
 
-use super::{git, relative_mounts, secret_commands, stack_name};
+use super::{git, relative_mounts, secret_commands, stack_name, status};
 use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
@@ -19,6 +20,7 @@ use crate::opts;
 use async_trait::async_trait;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use compact::Collect;
 use deploy::project::ConvertedProject;
 use deploy::verdict::Verdict;
 use deploy::{AppliedStack, Consent, Context as _, LocalImages, Options, Outcome, ResolveImage, StackSession};
@@ -141,6 +143,8 @@ struct Invocation<'a> {
     flags: &'a DeployFlags,
     policy: DeploymentPolicy,
     report: JsonReport,
+    /// Whether the command may ask the user to turn HTTPS on.
+    offers_https: bool,
 }
 
 /// The output of `--format json`.
@@ -236,7 +240,13 @@ impl<'a> Invocation<'a> {
     fn new(ctx: &Context, flags: &'a DeployFlags, policy: DeploymentPolicy, is_json: bool) -> Invocation<'a> {
         let mut report = JsonReport::default();
         report.progress.state = "error".to_owned();
-        Invocation { ctx: Context { is_redirected: is_json, ..ctx.clone() }, flags, policy, report }
+        Invocation {
+            ctx: Context { is_redirected: is_json, ..ctx.clone() },
+            flags,
+            policy,
+            report,
+            offers_https: false,
+        }
     }
 
     fn options(&self) -> Options {
@@ -309,6 +319,7 @@ impl<'a> Invocation<'a> {
         if matches!(outcome, Err(CliError::Silent(EXIT_INTERRUPTED))) {
             ctx.note("");
         }
+        self.offers_https = consent == Consent::Asked;
         match self.finish(&name, outcome?).await {
             Err(error) if args.backup => {
                 Err(with_data::with_remedy(&self.ctx, &name, self.report.progress.version, error).await)
@@ -400,7 +411,15 @@ impl<'a> Invocation<'a> {
         } else if !self.policy.has_own_output {
             return Ok(());
         }
-        self.report.progress.urls.iter().try_for_each(|url| ctx.line(url))
+        if self.offers_https && has_succeeded && https::offer(ctx, &self.report.progress.urls).await? {
+            let services = status::request(ctx, Some(name)).await?.stacks.into_iter().flat_map(|stack| stack.services);
+            self.report.progress.urls = Vec::from_iter(services.flat_map(|service| service.urls).collect_set());
+        }
+        self.report.progress.urls.iter().try_for_each(|url| ctx.line(url))?;
+        if self.policy.has_own_output && has_succeeded {
+            https::note_obstacles(ctx, name, &self.report.progress.urls).await;
+        }
+        Ok(())
     }
 
     fn print_summary(&self, applied: &AppliedStack, has_waited: bool) -> Result<(), CliError> {

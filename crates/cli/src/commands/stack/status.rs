@@ -7,9 +7,11 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::format::{aligned, duration, stale_copy};
 use clap::Args;
+use compact::Collect;
 use deploy::project::short_name;
 use deploy::stack_name;
 use docker_api::{GoTime, MountReport, ServiceReport, StackReport, StatusReport, SwarmVolume, VolumeCopy};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The number of addresses that a row shows.
@@ -43,6 +45,11 @@ pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError
         None => [notice, &format_swarm(&report), &format_problems(&report)].concat(),
     };
     ctx.out(&text)?;
+    // The status of one stack has a table of its certificates.
+    let lacking = Vec::from_iter(hosts_without_certificate(&report));
+    if name.is_none() && args.format.is_none() && !lacking.is_empty() {
+        ctx.note(format_args!("\nNote: these hosts have no certificate yet: {}", lacking.join(", ")));
+    }
     if report.is_down { Err(CliError::Silent(1)) } else { Ok(()) }
 }
 
@@ -56,6 +63,14 @@ pub(crate) async fn request(ctx: &Context, stack: Option<&str>) -> Result<Status
         (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(not_deployed(ctx, stack)),
         (result, _) => Ok(result?),
     }
+}
+
+/// Returns the hosts that have an `https` URL, but no certificate.
+pub(super) fn hosts_without_certificate(report: &StatusReport) -> BTreeSet<&str> {
+    let urls = report.stacks.iter().flat_map(|stack| &stack.services).flat_map(|service| &service.urls);
+    let secure = urls.filter_map(|url| url.strip_prefix("https://")?.split('/').next()).collect_set();
+    let lacking = report.stacks.iter().flat_map(|stack| &stack.certificates).filter(|own| own.expires_at.is_none());
+    lacking.map(|own| own.host.as_str()).filter(|host| secure.contains(host)).collect_set()
 }
 
 pub(crate) fn not_deployed(ctx: &Context, stack: &str) -> CliError {
