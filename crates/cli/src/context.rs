@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::error::{CliError, EXIT_INTERRUPTED, EXIT_PIPE};
+use crate::format::screen::{Color, Screen};
 use crate::project_flags::ProjectFlags;
 use bytes::Bytes;
 use docker_api::client::Transport;
@@ -72,6 +73,10 @@ impl Context {
 
     /// Writes a line to standard error.
     pub(crate) fn note(&self, text: impl std::fmt::Display) {
+        let mut text = text.to_string();
+        if let Some(word) = ["Warning:", "WARNING:"].into_iter().find(|word| text.trim_start().starts_with(word)) {
+            text = text.replacen(word, &Screen::detect(std::io::stderr().is_terminal()).paint(Color::Yellow, word), 1);
+        }
         // If stderr is closed, there is nowhere to report that.
         let _ = writeln!(std::io::stderr().lock(), "{text}");
     }
@@ -106,6 +111,11 @@ impl Context {
     /// Returns whether standard output is a terminal.
     pub(crate) fn is_terminal(&self) -> bool {
         !self.is_redirected && std::io::stdout().is_terminal()
+    }
+
+    /// Returns the abilities of standard output.
+    pub(crate) fn screen(&self) -> Screen {
+        Screen::detect(self.is_terminal())
     }
 
     /// Returns whether a user can answer a question. A CI job may have a terminal too, and must not hang.

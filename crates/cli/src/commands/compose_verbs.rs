@@ -134,7 +134,7 @@ pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(
         |task: &Task| !matches!(task.desired_state.as_str(), "shutdown" | "remove") && tasks::is_alive(task);
     tasks.retain(|task| all || is_current(task));
     let flags = PsFlags { filter: Vec::new(), format, no_resolve: false, no_trunc, quiet };
-    tasks::show(ctx, &flags, tasks, PS_TABLE).await
+    tasks::show(ctx, &flags, tasks, PS_TABLE, ctx.screen()).await
 }
 
 /// Runs a command in a task's container.

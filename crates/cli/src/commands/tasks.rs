@@ -6,6 +6,7 @@ use crate::client::{Query, escape};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::ago;
+use crate::format::screen::Screen;
 use crate::format::view::{Row, TableView, row};
 use crate::format::{capitalized, natural_cmp, short_id};
 use crate::opts;
@@ -62,7 +63,7 @@ struct ObjectNames {
 
 /// Lists the tasks that match `query`.
 pub(crate) async fn list(ctx: &Context, flags: &PsFlags, query: Query<'_>) -> Result<(), CliError> {
-    show(ctx, flags, ctx.client.get("/tasks", query).await?, VIEW.table).await
+    show(ctx, flags, ctx.client.get("/tasks", query).await?, VIEW.table, Screen::default()).await
 }
 
 /// Prints tasks. `table` is the template of the default format.
@@ -71,10 +72,11 @@ pub(crate) async fn show(
     flags: &PsFlags,
     tasks: Vec<Task>,
     table: &'static str,
+    screen: Screen,
 ) -> Result<(), CliError> {
     let names = if flags.quiet || flags.no_resolve { ObjectNames::default() } else { resolve(ctx, &tasks).await };
     let rows = rows(tasks, &names, flags, ctx.now());
-    ctx.out(&TableView { table, ..VIEW }.render(&rows, flags.format.as_deref(), flags.quiet)?)
+    ctx.out(&TableView { table, ..VIEW }.render_for(screen, &rows, flags.format.as_deref(), flags.quiet)?)
 }
 
 /// Looks up the names. An object that no longer exists is shown by its ID.

@@ -2,6 +2,7 @@
 
 pub(crate) mod duration;
 pub(crate) mod json;
+pub(crate) mod screen;
 pub(crate) mod stale_copy;
 pub(crate) mod template;
 pub(crate) mod view;
@@ -14,12 +15,6 @@ const BAR_WIDTH: u64 = 50;
 /// Returns the first twelve characters of an ID, as Docker shows it in tables.
 pub(crate) fn short_id(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
-}
-
-/// Aligns tab-separated rows below a header. Returns nothing if there are no rows.
-pub(crate) fn aligned(header: &str, rows: impl Iterator<Item = String>) -> Option<String> {
-    let rows: String = rows.map(|row| row + "\n").collect();
-    (!rows.is_empty()).then(|| table::align(&format!("{header}\n{rows}"), table::MIN_WIDTH, table::PADDING))
 }
 
 /// Formats a bar such as `[=====>     ]`, with a leading space.

@@ -1,6 +1,7 @@
 //! Formats the facts about a stale copy that decide whether to keep it.
 
 use super::duration::{ago, lowercase_first};
+use super::screen::Screen;
 use super::size;
 use docker_api::{VolumeCopy, VolumeNode};
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) fn node_with_state(node: &VolumeNode) -> String {
 }
 
 /// Returns a table of the copies, or nothing if there are none.
-pub(crate) fn table<'a>(copies: impl Iterator<Item = &'a VolumeCopy>, now: Duration) -> Option<String> {
+pub(crate) fn table<'a>(screen: Screen, copies: impl Iterator<Item = &'a VolumeCopy>, now: Duration) -> Option<String> {
     let row = |copy: &VolumeCopy| {
         format!(
             "{}\t{}\t{}\t{}\t{}",
@@ -41,5 +42,5 @@ pub(crate) fn table<'a>(copies: impl Iterator<Item = &'a VolumeCopy>, now: Durat
             unique_writes(copy)
         )
     };
-    super::aligned("STALE COPY\tNODE\tLAST USED\tSIZE\tWRITES THAT EXIST NOWHERE ELSE", copies.map(row))
+    screen.aligned("STALE COPY\tNODE\tLAST USED\tSIZE\tWRITES THAT EXIST NOWHERE ELSE", copies.map(row))
 }

@@ -1,6 +1,6 @@
 //! Renders lists of objects according to `--format`, `--quiet` and `--no-trunc`.
 
-use super::table;
+use super::screen::Screen;
 use super::template::{GoTemplate, LABELS, TemplateError};
 use serde_json::{Map, Value as Json};
 
@@ -23,6 +23,18 @@ impl TableView {
     /// Renders rows. `format` is the `--format` value: empty or `table` for the default table, `table TEMPLATE`, `json`
     /// or `TEMPLATE`.
     pub(crate) fn render(&self, rows: &[Row], format: Option<&str>, quiet: bool) -> Result<String, TemplateError> {
+        self.render_for(Screen::default(), rows, format, quiet)
+    }
+
+    /// Like [`TableView::render`], but adapts the default table to a terminal. Docker's own commands must not use it.
+    pub(crate) fn render_for(
+        &self,
+        screen: Screen,
+        rows: &[Row],
+        format: Option<&str>,
+        quiet: bool,
+    ) -> Result<String, TemplateError> {
+        let screen = if format.is_none() { screen } else { Screen::default() };
         let format = format.unwrap_or_default().trim();
         let is_table = format.is_empty() || format == "table" || format.starts_with("table ");
         match () {
@@ -41,7 +53,7 @@ impl TableView {
                 let headers = self.headers.iter().map(|(k, v)| ((*k).to_owned(), Json::from(*v))).collect();
                 let header = GoTemplate::for_headers(template)?.render(&Json::Object(headers))?;
                 let text = format!("{header}\n{}", self.lines(rows, template)?);
-                Ok(table::align(&text, table::MIN_WIDTH, table::PADDING))
+                Ok(screen.table(&text))
             }
             () => self.lines(rows, format),
         }

@@ -5,6 +5,7 @@ use crate::client::{ClientError, ResponseStream, escape};
 use crate::commands::service::get;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::format::screen::{Color, Screen};
 use crate::format::short_id;
 use crate::opts;
 use clap::Args;
@@ -12,6 +13,7 @@ use docker_api::logs::REMOVED_SLOT_DETAIL;
 use docker_api::stdcopy::{Decoder, Stream as From};
 use docker_api::{Node, Service, Task};
 use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
 
 /// Arguments of `service logs`.
 #[derive(Args, Debug)]
@@ -112,6 +114,8 @@ struct LogPrinter<'a> {
     args: &'a LogFlags,
     /// The line prefix for each task ID.
     prefixes: BTreeMap<String, String>,
+    /// The color of each of a project's services.
+    colors: BTreeMap<String, Color>,
     padding: usize,
     hidden_prefix: &'a str,
 }
@@ -158,6 +162,7 @@ pub(crate) async fn print(
         ctx,
         args,
         prefixes: BTreeMap::new(),
+        colors: BTreeMap::new(),
         padding: digits(source.slots),
         hidden_prefix: &source.hidden_prefix,
     };
@@ -255,7 +260,13 @@ impl LogPrinter<'_> {
         };
         let padding = " ".repeat(self.padding.saturating_sub(digits(slot)));
         let service = service.strip_prefix(self.hidden_prefix).unwrap_or(&service);
-        let prefix = format!("{service}.{slot_text}{id}@{node}{padding}");
+        let mut prefix = format!("{service}.{slot_text}{id}@{node}{padding}");
+        if !self.hidden_prefix.is_empty() {
+            let count = self.colors.len();
+            let color = *self.colors.entry(service.to_owned()).or_insert(Color::of_source(count));
+            // The lines go to both streams.
+            prefix = Screen::detect(self.ctx.is_terminal() && std::io::stderr().is_terminal()).paint(color, &prefix);
+        }
         self.prefixes.insert(line.task.clone(), prefix.clone());
         prefix
     }

@@ -15,6 +15,7 @@ use crate::commands::project_files::{self, FileFlags, required_project_name};
 use crate::commands::service::auth;
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
+use crate::format::screen::Color;
 use crate::format::short_id;
 use crate::opts;
 use async_trait::async_trait;
@@ -442,7 +443,8 @@ impl<'a> Invocation<'a> {
         } else {
             format!("is in progress: see `swarmlite status {stack}`")
         };
-        ctx.line(format!("Version {version} of stack {stack} {state}"))?;
+        let color = if has_succeeded { Color::Green } else { Color::Yellow };
+        ctx.line(ctx.screen().paint(color, &format!("Version {version} of stack {stack} {state}")))?;
         let mut published = progress.services.iter().filter(|service| !service.ports.is_empty());
         published
             .try_for_each(|service| ctx.line(format!("{} is published at {}", service.name, service.ports.join(", "))))

@@ -3,9 +3,11 @@
 use super::git;
 use crate::client::ClientError;
 use crate::commands::project_files::project_name;
+use crate::commands::tasks::without_digest;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::{aligned, duration, stale_copy};
+use crate::format::screen::{Color, Screen};
+use crate::format::{duration, stale_copy};
 use clap::Args;
 use compact::Collect;
 use deploy::project::short_name;
@@ -38,11 +40,14 @@ pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError
     if name.is_some() && args.format.is_none() {
         add_sizes(ctx, &mut report).await;
     }
+    let screen = ctx.screen();
     let notice = if report.is_rehearsal { REHEARSAL } else { "" };
     let text = match report.stacks.first().filter(|_| name.is_some()) {
         _ if args.format.is_some() => format!("{}\n", serde_json::json!(report)),
-        Some(stack) => [notice, &format_stack(&report, stack, ctx.now()), &format_problems(&report)].concat(),
-        None => [notice, &format_swarm(&report), &format_problems(&report)].concat(),
+        Some(stack) => {
+            [notice, &format_stack(screen, &report, stack, ctx.now()), &format_problems(screen, &report)].concat()
+        }
+        None => [notice, &format_swarm(screen, &report), &format_problems(screen, &report)].concat(),
     };
     ctx.out(&text)?;
     // The status of one stack has a table of its certificates.
@@ -104,18 +109,20 @@ fn addresses<'a>(services: impl Iterator<Item = &'a ServiceReport> + Clone) -> S
     all.join(", ")
 }
 
-pub(super) fn service_table(stack: &str, services: &[ServiceReport]) -> String {
+pub(super) fn service_table(screen: Screen, stack: &str, services: &[ServiceReport]) -> String {
     let row = |service: &ServiceReport| {
         let ServiceReport { name, health, reason, serving, desired, image, .. } = service;
         let health = if reason.is_empty() { health.clone() } else { format!("{health} ({reason})") };
-        let image = image.split_once("@sha256:").map_or(image.clone(), |(tag, digest)| format!("{tag}@{digest:.12}"));
+        let image = if screen.columns.is_some() { without_digest(image) } else { image };
+        let image =
+            image.split_once("@sha256:").map_or(image.to_owned(), |(tag, digest)| format!("{tag}@{digest:.12}"));
         format!(
             "{}\t{health}\t{serving}/{desired}\t{image}\t{}",
             short_name(stack, name),
             addresses([service].into_iter())
         )
     };
-    aligned("SERVICE\tHEALTH\tTASKS\tIMAGE\tURLS", services.iter().map(row)).unwrap_or_default()
+    screen.aligned("SERVICE\tHEALTH\tTASKS\tIMAGE\tURLS", services.iter().map(row)).unwrap_or_default()
 }
 
 fn version(stack: &StackReport) -> Option<String> {
@@ -126,7 +133,7 @@ fn version(stack: &StackReport) -> Option<String> {
     Some(if details.is_empty() { number.to_string() } else { format!("{number} ({})", details.join(", ")) })
 }
 
-fn format_stack(report: &StatusReport, stack: &StackReport, now: Duration) -> String {
+fn format_stack(screen: Screen, report: &StatusReport, stack: &StackReport, now: Duration) -> String {
     let ago = |at: GoTime| duration::lowercase_first(&duration::ago(at, now));
     let version = version(stack).map(|version| format!(", version {version}")).unwrap_or_default();
     let deployed = stack.deployed_at.map(|at| format!(", deployed {}", ago(at))).unwrap_or_default();
@@ -138,12 +145,14 @@ fn format_stack(report: &StatusReport, stack: &StackReport, now: Duration) -> St
         format!("{}\t{}\t{}", volume.name, volume.backed_up_at.map_or("never".to_owned(), ago), volume.backup_health)
     });
     let mut parts =
-        vec![format!("Stack {}{version}{deployed}\n", stack.name), service_table(&stack.name, &stack.services)];
-    parts.extend(aligned("HOST\tCERTIFICATE EXPIRES", certificates));
-    parts.extend(aligned("VOLUME\tLAST BACKUP\tBACKUPS", volumes));
+        vec![format!("Stack {}{version}{deployed}\n", stack.name), service_table(screen, &stack.name, &stack.services)];
+    parts.extend(screen.aligned("HOST\tCERTIFICATE EXPIRES", certificates));
+    parts.extend(screen.aligned("VOLUME\tLAST BACKUP\tBACKUPS", volumes));
     let omitted = stack.mounts.iter().filter(|mount| !mount.omission.is_empty() && !report.is_rehearsal);
-    parts.extend(aligned("DATA WITHOUT REGULAR BACKUPS\tSERVICES\tREASON", omitted.map(|m| mount_row(&stack.name, m))));
-    parts.extend(stale_copy::table(stack.volumes.iter().flat_map(|volume| &volume.stale_copies), now));
+    parts.extend(
+        screen.aligned("DATA WITHOUT REGULAR BACKUPS\tSERVICES\tREASON", omitted.map(|m| mount_row(&stack.name, m))),
+    );
+    parts.extend(stale_copy::table(screen, stack.volumes.iter().flat_map(|volume| &volume.stale_copies), now));
     parts.extend(stack.is_recoverable.map(|is_recoverable| {
         let detail = match report.state_backed_up_at.filter(|_| is_recoverable) {
             Some(at) => format!("yes (the swarm's state was backed up {})", ago(at)),
@@ -163,7 +172,7 @@ fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-fn format_swarm(report: &StatusReport) -> String {
+fn format_swarm(screen: Screen, report: &StatusReport) -> String {
     let stacks = report.stacks.iter().map(|stack| {
         let mut counts: std::collections::BTreeMap<&str, usize> = std::collections::BTreeMap::new();
         stack.services.iter().for_each(|service| *counts.entry(&service.health).or_default() += 1);
@@ -174,14 +183,15 @@ fn format_swarm(report: &StatusReport) -> String {
     let nodes =
         report.nodes.iter().map(|node| format!("{}\t{}\t{}\t{}", node.name, node.role, node.state, node.availability));
     let none = "No stack is deployed: run `swarmlite deploy` in the directory of a Compose file.\n";
-    let stacks = aligned("STACK\tVERSION\tSERVICES\tURLS", stacks).unwrap_or(none.to_owned());
-    format!("{stacks}\n{}", aligned("NODE\tROLE\tSTATUS\tAVAILABILITY", nodes).unwrap_or_default())
+    let stacks = screen.aligned("STACK\tVERSION\tSERVICES\tURLS", stacks).unwrap_or(none.to_owned());
+    format!("{stacks}\n{}", screen.aligned("NODE\tROLE\tSTATUS\tAVAILABILITY", nodes).unwrap_or_default())
 }
 
-fn format_problems(report: &StatusReport) -> String {
+fn format_problems(screen: Screen, report: &StatusReport) -> String {
     let section = |title: &str, lines: &[String]| {
         let lines: String = lines.iter().map(|line| format!("  {}\n", printable(line))).collect();
         if lines.is_empty() { lines } else { format!("\n{title}:\n{lines}") }
     };
-    section("Problems", &report.problems) + &section("Warnings", &report.warnings)
+    section(&screen.paint(Color::Red, "Problems"), &report.problems)
+        + &section(&screen.paint(Color::Yellow, "Warnings"), &report.warnings)
 }

@@ -6,10 +6,12 @@ use crate::commands::service::progress::LiveLines;
 use crate::commands::stack::status::service_table;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::format::screen::{Color, Screen};
 use deploy::project::short_name;
 use deploy::verdict::{self, Verdict};
 use docker_api::{DeploymentFailure, DeploymentProgress, ServiceRolloutProgress};
 use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -119,7 +121,9 @@ pub(crate) async fn check(
             converge::print_logs(ctx, &failure.service, source).await;
         }
     }
-    let mut message = format!("\nVersion {version} of stack {stack} {summary}.");
+    let screen = Screen::detect(std::io::stderr().is_terminal());
+    let mut message =
+        format!("\n{}", screen.paint(Color::Red, &format!("Version {version} of stack {stack} {summary}.")));
     if matches!(Verdict::of(progress), Verdict::RollbackFailed(_)) {
         message +=
             "\nA rollback does not undo a migration. If one has run, deploy a release that works with its result.";
@@ -134,7 +138,7 @@ pub(crate) async fn check(
         message += &format!("\nTo try the earlier version anyway, run `swarmlite rollback {stack}`.");
     }
     if shows_services && !progress.services.is_empty() {
-        message += &format!("\n\n{}", service_table(stack, &progress.services).trim_end());
+        message += &format!("\n\n{}", service_table(screen, stack, &progress.services).trim_end());
     }
     Err(CliError::Text(message))
 }
