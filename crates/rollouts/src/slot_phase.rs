@@ -161,7 +161,7 @@ fn task_has_lasted(facts: &SlotFacts<'_>) -> Option<Phase> {
 
 fn failure_is_final(facts: &SlotFacts<'_>) -> Option<Phase> {
     facts.failed.filter(|_| facts.is_final)?;
-    Some(Phase::Failed("cannot converge, because the restart policy does not allow a replacement".to_owned()))
+    Some(Phase::Failed("failed".to_owned()))
 }
 
 fn failure_would_repeat(facts: &SlotFacts<'_>) -> Option<Phase> {

@@ -43,7 +43,12 @@ pub(crate) async fn wait(
     loop {
         if progress.restored.is_some() && !std::mem::replace(&mut is_rolling_back, true) {
             lines.interrupt();
-            progress.failures.iter().for_each(|failure| ctx.note(&failure.cause));
+            for failure in &progress.failures {
+                match ctx.is_terminal() {
+                    true => note_once(ctx, failure, &mut printed),
+                    false => ctx.note(&failure.cause),
+                }
+            }
             ctx.note("Rolling back");
         }
         let rows =
@@ -57,8 +62,7 @@ pub(crate) async fn wait(
         for failure in progress.progress.iter().flat_map(|service| &service.last_failure) {
             if reported.insert((failure.service.clone(), is_rolling_back)) {
                 lines.interrupt();
-                ctx.note(describe(failure, &printed));
-                printed.push(failure.clone());
+                note_once(ctx, failure, &mut printed);
             }
         }
         let listed = progress.progress.iter().find(|service| !service.is_ready).or(progress.progress.first());
@@ -77,6 +81,21 @@ pub(crate) async fn wait(
             Err(error) => return Err(undecided(error.to_string())),
         }
     }
+}
+
+/// Prints a failure, unless a terminal shows it already. A log file repeats it, so that it is near the outcome.
+fn note_once(ctx: &Context, failure: &DeploymentFailure, printed: &mut Vec<DeploymentFailure>) {
+    if !(ctx.is_terminal() && is_repeated(failure, printed)) {
+        ctx.note(describe(failure, printed));
+        printed.push(failure.clone());
+    }
+}
+
+/// The verdict about a service repeats the error of its last task, after other opening words.
+fn is_repeated(failure: &DeploymentFailure, printed: &[DeploymentFailure]) -> bool {
+    let error = failure.cause.split_once(": ").map_or(failure.cause.as_str(), |(_, error)| error);
+    let mut earlier = printed.iter().filter(|earlier| earlier.service == failure.service);
+    earlier.any(|earlier| earlier.cause.ends_with(error) && (failure.lines.is_empty() || !earlier.lines.is_empty()))
 }
 
 /// Returns the cause and the log lines of a failure, without repeating the lines of one that was `printed`.
@@ -115,8 +134,10 @@ pub(crate) async fn check(
         Verdict::Failed => format!("failed, and the stack was not rolled back: see `swarmlite logs --stack {stack}`"),
     };
     for failure in &progress.failures {
-        ctx.note("");
-        ctx.note(describe(failure, printed));
+        if !(ctx.is_terminal() && is_repeated(failure, printed)) {
+            ctx.note("");
+            ctx.note(describe(failure, printed));
+        }
         if let Some(source) = verdict::log_source(progress, failure) {
             converge::print_logs(ctx, &failure.service, source).await;
         }
