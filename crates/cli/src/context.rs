@@ -158,6 +158,10 @@ impl deploy::Context for Context {
         self.line(text)
     }
 
+    fn is_terminal(&self) -> bool {
+        Context::is_terminal(self)
+    }
+
     fn warn(&self, text: &str) {
         self.note(text);
     }

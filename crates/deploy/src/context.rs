@@ -25,6 +25,11 @@ pub trait Context {
     /// Reports a note or a warning.
     fn warn(&self, text: &str);
 
+    /// Returns whether a person reads the output, so that its format may differ from the one for scripts.
+    fn is_terminal(&self) -> bool {
+        false
+    }
+
     /// Shows a question, and returns the user's answer in lowercase. It is empty if nobody answers.
     fn ask<'a>(&'a self, _question: &'a str) -> LocalBoxFuture<'a, Result<String, CommandError>> {
         Box::pin(async { Ok(String::new()) })

@@ -61,6 +61,10 @@ impl Context for StackSession<'_> {
         self.inner.step(text)
     }
 
+    fn is_terminal(&self) -> bool {
+        self.inner.is_terminal()
+    }
+
     fn warn(&self, text: &str) {
         if self.notes.borrow_mut().insert(text.to_owned()) {
             self.inner.warn(text);

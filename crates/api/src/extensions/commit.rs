@@ -185,6 +185,7 @@ async fn describe(
         }
         CommitResponse {
             changes,
+            summary: diagnostics::dry_run::summarize(&before, &after, &steps, &stack),
             warnings,
             removed_routes: removed_routes(&before, &after, &stack),
             service_ids: services_of(&after, &stack).map(|s| (s.spec.name.to_string(), s.id.to_string())).collect_map(),

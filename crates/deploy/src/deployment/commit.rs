@@ -165,10 +165,11 @@ impl Deployment<'_> {
         if response.is_outdated || response.is_too_large {
             return Ok(if response.is_outdated { Attempt::Outdated } else { Attempt::TooLarge });
         }
-        let lines = if self.options.policy.has_own_output {
-            response.changes.clone()
-        } else {
-            self.docker_lines(steps, &changes)
+        let lines = match self.options.policy.has_own_output {
+            // Managers up to release 0.5.0 send no summary.
+            true if self.ctx.is_terminal() && !response.summary.is_empty() => response.summary.clone(),
+            true => response.changes.clone(),
+            false => self.docker_lines(steps, &changes),
         };
         lines.iter().try_for_each(|line| self.ctx.step(line))?;
         let of_images = steps.resolved.iter().flat_map(|service| &service.warning);

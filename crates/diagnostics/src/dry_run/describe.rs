@@ -14,17 +14,24 @@ pub fn objects(
     transactions: &[Transaction],
     moves: impl Fn(&Service) -> bool,
 ) -> Vec<String> {
+    changed_ids(transactions).iter().filter_map(|id| object(before.get(id), after.get(id), &moves)).collect()
+}
+
+pub(super) fn changed_ids(transactions: &[Transaction]) -> BTreeSet<ObjectId> {
     let changes = transactions.iter().flat_map(|t| &t.changes);
-    let ids: BTreeSet<ObjectId> = changes
+    changes
         .map(|c| match c {
             Change::Put(object) => object.id(),
             Change::Remove(id) => id.clone(),
         })
-        .collect_set();
-    ids.iter().filter_map(|id| object(before.get(id), after.get(id), &moves)).collect()
+        .collect_set()
 }
 
-fn object(before: Option<Object>, after: Option<Object>, moves: &impl Fn(&Service) -> bool) -> Option<String> {
+pub(super) fn object(
+    before: Option<Object>,
+    after: Option<Object>,
+    moves: &impl Fn(&Service) -> bool,
+) -> Option<String> {
     let subject = subject(after.as_ref().or(before.as_ref())?)?;
     let changes = match (&before, &after) {
         (None, Some(Object::Service(s))) => format!("new: {}", service_summary(&s.spec)),
@@ -112,7 +119,7 @@ pub fn service_changes(b: &ServiceSpec, a: &ServiceSpec) -> Vec<String> {
     out
 }
 
-fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
+pub(super) fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
     let mut out = service_changes(&before.spec, &after.spec);
     let (b, a) = (&before.progress, &after.progress);
     if let Some(run) = a.job.filter(|run| b.job.is_some_and(|b| b.iteration != run.iteration)) {

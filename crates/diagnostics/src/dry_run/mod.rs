@@ -11,9 +11,11 @@ mod reasons;
 mod record;
 mod report;
 mod run;
+mod summary;
 mod what_if;
 
 pub use describe::{objects as describe_objects, service_changes, service_summary};
+pub use summary::summarize;
 pub use what_if::{WhatIfError, what_if};
 
 use features::volume_operations::deleted::SuspectCopy;
