@@ -6,8 +6,8 @@ use crate::commands::compose_verbs::{self, ServicesArgs};
 use crate::commands::restore;
 use crate::commands::{
     access, alert, audit, backup, completion, config, dashboard, dial_stdio, doctor, events, image, info, migrate,
-    network, node, recover, route, secret, service, simulate, stack, swarm, system, verify_release, version, volume,
-    why,
+    name_completion, network, node, recover, route, secret, service, simulate, stack, swarm, system, verify_release,
+    version, volume, why,
 };
 use crate::context::Context;
 use crate::contexts::Endpoint;
@@ -185,6 +185,9 @@ enum Command {
     VerifyRelease(verify_release::VerifyReleaseArgs),
     /// Print a completion script for a shell
     Completion(completion::CompletionArgs),
+    /// List the names that can follow an unfinished command line (started by the completion scripts)
+    #[command(hide = true)]
+    CompleteNames(name_completion::CompleteNamesArgs),
     /// Write the man pages to a directory
     #[command(hide = true)]
     Man(completion::ManArgs),
@@ -330,7 +333,15 @@ fn run(cli: Cli) -> ExitCode {
 }
 
 async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
-    let Cli { global, command } = cli;
+    let Cli { mut global, mut command } = cli;
+    if let Command::CompleteNames(args) = &mut command {
+        let Some((matches, kind)) = name_completion::parse(self::command(), &args.words) else {
+            return Ok(ExitCode::SUCCESS);
+        };
+        // The unfinished line selects the swarm and the project.
+        let flags = GlobalArgs::from_arg_matches(&matches).map_err(|error| CliError::text(error.to_string()))?;
+        (global, args.kind) = (GlobalArgs { project: ProjectFlags::from_matches(&matches), ..flags }, Some(kind));
+    }
     let target = global.target.clone().or_env(environment);
     // Commands that need no daemon run first, so that an invalid SWARMLITE_HOST does not affect them.
     match command {
@@ -390,6 +401,7 @@ async fn client_command(ctx: &Context, command: Command) -> Result<(), CliError>
         Command::Status(args) => stack::status::run(ctx, &args).await,
         Command::Logs(args) => stack::logs::run_project(ctx, &args).await,
         Command::Rollback(args) => stack::deploy::rollback(ctx, &args).await,
+        Command::CompleteNames(args) => name_completion::run(ctx, &args).await,
         Command::Up(args) => stack::deploy::up(ctx, *args).await,
         Command::Ps(args) => compose_verbs::ps(ctx, args).await,
         Command::Exec(args) => compose_verbs::exec(ctx, args).await,

@@ -25,7 +25,8 @@ pub(crate) fn complete(args: &CompletionArgs, mut root: clap::Command) -> Result
     use std::io::Write as _;
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut root, "swarmlite", &mut script);
-    let written = std::io::stdout().lock().write_all(&script);
+    let script = super::name_completion::extend_script(args.shell, &String::from_utf8_lossy(&script));
+    let written = std::io::stdout().lock().write_all(script.as_bytes());
     written.map_err(|e| CliError::text(format!("cannot write the completion script: {e}")))
 }
 

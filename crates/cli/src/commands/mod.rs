@@ -17,6 +17,7 @@ pub(crate) mod image;
 pub(crate) mod info;
 pub(crate) mod inspect;
 pub(crate) mod migrate;
+pub(crate) mod name_completion;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod plan;
