@@ -11,15 +11,15 @@ const DEPLOY: &str = "deploy --resolve-image never";
 const CRASHING: &str = "exit:3";
 
 /// A swarm, and a directory whose project is named `myshop`.
-struct Project {
-    swarm: Swarm,
-    path: PathBuf,
+pub(crate) struct Project {
+    pub(crate) swarm: Swarm,
+    pub(crate) path: PathBuf,
     _parent: tempfile::TempDir,
 }
 
 #[allow(clippy::disallowed_methods)] // The files are the user's input, not state of a node.
 impl Project {
-    async fn start(ip: &str) -> Project {
+    pub(crate) async fn start(ip: &str) -> Project {
         let (swarm, parent) = (Swarm::start(ip).await, tempfile::tempdir().unwrap());
         swarm.ok("service create --no-resolve-image --quiet --update-monitor 1ms --name first app", "").await;
         let path = parent.path().join("My.Shop");
@@ -27,12 +27,12 @@ impl Project {
         Project { swarm, path, _parent: parent }
     }
 
-    fn write(&self, file: &Value) -> &Project {
+    pub(crate) fn write(&self, file: &Value) -> &Project {
         std::fs::write(self.path.join("compose.yaml"), file.to_string()).unwrap();
         self
     }
 
-    async fn run(&self, line: &str, code: i32) -> RunOutput {
+    pub(crate) async fn run(&self, line: &str, code: i32) -> RunOutput {
         let mut command = self.swarm.command(line);
         command.current_dir(&self.path).env_remove("COMPOSE_PROJECT_NAME");
         let run = finish(command).await;
@@ -40,11 +40,11 @@ impl Project {
         run
     }
 
-    async fn deploy(&self, file: &Value, code: i32) -> Value {
+    pub(crate) async fn deploy(&self, file: &Value, code: i32) -> Value {
         serde_json::from_str(&self.write(file).run(&format!("{DEPLOY} --format json"), code).await.stdout).unwrap()
     }
 
-    async fn words(&self, line: &str) -> String {
+    pub(crate) async fn words(&self, line: &str) -> String {
         Vec::from_iter(self.run(line, 0).await.stdout.split_whitespace()).join(" ")
     }
 

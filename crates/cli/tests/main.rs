@@ -5,6 +5,7 @@ mod backups;
 mod builds;
 mod commands;
 mod compose_examples;
+mod compose_verbs;
 mod daemon;
 mod debug;
 mod debugging;

@@ -1,0 +1,126 @@
+//! Tests of a Compose user's daily commands, with a real daemon and the embedded engine.
+#![allow(clippy::disallowed_methods)] // The files are the user's input, not state of a node.
+
+use crate::deploy::Project;
+use crate::support::{finish, finish_with_input};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+const UP: &str = "up -d --resolve-image never";
+
+fn shop(web: &str) -> Value {
+    let deploy = json!({"update_config": {"monitor": "10ms"}});
+    json!({"volumes": {"rows": {}}, "services": {
+        "web": {"image": web, "environment": {"MODE": "${MODE:-plain}"}, "deploy": deploy},
+        "db": {"image": "db:1", "volumes": ["rows:/rows"], "deploy": deploy},
+        "migrate": {"image": "exit:0", "deploy": {"mode": "replicated-job"}},
+    }})
+}
+
+/// Runs a shell command on a terminal of 60 columns, on which `swarmlite` is the CLI. Returns all of its output.
+async fn on_terminal(project: &Project, line: &str, answer: &str) -> String {
+    let cli = project.swarm.command("version");
+    let line = line.replace("swarmlite", cli.as_std().get_program().to_str().unwrap());
+    let mut command = Command::new("script");
+    command.args(["--quiet", "--command", &format!("stty cols 60 rows 24; {line}"), "/dev/null"]);
+    command.env_clear().envs(cli.as_std().get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.env("TERM", "xterm").env("PATH", "/usr/bin:/bin").current_dir(&project.path).kill_on_drop(true);
+    finish_with_input(command, answer.as_bytes()).await.stdout.replace('\r', "")
+}
+
+// Promise: cli-compose
+#[tokio::test]
+async fn daily_commands_act_on_the_project() {
+    let project = Project::start("127.67.109.1").await;
+    assert!(project.write(&shop("web:1")).run("ps", 1).await.stderr.contains("stack myshop is not deployed"));
+    assert!(project.run("up web", 1).await.stderr.contains("deploys the whole project"));
+    assert!(project.run(UP, 0).await.stdout.contains("Version 1 of stack myshop is deployed"));
+    let names = async |line: &str| project.words(&format!("ps --format {{{{.Name}}}}{line}")).await;
+    assert_eq!([names("").await, names(" web").await], ["myshop_db.1 myshop_web.1", "myshop_web.1"]);
+    assert!(project.run("exec wbe sh", 1).await.stderr.contains("choose from db, migrate, web"));
+
+    let ids = async || {
+        [project.words("ps -q web").await, project.words("ps -q db").await, project.words("ps -aq migrate").await]
+    };
+    let first = ids().await;
+    assert!(project.run("restart web", 0).await.stdout.ends_with("Restarted web\n"));
+    let second = ids().await;
+    assert!(first[0] != second[0] && first[1..] == second[1..], "{first:?} {second:?}");
+    assert!(project.run("restart", 0).await.stdout.ends_with("Restarted db, web\n"));
+    let third = ids().await;
+    assert!(second[0] != third[0] && second[1] != third[1] && second[2] == third[2], "{second:?} {third:?}");
+    assert_eq!(project.words("stack history --format {{.Summary}}").await, "restart restart first version");
+    assert!(project.run("rollback", 1).await.stderr.contains("no earlier good version"));
+    assert!(project.run(UP, 0).await.stdout.contains("Nothing changed"));
+
+    project.run("stop web", 0).await;
+    assert!(project.run("restart web", 1).await.stderr.contains("run `swarmlite start web`"));
+    project.run("stop", 0).await;
+    project.run("start", 0).await;
+    assert_eq!(names("").await, "myshop_db.1 myshop_web.1");
+
+    assert!(on_terminal(&project, "swarmlite down", "n\n").await.contains("was not removed"));
+    project.run("down --volumes", 1).await;
+    project.run("down", 0).await;
+    assert_eq!(
+        [project.words("service ls --format {{.Name}}").await, project.words("volume ls -q").await],
+        ["first", "myshop_rows"]
+    );
+}
+
+// Promise: cli-compose
+#[tokio::test]
+async fn short_names_and_project_flags_select_only_the_project() {
+    let project = Project::start("127.67.109.2").await;
+    let mut file = shop("web:1");
+    file["services"]["first"] = file["services"]["web"].clone();
+    project.deploy(&file, 0).await;
+    for (line, expected) in [
+        ("service inspect --format {{.Spec.Name}} web first", "myshop_web first"),
+        ("service ps --format {{.Name}} db", "myshop_db.1"),
+        ("service scale -d web=2", "web scaled to 2"),
+        ("volume inspect --format {{.Name}} rows", "myshop_rows"),
+        ("stack services --format {{.Name}}", "myshop_db myshop_first myshop_migrate myshop_web"),
+        ("complete-names -- logs -f", "db first migrate web"),
+        ("complete-names -- volume rm", "myshop_rows"),
+    ] {
+        assert_eq!(project.words(line).await, expected, "{line}");
+    }
+    for line in ["service rm web", "volume rm -f rows", "stack rm"] {
+        project.run(line, 1).await;
+    }
+
+    std::fs::rename(project.path.join("compose.yaml"), project.path.join("other.yaml")).unwrap();
+    std::fs::write(project.path.join("live.env"), "MODE=live").unwrap();
+    assert!(project.run(&format!("{UP} -f other.yaml --env-file none"), 1).await.stderr.contains("none"));
+    project.run(&format!("-f other.yaml {UP} -p live --env-file live.env"), 0).await;
+    let mode = "-p live service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Env}} web";
+    assert!(finish(project.swarm.command(mode)).await.stdout.contains("MODE=live"));
+}
+
+// Promise: cli-terminal
+#[tokio::test]
+async fn terminal_gets_short_changes_color_and_one_offer_of_https() {
+    let project = Project::start("127.67.109.3").await;
+    project.run("swarm update --route-nodes managers", 0).await;
+    let routed = |image| {
+        let mut file = shop(image);
+        file["services"]["web"]["labels"] = json!({"swarmlite.route": "shop.example.org"});
+        file
+    };
+    project.write(&routed("http:200"));
+    let first = on_terminal(&project, &format!("swarmlite {UP}"), "n\n").await;
+    assert!(
+        first.contains("Serve shop.example.org over HTTPS") && first.contains("\nhttp://shop.example.org\n"),
+        "{first}"
+    );
+    project.write(&routed("http:201"));
+    let second = on_terminal(&project, &format!("MODE=fast swarmlite {UP}"), "").await;
+    assert!(second.contains("\nweb: image 200 → 201, variable MODE\n") && !second.contains("HTTPS"), "{second}");
+
+    assert!(on_terminal(&project, "swarmlite status", "").await.contains("\x1b[32mhealthy"));
+    let plain = on_terminal(&project, "NO_COLOR=1 swarmlite status", "").await;
+    let table = Vec::from_iter(plain.split("\n\n").nth(1).unwrap().lines());
+    assert!(table.iter().all(|line| line.len() <= 60) && table.len() > 3 && !plain.contains('\x1b'), "{plain}");
+    assert!(!project.run("status", 0).await.stdout.contains('\x1b'));
+}
