@@ -1,5 +1,5 @@
 //! `cargo xtask demo`: starts a five-node swarm with a published web service, then kills the leader and a worker while
-//! an external client keeps sending requests.
+//! an external client keeps sending requests. It ends with a bad release, which is rolled back.
 //!
 //! The demo uses only the `swarmlite` binary and its API, as a user would.
 
@@ -82,8 +82,19 @@ async fn run_demo(cluster: &mut Cluster) -> Outcome<()> {
     swarmlite(cluster, &["node", "ls"])?;
     headline(&format!("Creating a web service with {REPLICAS} replicas, published on port {PORT}"));
     let (replicas, ports, started) = (REPLICAS.to_string(), format!("{PORT}:80"), Instant::now());
-    let create =
-        ["service", "create", "--detach", "--name", "web", "--replicas", &replicas, "--publish", &ports, image::WEB_1];
+    let create = [
+        "service",
+        "create",
+        "-d",
+        "--no-resolve-image",
+        "--name",
+        "web",
+        "--replicas",
+        &replicas,
+        "--publish",
+        &ports,
+        image::WEB_1,
+    ];
     swarmlite(cluster, &create)?;
     let before = wait_running(&cluster.nodes[0].api(), |_| true).await?;
     println!("All {REPLICAS} tasks are running after {:.2} s.\n", started.elapsed().as_secs_f64());
@@ -102,7 +113,33 @@ async fn run_demo(cluster: &mut Cluster) -> Outcome<()> {
         cluster.power_up(WORKER).await?;
     }
     cluster.wait_all_ready().await?;
-    swarmlite(cluster, &["node", "ls"])
+    swarmlite(cluster, &["node", "ls"])?;
+    ship_bad_release(cluster)
+}
+
+fn ship_bad_release(cluster: &mut Cluster) -> Outcome<()> {
+    let directory = tempfile::tempdir().map_err(|error| format!("failed to create a project: {error}"))?;
+    let file = directory.path().join("compose.yaml").display().to_string();
+    let deploy = |cluster: &mut Cluster, service: &str| {
+        let text = format!("name: shop\nservices:\n  app:\n    {service}\n");
+        print!("$ cat compose.yaml\n{text}");
+        std::fs::write(&file, text).map_err(|error| format!("failed to write {file}: {error}"))?;
+        swarmlite(cluster, &["deploy", "-f", &file, "--resolve-image", "never"])
+    };
+    headline("Deploying a Compose file");
+    let good = format!("image: {}", image::WEB_1);
+    deploy(cluster, &good)?;
+    headline("Deploying a release that crashes");
+    let bad = match cluster.private_engines.is_empty() {
+        true => "image: exit:1".to_owned(),
+        false => format!("{good}\n    entrypoint: [sh, -c, 'echo cannot find module stripe; exit 1']"),
+    };
+    if deploy(cluster, &bad).is_ok() {
+        return Err("the deployment of a release that crashes has succeeded".into());
+    }
+    println!();
+    swarmlite(cluster, &["stack", "history", "shop"])?;
+    swarmlite(cluster, &["-p", "shop", "ps"])
 }
 
 /// The index of the worker that loses power.
