@@ -2,6 +2,8 @@
 //! `--with-registry-auth` is set. If a registry rejects a pull, the node retries with the credentials stored on its
 //! host.
 
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, URL_SAFE};
+use base64::{Engine as _, alphabet};
 use seams::Disk;
 use serde::Deserialize;
 use serde_json::json;
@@ -203,40 +205,16 @@ pub fn registry_of(image: &str) -> String {
     }
 }
 
-const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-
 /// Encodes URL-safe base64, which `X-Registry-Auth` uses.
 fn encode_base64(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let group = chunk.iter().fold(0u32, |n, b| n << 8 | u32::from(*b)) << (8 * (3 - chunk.len()));
-        for digit in 0..4 {
-            let value = (group >> (18 - 6 * digit) & 63) as usize;
-            out.push(if digit > chunk.len() { '=' } else { char::from(BASE64_ALPHABET[value]) });
-        }
-    }
-    out
+    URL_SAFE.encode(bytes)
 }
 
-/// Decodes standard or URL-safe base64. Returns `None` if the input is invalid.
+/// Decodes standard or URL-safe base64, with or without padding. Returns `None` if the input is invalid.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut group, mut bits) = (0u32, 0);
-    for b in text.trim_end_matches('=').bytes() {
-        let b = match b {
-            b'+' => b'-',
-            b'/' => b'_',
-            b => b,
-        };
-        group = group << 6 | u32::try_from(BASE64_ALPHABET.iter().position(|d| *d == b)?).ok()?;
-        bits += 6;
-        if bits >= 8 {
-            bits -= 8;
-            out.push((group >> bits & 255) as u8);
-            group &= (1 << bits) - 1;
-        }
-    }
-    Some(out)
+    const LENIENT: GeneralPurpose =
+        GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
+    LENIENT.decode(text.trim_end_matches('=').replace('+', "-").replace('/', "_")).ok()
 }
 
 #[cfg(test)]
