@@ -22,7 +22,14 @@ jobs:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
+      - id: dependencies
+        uses: ./.github/actions/restore-dependencies
+        with:
+          name: default
       - run: .github/scripts/in-debian .ci/run
+      - uses: ./.github/actions/save-dependencies
+        with:
+          key: ${{ steps.dependencies.outputs.missing-key }}
       - if: failure()
         uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
@@ -44,5 +51,12 @@ jobs:
           rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install "$rust" --profile minimal --no-self-update
           rustup default "$rust"
+      - id: dependencies
+        uses: ./.github/actions/restore-dependencies
+        with:
+          name: client
       # The integration tests need a daemon, which runs only on Linux.
       - run: cargo test --locked -p swarmlite -p swarmlite-provision --bin swarmlite --lib
+      - uses: ./.github/actions/save-dependencies
+        with:
+          key: ${{ steps.dependencies.outputs.missing-key }}

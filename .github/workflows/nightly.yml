@@ -17,7 +17,14 @@ jobs:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
+      - id: dependencies
+        uses: ./.github/actions/restore-dependencies
+        with:
+          name: extended
       - run: .github/scripts/in-debian cargo xtask test --all
+      - uses: ./.github/actions/save-dependencies
+        with:
+          key: ${{ steps.dependencies.outputs.missing-key }}
       - if: failure()
         uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
@@ -32,6 +39,10 @@ jobs:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
+      # ci.yml saves this cache.
+      - uses: ./.github/actions/restore-dependencies
+        with:
+          name: default
       - run: .github/scripts/in-debian cargo xtask explore --minutes 60
       - if: failure()
         uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
