@@ -51,7 +51,7 @@ let rangeHours = RANGE_HOURS[0];
 
 /**
  * Creates a section of charts that refresh until `stop` is called, together with the page's tasks.
- * @param {HTMLElement[]} taskViews shown after the charts, or before them on a phone
+ * @param {HTMLElement[]} taskViews shown after the charts, or before them for a service or on a phone
  * @param {"node" | "service"} [kind] without it, the charts show the whole swarm
  * @param {string} [id]
  */
@@ -66,7 +66,7 @@ export function historySection(taskViews, kind, id = "") {
     message, element("div.charts", {}, charts.map((one) => one.view)), deployments);
   const view = element("div", {}, taskViews);
   // Move the element instead of using CSS `order`, so that screen readers and the Tab key follow the same order.
-  const placeCharts = () => (PHONE.matches ? view.append(section) : view.prepend(section));
+  const placeCharts = () => (kind === "service" || PHONE.matches ? view.append(section) : view.prepend(section));
   placeCharts();
   PHONE.addEventListener("change", placeCharts);
   let stopPolling = () => {};
