@@ -22,6 +22,8 @@ mod operations;
 mod reading;
 #[path = "browser/release.rs"]
 mod release;
+#[path = "browser/stacks.rs"]
+mod stacks;
 #[path = "browser/story.rs"]
 mod story;
 #[path = "browser/volumes.rs"]

@@ -82,7 +82,7 @@ const pendingCard = (tasks) =>
     element("div.tasks", {}, tasks.slice(0, 200).map((task) => taskBlock(task, false))));
 
 /** Renders the summary line: quorum, running tasks, unhealthy services and down nodes. */
-function healthSummary() {
+export function healthSummary() {
   if (!swarm.status.lastUpdate) return [element("span.quiet", {}, withCode(swarm.status.error || "Waiting for the manager…"))];
   const nodes = [...swarm.nodes.values()];
   const managers = plural(nodes.filter((node) => node.Role === "manager").length, "manager");

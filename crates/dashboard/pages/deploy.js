@@ -55,8 +55,10 @@ export async function planStackOperation(stack, operation, body) {
     if (outcome.Error) throw new api.ApiError(response.status, `${isPlan ? "" : outcome.Output}${outcome.Error}`);
     return outcome;
   };
-  const { Plan: plan, Notes: notes } = await send(true);
-  return { plan, notes, apply: () => send(false) };
+  const { Plan: plan, Notes: notes, Output: output } = await send(true);
+  // Only the output names the version that the manager has chosen for a rollback.
+  const target = /^Restoring version (\d+)$/m.exec(output)?.[1];
+  return { plan, notes: target ? [`This restores version ${target}.`, ...notes] : notes, apply: () => send(false) };
 }
 
 /**

@@ -26,8 +26,8 @@ import { formatDuration } from "./words.js";
 
 /** @type {[string, string, Page][]} the first URL segment, navigation label and renderer of each page */
 const PAGES = [
-  ["", "Swarm", board],
-  ["stacks", "Stacks", stacks],
+  ["", "Stacks", stacks],
+  ["swarm", "Swarm", board],
   ["services", "Services", services],
   ["nodes", "Nodes", nodes],
   ["networks", "Networks", networks],
@@ -46,14 +46,14 @@ const PAGES = [
  * Maps each page without its own navigation entry to the entry that is highlighted instead.
  * @type {Record<string, string>}
  */
-const PARENT_PAGES = { service: "services", stack: "stacks", node: "nodes", output: "services" };
+const PARENT_PAGES = { service: "services", stack: "", node: "nodes", output: "services" };
 /**
  * The outline of each navigation entry's icon, on a grid of 16 by 16.
  * @type {Record<string, string>}
  */
 const ICONS = {
-  "": "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z",
-  stacks: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
+  swarm: "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z",
+  "": "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
   services: "M8 1.5l6 3v7l-6 3-6-3v-7zM2 4.5l6 3 6-3M8 7.5v7",
   nodes: "M2 2h12v5H2zM2 9h12v5H2zM4.5 4.5h1M4.5 11.5h1",
   networks: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3",
@@ -104,6 +104,7 @@ function removeDialogs() {
 /** Renders the page that the URL selects. */
 function showPage() {
   const [first = "", ...rest] = location.hash.replace(/^#\/?/, "").split("/");
+  // Any other address, including `#/stacks`, shows the home page.
   const found = PAGES.find(([route]) => route === first) ?? PAGES[0];
   const [route, title, page] = found;
   closePage?.();

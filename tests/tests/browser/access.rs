@@ -85,9 +85,11 @@ async fn view_role_sends_no_request_that_it_is_denied() -> Outcome<()> {
     let browser = manager.open("").await?;
     wait_for_elements(&browser, "#pulse", &["live · ann (view: shop, shop-pr-*)"]).await?;
     let pages =
-        ["Swarm", "Stacks", "Services", "Nodes", "Networks", "Secrets and configs", "Events", "Volumes", "Routes"];
+        ["Stacks", "Swarm", "Services", "Nodes", "Networks", "Secrets and configs", "Events", "Volumes", "Routes"];
     wait_for_elements(&browser, "nav a", &pages).await?;
     let steps = [
+        ("Stacks", "1 service"),
+        ("Swarm", "Swarm overview"),
         ("one", "Tasks"),
         ("Secrets and configs", "shop_key"),
         ("Services", "shop_web"),
@@ -105,7 +107,7 @@ async fn view_role_sends_no_request_that_it_is_denied() -> Outcome<()> {
         browser.click("Services").await?;
         browser.wait_for_text(&["shop_web"]).await?;
     }
-    for text in ["/alerts", "/audit", "/configs", "/logs", "/stacks/", "/tasks/t", "POST "] {
+    for text in ["/alerts", "/audit", "/configs", "/logs", "/shop/history", "/shop/state", "/tasks/t", "POST "] {
         assert_eq!(manager.requests_with(text), Vec::<String>::new());
     }
     browser.close().await
@@ -116,7 +118,7 @@ async fn view_role_sends_no_request_that_it_is_denied() -> Outcome<()> {
 async fn read_only_login_plans_and_deploys_as_its_grant_allows() -> Outcome<()> {
     let manager = manager(grant("plan"));
     let browser = manager.open("").await?;
-    browser.wait_for_text(&["Swarm overview"]).await?;
+    browser.wait_for_text(&["Stacks", "Deploy a stack"]).await?;
     let script = "sessionStorage.swarmlite = JSON.stringify({ Word: 'word', Name: 'ann', Viewer: true });
         return location.origin";
     let origin = browser.run_script(script).await?;

@@ -192,7 +192,8 @@ async fn autoscaling_bounds_keep_the_other_options() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn phone_shows_tasks_before_charts() -> Outcome<()> {
     let browser = Browser::open_phone().await?;
-    browser.navigate(&serve(Arc::new(manager(respond))).await?).await?;
+    let address = serve(Arc::new(manager(respond))).await?;
+    browser.navigate(&format!("{address}/#/swarm")).await?;
     let script =
         "return [...document.querySelectorAll('main h2')].filter(one => one.offsetHeight).map(one => one.textContent)";
     wait_for_result(&browser, script, json!(["Nodes", "History"])).await?;

@@ -73,7 +73,7 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     let (sender, updates) = watch::channel(all);
     let address = serve(Arc::new(MockFleet(updates))).await?;
     let browser = Browser::open().await?;
-    browser.navigate(&address).await?;
+    browser.navigate(&format!("{address}/#/swarm")).await?;
     browser.wait_for_text(&["10000 of 10000 tasks running", "node0", "node999"]).await?;
     let count = browser
         .run_script("return [...document.querySelectorAll('.card')].map(card => card.querySelectorAll('.task').length)")

@@ -89,7 +89,7 @@ fn respond(request: &str) -> Option<MockResponse> {
 #[ignore = "requires chromedriver"]
 async fn overview_shows_usage_gaps_deployments_and_firing_alerts() -> Outcome<()> {
     let manager = manager();
-    let browser = manager.open("").await?;
+    let browser = manager.open("swarm").await?;
     browser.wait_for_text(&["768 MiB", "512 MiB reserved", "75%", "5xx 5%", "93% full"]).await?;
     let script = "const plot = document.querySelector('.plot');
         plot.dispatchEvent(new KeyboardEvent('keydown', { key: 'Home' }));
@@ -120,7 +120,7 @@ async fn overview_lists_exactly_the_managers_problems() -> Outcome<()> {
         ];
         request.starts_with("GET /swarmlite/alerts").then(|| MockResponse::json(200, &json!({"Alerts": alerts})))
     });
-    let browser = manager.open("").await?;
+    let browser = manager.open("swarm").await?;
     browser.wait_for_text(&["0 of 1 task running", "dump: failed"]).await?;
     let script = "document.querySelector('.notice a').dataset.seen = 'yes';
         return [...document.querySelectorAll('.notice li')].map(line => line.textContent)";
@@ -130,7 +130,8 @@ async fn overview_lists_exactly_the_managers_problems() -> Outcome<()> {
     let seen = browser.run_script("return document.querySelector('.notice a').dataset.seen").await?;
     assert_eq!(seen, json!("yes"), "a link was replaced when the text next to it changed");
 
-    browser.navigate(&serve(Arc::new(MockManager::new(state, |_| None))).await?).await?;
+    let address = serve(Arc::new(MockManager::new(state, |_| None))).await?;
+    browser.navigate(&format!("{address}/#/swarm")).await?;
     browser.wait_for_text(&["Problems unknown: Failed to load the alerts"]).await?;
     browser.close().await
 }
@@ -257,7 +258,8 @@ async fn viewer_is_offered_no_changes() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn pages_and_dialogs_fit_a_phone_and_keep_text_as_text() -> Outcome<()> {
     let browser = Browser::open_phone().await?;
-    browser.navigate(&serve(Arc::new(manager())).await?).await?;
+    let address = serve(Arc::new(manager())).await?;
+    browser.navigate(&format!("{address}/#/swarm")).await?;
     let steps: [(&[&str], &[&str]); 12] = [
         (&["Menu"], &["Latency", "93% full", "512 MiB reserved"]),
         (&["Nodes"], &["768 MiB of 1 GiB"]),

@@ -36,7 +36,7 @@ async fn backup_problems_lead_from_the_overview_to_the_volumes() -> Outcome<()> 
         }
         request.starts_with("GET /swarmlite/volumes").then(|| volumes(request.contains("size=1")))
     });
-    let browser = manager.open("").await?;
+    let browser = manager.open("swarm").await?;
     browser.wait_for_text(&["rows: no backup"]).await?;
     browser.click("rows").await?;
     let expected = [
