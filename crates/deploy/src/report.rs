@@ -2,7 +2,7 @@
 
 use compact::Sort;
 use docker_api::{
-    DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration, VolumeMovePlan,
+    DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration, PlanEnd, VolumeMovePlan,
 };
 use text::{size, table};
 
@@ -37,7 +37,7 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
         }
     }
     merged.unplaced.extend(other.unplaced);
-    if ["", "settled"].contains(&merged.ends.as_str()) {
+    if matches!(merged.end(), PlanEnd::Unknown | PlanEnd::Settled) {
         merged.ends = other.ends;
         merged.limit = other.limit;
     }
@@ -174,22 +174,20 @@ fn placement_table(nodes: &[DryRunNode]) -> Option<String> {
 }
 
 fn format_outcome(dry_run: &DryRunReport) -> String {
-    match dry_run.ends.as_str() {
-        "" => "This is a plan; nothing was changed.\n".to_owned(),
-        "settled" => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
-        "waiting" if !dry_run.unplaced.is_empty() => {
+    match dry_run.end() {
+        PlanEnd::Unknown => "This is a plan; nothing was changed.\n".to_owned(),
+        PlanEnd::Settled => "The swarm would converge. This is a plan; nothing was changed.\n".to_owned(),
+        PlanEnd::Waiting if !dry_run.unplaced.is_empty() => {
             "Some tasks would still be waiting for a suitable node. This is a plan; nothing was changed.\n".to_owned()
         }
-        "waiting" => "The swarm would not converge: an update would be paused or waiting (such as for a canary \
+        PlanEnd::Waiting => "The swarm would not converge: an update would be paused or waiting (such as for a canary \
              promotion), or some tasks are already unschedulable. This is a plan; nothing was changed.\n"
             .to_owned(),
-        other => match &dry_run.limit {
-            Some(limit) => format!(
-                "The simulation stopped at its limit of {limit}, before the swarm converged. This is a plan; \
-                 nothing was changed.\n"
-            ),
-            None => format!("Outcome: {other}. This is a plan; nothing was changed.\n"),
-        },
+        PlanEnd::Limited(limit) => format!(
+            "The simulation stopped at its limit of {limit}, before the swarm converged. This is a plan; nothing was \
+             changed.\n"
+        ),
+        PlanEnd::Failed(reason) => format!("Outcome: {reason}. This is a plan; nothing was changed.\n"),
     }
 }
 

@@ -272,7 +272,33 @@ bodies! {
     }
 }
 
+/// The way in which a plan ends. Scripts read the text in `Ends`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlanEnd<'a> {
+    /// Nothing was simulated.
+    Unknown,
+    /// The swarm would converge.
+    Settled,
+    /// A task or an update would wait.
+    Waiting,
+    /// The simulation stopped at this limit.
+    Limited(&'a str),
+    /// The change would fail, for this reason.
+    Failed(&'a str),
+}
+
 impl DryRunReport {
+    /// Returns the way in which the plan ends.
+    pub fn end(&self) -> PlanEnd<'_> {
+        match (self.ends.as_str(), &self.limit) {
+            ("", _) => PlanEnd::Unknown,
+            ("settled", _) => PlanEnd::Settled,
+            ("waiting", _) => PlanEnd::Waiting,
+            (_, Some(limit)) => PlanEnd::Limited(limit),
+            (reason, None) => PlanEnd::Failed(reason),
+        }
+    }
+
     /// Releases up to 0.2.0 report the limit only in `Ends`, with this text.
     fn with_limit(mut self) -> DryRunReport {
         if self.limit.is_none()

@@ -89,7 +89,7 @@ pub use exec::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, 
 pub use extensions::{
     CheckedNode, DiagnosedService, Diagnosis, DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep,
     DryRunService, Exclusions, FailureOutput, NetworkCheck, NetworkCheckRequest, NetworkPath, NetworkPathStep,
-    PathCounts, RebalanceRequest, RejectedNode, RouteFaultDiagnosis, SimulateRequest, TaskDiagnosis,
+    PathCounts, PlanEnd, RebalanceRequest, RejectedNode, RouteFaultDiagnosis, SimulateRequest, TaskDiagnosis,
 };
 pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};

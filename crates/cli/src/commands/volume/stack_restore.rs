@@ -7,13 +7,10 @@ use crate::context::Context;
 use crate::error::{CliError, until_interrupted};
 use crate::terminal;
 use deploy::Context as _;
-use docker_api::{DryRunReport, Service, StopRequest, VolumeRestoreRequest};
+use docker_api::{DryRunReport, PlanEnd, Service, StopRequest, VolumeRestoreRequest};
 
 /// Restores, each with the volume to which it is addressed.
 type Requests = [(String, VolumeRestoreRequest)];
-
-/// The way in which the plan of a restore that can work ends.
-const PLAN_SETTLED: &str = "settled";
 
 fn path(volume: &str) -> String {
     format!("{}/restore", volume::path(volume))
@@ -44,7 +41,7 @@ pub(crate) async fn plan_restore(
     request: &VolumeRestoreRequest,
 ) -> Result<DryRunReport, CliError> {
     let report = request_plan(ctx, volume, request).await?;
-    if report.ends != PLAN_SETTLED {
+    if report.end() != PlanEnd::Settled {
         let causes = report.warnings.join("\n");
         return Err(CliError::text(format!("cannot restore volume {volume}:\n{causes}\nNothing was changed.")));
     }
