@@ -85,8 +85,8 @@ impl fmt::Display for StartFault {
                  `systemctl restart docker` or reboot it"
             }
             StartFault::NoSpace => {
-                "one of Docker's file systems is full; find it with `df -h` and `df -i` on that node, and free some \
-                 space"
+                "a file system of Docker or Swarmlite is full; find it with `df -h` and `df -i` on that node, and free \
+                 some space"
             }
             StartFault::NoMemory => {
                 "Docker lacks the memory or process IDs to create a process; stop some processes on that node, or \
