@@ -5,7 +5,6 @@ use crate::contexts::{Endpoint, Store};
 use crate::error::CliError;
 use crate::local_daemon::has_local_daemon;
 use clap::Args;
-use std::io::IsTerminal as _;
 
 /// The global flags that select a daemon.
 #[derive(Args, Debug, Default, Clone, PartialEq, Eq)]
@@ -62,12 +61,7 @@ impl TargetArgs {
             (None, None) if node_command.is_some() || has_local_daemon() => return Ok(Endpoint::at(DEFAULT_HOST)),
             (None, None) => match store.saved_names().await.as_slice() {
                 [] => return Ok(Endpoint::at(DEFAULT_HOST)),
-                [name] => {
-                    if std::io::stderr().is_terminal() {
-                        eprintln!("Using context {name}.");
-                    }
-                    name.clone()
-                }
+                [name] => name.clone(),
                 // Having several contexts and selecting none is not an error, because some commands need no daemon.
                 names => {
                     eprintln!(
