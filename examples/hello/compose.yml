@@ -2,7 +2,7 @@
 services:
   web:
     image: nginx:${TAG:-1.27}-alpine
+    labels:
+      swarmlite.route: ${DOMAIN:-hello.example.org}
     deploy:
       replicas: 2
-      labels:
-        swarmlite.route: ${DOMAIN:-hello.example.org}

@@ -57,8 +57,8 @@ async fn hello(cluster: &Cluster) -> Outcome<()> {
     let file = directory().join("hello/compose.yml").display().to_string();
     let (cli, manager) = (Cli::swarmlite().with_env("COMPOSE_FILE", &file), &cluster.nodes[0]);
     cli.ok(manager, &["swarm", "update", "--route-nodes", "managers"]).await?;
-    for command in ["deploy", "status", "logs"] {
-        check_contains(README, &format!("$ swarmlite {command}  "))?;
+    check_contains(README, "$ swarmlite deploy\n")?;
+    for command in ["deploy", "status", "logs", "ps"] {
         cli.ok(manager, &[command]).await?;
     }
     wait_page(cluster, 80, HOST, "web 1").await?;
@@ -67,7 +67,7 @@ async fn hello(cluster: &Cluster) -> Outcome<()> {
     let outside = cluster.network().namespace_path(cluster.nodes.len());
     let client = ExternalClient::start_with_host(outside, vec![manager.socket_addr(80)], Some(HOST.into()))?;
     let updated = async {
-        check_contains(README, "$ TAG=1.28 swarmlite deploy  ")?;
+        check_contains(README, "$ TAG=1.28 swarmlite deploy\n")?;
         cli.clone().with_env("TAG", "1.28").ok(manager, &["deploy"]).await?;
         wait_page(cluster, 80, HOST, "web 2").await?;
         cli.ok(manager, &["rollback"]).await
