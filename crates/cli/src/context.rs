@@ -87,6 +87,15 @@ impl Context {
         Ok(self.prompt(&format!("{question} [y/N] "), 0).await? == "y")
     }
 
+    /// Asks a question of Swarmlite's own, which also accepts whole words. Returns `None` for any other answer.
+    pub(crate) async fn choose(&self, question: &str) -> Result<Option<bool>, CliError> {
+        Ok(match self.prompt(&format!("{question} [y/N] "), EXIT_INTERRUPTED).await?.as_str() {
+            "y" | "yes" => Some(true),
+            "n" | "no" => Some(false),
+            _ => None,
+        })
+    }
+
     /// Shows a question, and returns the answer in lowercase. Ctrl-C ends the command with `exit_code`.
     async fn prompt(&self, question: &str, exit_code: u8) -> Result<String, CliError> {
         let failed = |e: std::io::Error| CliError::text(format!("cannot read the confirmation from stdin: {e}"));

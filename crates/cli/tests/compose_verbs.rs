@@ -59,7 +59,9 @@ async fn daily_commands_act_on_the_project() {
     project.run("start", 0).await;
     assert_eq!(names("").await, "myshop_db.1 myshop_web.1");
 
-    assert!(on_terminal(&project, "swarmlite down", "n\n").await.contains("was not removed"));
+    for line in ["swarmlite down", "swarmlite down -v"] {
+        assert!(on_terminal(&project, line, "n\n").await.contains("to only pause it"), "{line}");
+    }
     project.run("down --volumes", 1).await;
     project.run("down", 0).await;
     assert_eq!(

@@ -221,14 +221,14 @@ pub(crate) async fn start(ctx: &Context, args: &ServicesArgs<StartFlags>) -> Res
 /// Removes the stack, and waits until its tasks have stopped.
 pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError> {
     let stack = required_project_name(ctx, None).await?;
-    // With `--volumes`, the removal asks its own question, even without a terminal.
-    if !args.yes && !args.volumes && ctx.has_user() {
-        let host = ctx.client.host();
+    if !args.yes && ctx.has_user() {
+        // The removal lists the volumes in a question of its own, even without a terminal.
+        let (host, volumes) = (ctx.client.host(), if args.volumes { "" } else { " Its volumes are kept." });
         let question = format!(
-            "This takes stack {stack} at {host} offline, and removes its secrets and its history. Its volumes are kept.\n\
+            "This takes stack {stack} at {host} offline, and removes its secrets and its history.{volumes}\n\
              Are you sure you want to continue?"
         );
-        if !ctx.confirm(&question).await? {
+        if ctx.choose(&question).await? != Some(true) {
             return Err(CliError::text(format!(
                 "stack {stack} was not removed: to only pause it, run `swarmlite stop`"
             )));

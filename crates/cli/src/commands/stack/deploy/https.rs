@@ -28,8 +28,8 @@ fn public_hosts<'a>(urls: impl Iterator<Item = &'a String>) -> BTreeSet<&'a str>
     urls.map(|url| host_of(url)).filter(is_public).collect_set()
 }
 
-/// Offers Let's Encrypt for the stack's public host names, unless the swarm's setting exists. Either answer stores the
-/// setting, so that the question comes once. Returns whether it has turned HTTPS on.
+/// Offers Let's Encrypt for the stack's public host names, unless the swarm's setting exists. A yes or a no stores
+/// the setting, so that the question comes once. Returns whether it has turned HTTPS on.
 pub(super) async fn offer(ctx: &Context, urls: &[String]) -> Result<bool, CliError> {
     let hosts = Vec::from_iter(public_hosts(urls.iter().filter(|url| url.starts_with("http://"))));
     let is_undecided = |swarm: Swarm| !swarm.spec.labels.contains_key(labels::ACME_SERVER);
@@ -42,7 +42,7 @@ pub(super) async fn offer(ctx: &Context, urls: &[String]) -> Result<bool, CliErr
          the terms at {TERMS}",
         hosts.join(", ")
     );
-    let is_accepted = ctx.confirm(&question).await?;
+    let Some(is_accepted) = ctx.choose(&question).await? else { return Ok(false) };
     let store_answer = async {
         let mut swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
         let server = if is_accepted { "letsencrypt" } else { "off" };
@@ -80,7 +80,7 @@ pub(super) async fn note_obstacles(ctx: &Context, stack: &str, urls: &[String]) 
     for host in lacking {
         let next = match unresolved.contains(&host) {
             true => "after you add its DNS record, deploy again",
-            false => "it usually arrives within a minute; see `swarmlite status`",
+            false => "an order takes about a minute, and `swarmlite status` says if it fails",
         };
         ctx.note(format_args!("Note: {host} has no certificate yet, so browsers reject https://{host}: {next}"));
     }
