@@ -52,6 +52,11 @@ async fn daily_commands_act_on_the_project() {
     assert_eq!(project.words("stack history --format {{.Summary}}").await, "restart restart first version");
     assert!(project.run("rollback", 1).await.stderr.contains("no earlier good version"));
     assert!(project.run(UP, 0).await.stdout.contains("Nothing changed"));
+    project.write(&shop("web:2")).run(UP, 0).await;
+    for line in ["service scale -d web=2", "restart db", "rollback"] {
+        project.run(line, 0).await;
+    }
+    assert_eq!(project.words("service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Image}} web").await, "web:1");
 
     project.run("stop web", 0).await;
     assert!(project.run("restart web", 1).await.stderr.contains("run `swarmlite start web`"));

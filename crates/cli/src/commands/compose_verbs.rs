@@ -14,6 +14,7 @@ use clap::{Arg, ArgAction, Args};
 use deploy::project::{find_service, short_name};
 use deploy::{ServiceUpdate, StackSession};
 use docker_api::{Service, Task};
+use model::RolloutState;
 
 /// The table of `ps`, which fits a terminal better than that of `stack ps`.
 const PS_TABLE: &str = "{{.Name}}\t{{.Node}}\t{{.Image}}\t{{.CurrentState}}\t{{.Error}}";
@@ -160,8 +161,15 @@ pub(crate) async fn run(ctx: &Context, args: ProjectRunArgs) -> Result<(), CliEr
 pub(crate) async fn restart(ctx: &Context, args: &ServicesArgs<RestartFlags>) -> Result<(), CliError> {
     let (project, quiet) = (DeployedProject::read(ctx).await?, args.flags.quiet);
     let (stack, mut services) = (&project.stack, project.select(&args.services)?);
+    let report = status::request(ctx, Some(stack)).await?;
+    // The restart would supersede that deployment, and get the blame for its failure.
+    if report.stacks.iter().any(|own| RolloutState::parse(&own.outcome).is_some_and(RolloutState::is_active)) {
+        return Err(CliError::text(format!(
+            "cannot restart services of stack {stack}, because a deployment is in progress: wait until `swarmlite status` \
+             shows its outcome"
+        )));
+    }
     if args.services.is_empty() {
-        let report = status::request(ctx, Some(stack)).await?;
         let reports = Vec::from_iter(report.stacks.iter().flat_map(|stack| &stack.services));
         let is_idle =
             |name: &str| reports.iter().any(|s| s.name == name && ["completed", "inactive"].contains(&&*s.health));

@@ -189,11 +189,12 @@ async fn new_version(
     let options = Options { policy: state.policy, commit: running.stamp.commit.clone(), ..Options::default() };
     let (policy, timeout) = (options.policy, options.timeout);
     let deployment = Deployment { existing, ..Deployment::new(session, options) };
-    let (variables, origin) = (deployment.variable_names(&record), record.origin());
+    // After another client's change, the restart is the first version that has it.
+    let is_same_release = matches!(cause, VersionCause::Restart) && live.changed(&record).is_empty();
+    let (variables, restart_of) = (deployment.variable_names(&record), record.origin().filter(|_| is_same_release));
     let repeats = deployment.add_version(&mut record, &live, &user_name(session).await, &now);
     record.versions[0].stamp.variables = variables;
-    record.versions[0].stamp.restart_of =
-        origin.filter(|_| matches!(cause, VersionCause::Restart) && repeats.is_some());
+    record.versions[0].stamp.restart_of = restart_of;
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
     let as_in_file = running.specs.services.iter().filter(|spec| deployment.existing.contains_key(&spec.name));
     Ok(Some(DeploymentRequest {
