@@ -35,9 +35,11 @@ const GUESSES: &[(&str, &[&str])] = &[
 /// Flags of Docker Compose, each with a flag that the command must have, and with what does its job there.
 const FLAG_GUESSES: &[(&str, &str, &str)] = &[
     ("-f", "compose-file", "-c"),
+    ("-t", "project-name", "stop_grace_period in the Compose file"),
     ("--dry-run", "plan", "--plan"),
     ("--force-recreate", "compose-file", "swarmlite restart"),
     ("--no-build", "build", "--build=false"),
+    ("--no-color", "project-name", "NO_COLOR=1"),
     ("--scale", "compose-file", "swarmlite service scale"),
 ];
 

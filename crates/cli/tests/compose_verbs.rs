@@ -93,7 +93,13 @@ async fn short_names_and_project_flags_select_only_the_project() {
     ] {
         assert_eq!(project.words(line).await, expected, "{line}");
     }
-    for line in ["service rm web", "volume rm -f rows", "stack rm"] {
+    for line in [
+        "service rm web",
+        "volume rm -f rows",
+        "stack rm",
+        "-p other stack stop myshop",
+        "-f none service inspect first",
+    ] {
         project.run(line, 1).await;
     }
 

@@ -3,6 +3,7 @@
 use crate::commands::disk_files::DiskFiles;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::CliError;
+use crate::project_flags::ProjectFlags;
 use clap::Args;
 use deploy::project::Project;
 use stack::{FileSource as _, Source};
@@ -63,9 +64,19 @@ pub(super) async fn open(ctx: &Context, flags: &FileFlags) -> Result<Project, Cl
     Ok(Project::new(sources, flags.profile.clone(), Box::new(files)))
 }
 
+/// Returns the stack that an argument or `-p` names. Both must agree, because `-p` also sets `COMPOSE_PROJECT_NAME`.
+pub(super) fn named_stack<'a>(ctx: &'a Context, named: Option<&'a str>) -> Result<Option<&'a str>, CliError> {
+    match (named, ctx.project.name.as_deref()) {
+        (Some(named), Some(flag)) if named != flag => Err(CliError::text(format!(
+            "the command names the stack {named}, but -p names {flag}: give only one of them"
+        ))),
+        (named, flag) => Ok(named.or(flag)),
+    }
+}
+
 /// Returns the stack that the user has named, or else that of the selected project, if there is one.
 pub(super) async fn project_name(ctx: &Context, named: Option<&str>) -> Result<Option<String>, CliError> {
-    match named.or(ctx.project.name.as_deref()) {
+    match named_stack(ctx, named)? {
         Some(name) => Ok(Some(name.to_owned())),
         None => open(ctx, &FileFlags::default()).await?.find_name(None),
     }
@@ -78,7 +89,10 @@ pub(super) async fn required_project_name(ctx: &Context, named: Option<&str>) ->
     })
 }
 
-/// Returns the project in which short names are looked up. A broken Compose file must not prevent the use of full names.
-pub(super) async fn optional_project(ctx: &Context) -> Option<String> {
-    project_name(ctx, None).await.ok().flatten()
+/// Returns the project in which short names are looked up. A broken Compose file in the working directory must not prevent
+/// the use of full names.
+pub(super) async fn optional_project(ctx: &Context) -> Result<Option<String>, CliError> {
+    project_name(ctx, None)
+        .await
+        .or_else(|error| if ctx.project == ProjectFlags::default() { Ok(None) } else { Err(error) })
 }

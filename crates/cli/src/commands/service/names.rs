@@ -9,7 +9,7 @@ use docker_api::Service;
 
 /// Replaces each name from the project's Compose file by the service's name in the swarm. Other names stay as they are.
 pub(crate) async fn expand(ctx: &Context, names: impl IntoIterator<Item = &mut String>) -> Result<(), CliError> {
-    let Some(stack) = optional_project(ctx).await else { return Ok(()) };
+    let Some(stack) = optional_project(ctx).await? else { return Ok(()) };
     for name in names {
         if is_inexact(name, &look_up(ctx, name).await)
             && let Some(service) = find_in_stack(ctx, &stack, name).await?
@@ -25,7 +25,7 @@ pub(crate) async fn expand(ctx: &Context, names: impl IntoIterator<Item = &mut S
 pub(super) async fn find_service(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
     let found = look_up(ctx, name).await;
     if is_inexact(name, &found)
-        && let Some(stack) = optional_project(ctx).await
+        && let Some(stack) = optional_project(ctx).await?
         && let Some(own) = find_in_stack(ctx, &stack, name).await?
     {
         return Ok(Some(own));

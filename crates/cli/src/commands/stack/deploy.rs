@@ -284,7 +284,7 @@ impl<'a> Invocation<'a> {
     async fn deploy(&mut self, args: &DeployArgs, named: Option<&str>) -> Result<(), CliError> {
         let (ctx, copy) = (&self.ctx, args.copy.flags());
         let project = project_files::open(ctx, &args.files).await?;
-        let name = project.name(named.or(ctx.project.name.as_deref()), "name the file with --compose-file")?;
+        let name = project.name(project_files::named_stack(ctx, named)?, "name the file with --compose-file")?;
         self.report.progress.stack.clone_from(&name);
         let builds = if args.build.unwrap_or(self.policy.builds) { BuildMode::Always } else { BuildMode::Never };
         let dialect = if self.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };

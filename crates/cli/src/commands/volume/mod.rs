@@ -159,7 +159,7 @@ async fn expand_names(ctx: &Context, command: &mut VolumeCommand) -> Result<(), 
         VolumeCommand::Restore(args) => vec![args.from.as_mut().unwrap_or(&mut args.volume)],
         VolumeCommand::Ls(_) | VolumeCommand::Rm(_) => return Ok(()),
     };
-    let Some(stack) = optional_project(ctx).await else { return Ok(()) };
+    let Some(stack) = optional_project(ctx).await? else { return Ok(()) };
     let exists = async |name: &str| match ctx.client.get::<serde_json::Value>(&path(name), &[]).await {
         Err(ClientError::Daemon { status: 404, .. }) => Ok(false),
         found => found.map(|_| true),
