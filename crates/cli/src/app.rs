@@ -82,7 +82,7 @@ enum Command {
     Logs(stack::logs::ProjectLogsArgs),
     /// Return the project to its previous good version
     Rollback(stack::deploy::ProjectArgs<stack::deploy::RollbackArgs>),
-    /// Deploy the project, like `deploy`; it waits for the outcome even with -d
+    /// Deploy the project like `deploy`, and start its stopped services; it waits even with -d
     #[command(mut_arg("stack", |arg| arg.hide(true)), mut_arg("detach", |arg| arg.hide(true)))]
     Up(Box<stack::deploy::ProjectArgs<stack::deploy::DeployArgs>>),
     /// List the project's tasks

@@ -61,7 +61,10 @@ async fn daily_commands_act_on_the_project() {
     project.run("stop web", 0).await;
     assert!(project.run("restart web", 1).await.stderr.contains("run `swarmlite start web`"));
     project.run("stop", 0).await;
-    project.run("start", 0).await;
+    assert_eq!(names("").await, "");
+    project.run("start db", 0).await;
+    assert_eq!(names("").await, "myshop_db.1");
+    project.run(UP, 0).await;
     assert_eq!(names("").await, "myshop_db.1 myshop_web.1");
 
     for line in ["swarmlite down", "swarmlite down -v"] {

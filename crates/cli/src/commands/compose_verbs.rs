@@ -11,6 +11,7 @@ use crate::context::{Context, each};
 use crate::error::{CliError, until_interrupted};
 use crate::{opts, terminal};
 use clap::{Arg, ArgAction, Args};
+use compact::Collect;
 use deploy::project::{find_service, short_name};
 use deploy::{ServiceUpdate, StackSession};
 use docker_api::{Service, Task};
@@ -129,11 +130,13 @@ pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(
     if only_services {
         return services.iter().try_for_each(|service| ctx.line(short_name(&project.stack, &service.spec.name)));
     }
+    // A stopped service keeps a task that has not started.
+    let stopped = services.iter().filter(|service| service.is_stopped).map(|service| &service.id).collect_set();
     let filters = Vec::from_iter(services.iter().map(|service| ("service".to_owned(), service.id.clone())));
     let mut tasks: Vec<Task> = ctx.client.get("/tasks", &opts::filters_query(&filters)).await?;
     let is_current =
         |task: &Task| !matches!(task.desired_state.as_str(), "shutdown" | "remove") && tasks::is_alive(task);
-    tasks.retain(|task| all || is_current(task));
+    tasks.retain(|task| all || is_current(task) && !stopped.contains(&task.service_id));
     let flags = PsFlags { filter: Vec::new(), format, no_resolve: false, no_trunc, quiet };
     tasks::show(ctx, &flags, tasks, PS_TABLE, ctx.screen()).await
 }
@@ -178,7 +181,7 @@ pub(crate) async fn restart(ctx: &Context, args: &ServicesArgs<RestartFlags>) ->
         services.retain(|service| !is_job(service) && !is_idle(&service.spec.name));
         if services.is_empty() {
             return Err(CliError::text(format!(
-                "no service of stack {stack} runs: use `swarmlite start` or `swarmlite deploy`"
+                "no service of stack {stack} runs: use `swarmlite start` or `swarmlite up`"
             )));
         }
     }

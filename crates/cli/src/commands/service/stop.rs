@@ -86,6 +86,22 @@ pub(crate) async fn start(ctx: &Context, scope: Scope, name: &str, args: &StartF
     args.common.run(ctx, (scope, name), "start", &StopRequest::default(), wait).await
 }
 
+/// Starts the stopped services of a stack, if it has any, and waits for them.
+pub(crate) async fn start_if_stopped(
+    ctx: &Context,
+    stack: &str,
+    timeout: GoDuration,
+    quiet: bool,
+) -> Result<(), CliError> {
+    let services: Vec<Service> = deploy::list_in_stack(ctx, "/services", stack).await?;
+    if !services.iter().any(|service| service.is_stopped) {
+        return Ok(());
+    }
+    ctx.line("Starting the stopped services")?;
+    let common = CommonFlags { detach: false, plan: PlanFlag::default(), timeout };
+    start(ctx, Scope::Stack, stack, &StartFlags { common, quiet }).await
+}
+
 /// Waits until the service runs no task, except on nodes that are down.
 pub(crate) async fn wait_until_stopped(ctx: &Context, service: &Service) -> Result<(), CliError> {
     let (name, filter) = (&service.spec.name, opts::filters_query(&[("service".to_owned(), service.id.clone())]));

@@ -12,7 +12,7 @@ use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::project_files::{self, FileFlags, required_project_name};
-use crate::commands::service::auth;
+use crate::commands::service::{auth, stop};
 use crate::context::Context;
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::format::screen::Color;
@@ -203,7 +203,14 @@ pub(crate) async fn up(ctx: &Context, mut args: ProjectArgs<DeployArgs>) -> Resu
         )));
     }
     args.flags.flags.detach = None;
-    deploy(ctx, &args).await
+    let mut invocation = Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::DEPLOY, args.format.is_some());
+    let mut result = invocation.deploy(&args.flags, None).await;
+    // The start follows the deployment, because the user may have stopped a release that must not run again.
+    if result.is_ok() && !args.flags.flags.plan.plan {
+        let DeployFlags { timeout, quiet, .. } = args.flags.flags;
+        result = stop::start_if_stopped(&invocation.ctx, &invocation.report.progress.stack, timeout, quiet).await;
+    }
+    invocation.print_json(ctx, result)
 }
 
 /// Runs `swarmlite rollback`.
