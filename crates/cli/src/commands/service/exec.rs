@@ -200,6 +200,10 @@ pub(super) async fn attach(
         std::future::pending().await
     };
     let sizes = async {
+        // Engines before release 23 ignore the size in the request.
+        if start.tty {
+            send_size(ctx, path).await;
+        }
         while start.tty && resized.recv().await.is_some() {
             send_size(ctx, path).await;
         }
