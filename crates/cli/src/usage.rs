@@ -1,6 +1,7 @@
 //! Reports invalid command lines with Docker's messages and exit codes.
 
 use crate::error::EXIT_USAGE;
+use crate::format::screen::Screen;
 use crate::help::find_visible;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -40,6 +41,7 @@ const FLAG_GUESSES: &[(&str, &str, &str)] = &[
     ("--force-recreate", "compose-file", "swarmlite restart"),
     ("--no-build", "build", "--build=false"),
     ("--no-color", "project-name", "NO_COLOR=1"),
+    ("--no-log-prefix", "raw", "--raw"),
     ("--scale", "compose-file", "swarmlite service scale"),
 ];
 
@@ -56,7 +58,7 @@ pub(crate) fn report(error: &clap::Error, command: &mut Command, args: &[OsStrin
         // If the subcommand is missing, Docker prints the group's help and exits with 0.
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             let text = error.render();
-            let text = if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+            let text = if Screen::detect(std::io::IsTerminal::is_terminal(&std::io::stdout())).has_color {
                 text.ansi().to_string()
             } else {
                 text.to_string()

@@ -65,6 +65,7 @@ pub(crate) struct RestartFlags {
 #[derive(Args, Debug)]
 #[command(override_usage = "swarmlite exec [OPTIONS] SERVICE COMMAND [ARG...]")]
 #[command(mut_arg("interactive", on_by_default), mut_arg("tty", |arg| arg.hide(true)))]
+#[command(mut_arg("env_file", |arg| arg.long("env-from-file")))]
 #[command(mut_arg("words", |arg| arg.value_names(["SERVICE", "COMMAND"]).help("Service, followed by the command")))]
 pub(crate) struct ProjectExecArgs {
     #[command(flatten)]

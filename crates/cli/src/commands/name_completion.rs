@@ -89,7 +89,7 @@ pub(crate) fn parse(root: Command, words: &[String]) -> Option<(ArgMatches, Name
         let is_list = arg.get_num_args().is_some_and(|count| count.max_values() > 1) && arg.get_id() != "words";
         is_list || !given.contains_id(arg.get_id().as_str())
     };
-    let next = flag.or_else(|| command.get_positionals().find(is_open))?;
+    let next = flag.or_else(|| command.get_positionals().filter(|arg| !arg.is_hide_set()).find(is_open))?;
     let kind = match (next.get_id().as_str(), path.as_slice()) {
         ("stack" | "stacks" | "project-name", _) => NameKind::Stack,
         ("services" | "words", [_]) => NameKind::ProjectService,
@@ -147,6 +147,7 @@ mod tests {
         for (line, expected) in [
             ("status", Some(Stack)),
             ("status shop", None),
+            ("up -d", None),
             ("-H ssh://one stack rm shop", Some(Stack)),
             ("logs -f web", Some(ProjectService)),
             ("logs --tail", None),

@@ -79,6 +79,12 @@ pub(super) fn hosts_without_certificate(report: &StatusReport) -> BTreeSet<&str>
 }
 
 pub(crate) fn not_deployed(ctx: &Context, stack: &str) -> CliError {
+    if ctx.project.name.is_some() {
+        return CliError::text(format!(
+            "stack {stack} is not deployed at {}: see `swarmlite stack ls`",
+            ctx.client.host()
+        ));
+    }
     CliError::text(format!(
         "stack {stack} is not deployed at {}: if `swarmlite stack ls` shows it under another name, set that `name` in \
          the Compose file; otherwise run `swarmlite deploy`",
