@@ -73,6 +73,8 @@ bodies! {
         "StartRules" start_rules: BTreeMap<String, StartRules>, "omit";
         /// For each volume that stands for a relative mount, the directories in which a node may have its data.
         "Directories" directories: BTreeMap<String, Vec<String>>, "omit";
+        /// The volumes that the Compose file declares as external.
+        "ExternalVolumes" external_volumes: Vec<String>, "omit";
         /// The hazards that the client accepts. Any other one prevents the commit. Without this field, none does.
         "Accepted" accepted: Option<Vec<Hazard>>, "omit";
         /// Whether a volume that starts without another swarm's backup is a hazard, and not only a warning.

@@ -31,6 +31,8 @@ pub struct Deployment<'a> {
     pub checks_held_routes: bool,
     /// The directories in which a node may have the data of each volume.
     pub directories: &'a BTreeMap<String, Vec<String>>,
+    /// The volumes that the Compose file declares as external.
+    pub external_volumes: &'a [String],
 }
 
 /// The search for one change.

@@ -114,6 +114,7 @@ async fn adopt_data(
         policy: own.policy,
         checks_held_routes: own.accepted.is_some(),
         directories: &own.directories,
+        external_volumes: &own.external_volumes,
     });
     let adoption = api.search_data(&before, changed, deployment, last_search).await;
     let mut errors: Vec<ValidationError> = Vec::new();

@@ -90,6 +90,7 @@ impl Deployment<'_> {
             is_partial: false,
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
+            external_volumes: stack.external_volumes.clone(),
             accepted: Some(self.guards.accepted.clone()),
             offers_restore: self.options.consent == Consent::Asked,
             amended_record,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use store::{Store, Transaction};
 
 /// The first deployment of stack `shop` with the service `db`. Node `a` is known to have the Compose project, and
-/// the project `blog` has port 80 on node `b`.
+/// the project `blog` has port 80 on node `b`. The volume `legacy` is external.
 struct Case {
     service: Service,
     findings: Findings,
@@ -81,6 +81,7 @@ impl Case {
             policy: self.policy,
             checks_held_routes: false,
             directories: &self.directories,
+            external_volumes: &["legacy".to_owned()],
         };
         let state = store.snapshot();
         let search = Search::new(&state, [&self.service], Some(deployment), self.grant.as_ref()).unwrap();
@@ -254,4 +255,14 @@ fn unanswered_path_is_neither_data_nor_proof_that_there_is_none() {
     assert_eq!(case.home(), Some(id("c")));
     case.on("a").unanswered.insert("/srv/rows".into());
     case.assert_refused("node a has Compose project shop");
+}
+
+#[test]
+fn external_volume_that_no_node_has_causes_a_warning() {
+    let mut case = Case::mounting("legacy");
+    case.assert_warned("no node has reported the external volume legacy");
+    case.data("b", "legacy").has_data = false;
+    for case in [case, Case::mounting("shop_rows")] {
+        assert!(!case.decide().warnings.concat().contains("external"));
+    }
 }

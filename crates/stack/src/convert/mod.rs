@@ -52,6 +52,8 @@ pub struct Stack {
     pub networks: Vec<NetworkCreate>,
     /// The networks that must already exist.
     pub external_networks: Vec<String>,
+    /// The volumes that should already exist on a node.
+    pub external_volumes: Vec<String>,
     /// Secrets, with their data.
     pub secrets: Vec<SecretOrConfigSpec>,
     /// The program and arguments that print a secret's data, by the secret's name. A secret that is listed here has no
@@ -226,6 +228,7 @@ pub fn convert_leniently(
     if let Some(section) = secrets {
         secret_command::drop_unused(&section, &definitions.secrets, &mut stack);
     }
+    stack.external_volumes = definitions.volumes.values().filter_map(mounts::VolumeDefinition::external_name).collect();
     networks::add_used(definitions.networks, &mut stack);
     top.ignore(&[("models", unsupported::NO_MODELS)]);
     top.end();

@@ -15,6 +15,12 @@ pub(super) struct VolumeDefinition {
     create_options: Option<VolumeOptions>,
 }
 
+impl VolumeDefinition {
+    pub(super) fn external_name(&self) -> Option<String> {
+        self.create_options.is_none().then(|| self.name.clone())
+    }
+}
+
 // === impl VolumeDefinition ===
 
 impl VolumeDefinition {

@@ -121,9 +121,25 @@ impl<'a> Decision<'a> {
         }
     }
 
+    /// Warns about an external volume that no node has reported. Compose refuses it, but files that rely on a node to create
+    /// it must keep working.
+    fn check_external(&mut self, service: &Service, name: &VolumeName) {
+        let is_external =
+            self.search.deployment.is_some_and(|own| own.external_volumes.iter().any(|own| own == name.as_str()));
+        if is_external && self.refuses_hazards() && self.search.grant.is_none() {
+            let message = format!(
+                "no node has reported the external volume {name}, so it starts empty; check the name with `docker volume ls` on its node"
+            );
+            self.report(service, false, message);
+        }
+    }
+
     /// Chooses the data of a volume that no service uses yet. The result is that of [`Decision::decide_volume`].
     fn decide_first_use(&mut self, service: &Service, mount: &VolumeMount, choice: Choice<'a>) -> bool {
         let (name, Choice { mut record, subject, all, is_shared }) = (&mount.name, choice);
+        if all.is_empty() {
+            self.check_external(service, name);
+        }
         let is_directory = all.iter().any(|one| matches!(one.origin, CopyOrigin::Directory(_)));
         if (is_shared || service.spec.mode.is_global()) && !is_directory {
             return true;
