@@ -54,6 +54,15 @@ async fn until_ready(host: &Host, nodes: usize) {
     .await;
 }
 
+async fn until_back(manager: &Host, workers: &[Host]) {
+    until("the workers are back", async || {
+        let state = state(manager).await;
+        let back = |h: &Host| state.node(&h.id()).is_some_and(|n| n.status.state == NodeState::Ready);
+        workers.iter().all(back).then_some(())
+    })
+    .await;
+}
+
 fn files(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).unwrap();
     entries.map(|e| e.unwrap().file_name().into_string().unwrap()).filter(|n| n != "lock").collect()
@@ -86,12 +95,7 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     assert_eq!(id, restored.node_id);
     assert_ne!(id, old_manager);
     has_secret(&new, &secret).await;
-    until("the workers are back", async || {
-        let state = state(&new).await;
-        let back = |h: &Host| state.node(&h.id()).is_some_and(|n| n.status.state == NodeState::Ready);
-        hosts.iter().all(back).then_some(())
-    })
-    .await;
+    until_back(&new, &hosts).await;
     // The two tasks on surviving nodes are not restarted. The third now runs elsewhere.
     let after = until_running(&new, &web, 3).await;
     for task in before.iter().filter(|(_, node)| *node != old_manager) {
@@ -120,8 +124,8 @@ async fn restore_recovers_the_cluster_and_its_workers() {
     let config = NodeConfig { listen_addr: format!("{}:2377", again.ip), ..NodeConfig::new(again.dir.path()) };
     restore(&file, &key, &config, &again.context()).await.expect("restored again");
     again.boot().await;
-    // Workers get no new tasks until they have a session.
-    until_ready(&again, 3).await;
+    // Workers get no new tasks until they have a session. The node that joined after the backup may return first.
+    until_back(&again, &hosts).await;
     let third = create(&again, "third", 5).await;
     until("every worker to run a task after the second restore", async || {
         let found = support::running(&state(&again).await, &third);
