@@ -132,7 +132,7 @@ fn ship_bad_release(cluster: &mut Cluster) -> Outcome<()> {
     headline("Deploying a release that crashes");
     let bad = match cluster.private_engines.is_empty() {
         true => "image: exit:1".to_owned(),
-        false => format!("{good}\n    entrypoint: [sh, -c, 'echo cannot find module stripe; exit 1']"),
+        false => format!("{good}\n    command: fail"),
     };
     if deploy(cluster, &bad).is_ok() {
         return Err("the deployment of a release that crashes has succeeded".into());
