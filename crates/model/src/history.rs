@@ -52,7 +52,7 @@ pub struct HistoryMark {
     pub signature: u64,
 }
 
-/// What a swarm knows about other branches of its history.
+/// A swarm's record of the other branches of its history.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Forks {

@@ -49,7 +49,7 @@ pub(crate) struct CompleteNamesArgs {
     pub(crate) kind: Option<NameKind>,
 }
 
-/// What an argument names.
+/// The kind of object that an argument names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NameKind {
     Stack,

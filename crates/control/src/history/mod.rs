@@ -25,7 +25,7 @@ pub struct HistoryReport {
     pub raft_id: u64,
     /// See `raft_id`.
     pub addr: String,
-    /// What it can do with its state.
+    /// The node's condition, such as whether it has a quorum.
     pub condition: NodeCondition,
     /// The history of its state. It is empty if the node has no state.
     pub history: History,
@@ -35,7 +35,7 @@ pub struct HistoryReport {
     pub managers: BTreeMap<NodeId, (u64, String)>,
 }
 
-/// What a node can do with its state.
+/// The condition of a node's copy of the state, and of its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeCondition {
     /// A manager whose side accepts changes, and has this many ready nodes.

@@ -1,4 +1,4 @@
-//! What a manager does after it has compared its history with those of all managers that answer.
+//! Decides a manager's next step after it has compared its history with those of all managers that answer.
 
 use super::{HistoryReport, NodeCondition, Verdict, YieldReason, compare};
 use crate::alert_kind::one_line;

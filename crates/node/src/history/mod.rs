@@ -51,7 +51,7 @@ struct Answers {
     refusals: Refusals,
 }
 
-/// What the managers that gave no report have shown.
+/// The errors with which managers have denied a comparison.
 #[derive(Default)]
 pub(crate) struct Refusals {
     /// The address of a manager with a quorum that has revoked this node's certificate.
@@ -157,7 +157,7 @@ impl HistoryExchange {
         with_addr.map(|(node, addr)| (node, addr.to_string())).take(MANAGERS_MAX).collect_set()
     }
 
-    /// With `is_urgent`, it connects anew, because a connection from before a partition may hang for seconds after it.
+    /// With `is_urgent`, it opens new connections, because one from before a partition may hang for seconds.
     async fn ask_all(&self, is_urgent: bool) -> Answers {
         let own_addr = self.membership.borrow().advertise_addr.to_string();
         let ask = async |(node, addr): (NodeId, String)| {

@@ -64,7 +64,7 @@ pub(crate) struct ForceNewIntent {
     pub(crate) listen_addr: SocketAddr,
     /// The node's new advertised address.
     pub(crate) advertise_addr: SocketAddr,
-    /// Who has decided.
+    /// The cause of the new group.
     #[serde(default)]
     pub(crate) origin: GroupOrigin,
 }

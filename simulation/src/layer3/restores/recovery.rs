@@ -1,4 +1,4 @@
-//! What must happen once the nodes can talk again: the swarm recovers by itself, or, for a few reasons that the harness
+//! Checks the outcome once the nodes can talk again: the swarm recovers by itself, or, for a few reasons that the harness
 //! derives from its own record, after one command.
 
 use super::admin::{force_new_cluster, refer_stranded_workers};
@@ -10,7 +10,7 @@ use model::{NodeState, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// What a disaster leaves behind.
+/// The facts about a disaster that determine the expected recovery.
 #[derive(Default)]
 pub(super) struct Aftermath {
     /// Set if only a worker has seen the newest users' changes, so that the swarm may pause.

@@ -1,4 +1,4 @@
-//! What a user must know about the URLs of a deployment: whether they can have HTTPS, and whether they open yet.
+//! Offers HTTPS after a deployment, and reports the missing DNS records and certificates of its URLs.
 
 use crate::commands::stack::status;
 use crate::commands::swarm::update_query;
