@@ -1,4 +1,5 @@
 # Runs the default and extended test tiers, and the generated scenarios, each with a new seed that its output names.
+# Also tests the upgrades from all earlier releases.
 name: Nightly
 
 on:
@@ -31,6 +32,21 @@ jobs:
           name: logs
           path: target/xtask/*.log
           retention-days: 14
+
+  upgrade:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+          # The earlier releases are built from the history.
+          fetch-depth: 0
+      # ci.yml saves this cache.
+      - uses: ./.github/actions/restore-dependencies
+        with:
+          name: default
+      - run: .github/scripts/in-debian cargo xtask upgrade
 
   explore:
     runs-on: ubuntu-24.04

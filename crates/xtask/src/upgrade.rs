@@ -44,6 +44,8 @@ fn build(revision: &str) -> Result<PathBuf, String> {
         let directory = sources(revision)?;
         println!("building {revision} (this takes minutes) …");
         let mut cargo = run::cargo(&["build", "--locked", "--package", "swarmlite", "--bins"]);
+        // With debug info and incremental state, six builds exceed the disk of a CI runner.
+        cargo.env("CARGO_PROFILE_DEV_DEBUG", "0").env("CARGO_INCREMENTAL", "0");
         run::show(cargo.current_dir(&directory).env("CARGO_TARGET_DIR", directory.join("target")))?;
     }
     Ok(binary)

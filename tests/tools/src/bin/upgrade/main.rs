@@ -1,9 +1,11 @@
 //! `cargo xtask upgrade`: upgrades a swarm from an earlier release node by node, while clients send API writes and web
-//! requests. The test then checks that the current build can restore a backup from the earlier release.
+//! requests. Before and after that, each release's CLI deploys stacks to the other release's managers. The test then
+//! checks that the current build can restore a backup from the earlier release.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+mod stacks;
 mod traffic;
 
 use serde_json::json;
@@ -48,12 +50,14 @@ async fn upgrade(earlier: PathBuf, has_networks: bool, has_volumes: bool) -> Out
     let options = ClusterOptions { private_engines: true, binary: Some(earlier.clone()), ..ClusterOptions::default() };
     let (earlier, scratch) = (Cli::at(earlier), tempfile::tempdir().map_err(|error| error.to_string())?);
     let scenario = async |cluster: &mut Cluster| {
+        stacks::check(&Cli::swarmlite(), &cluster.nodes[0], "new-cli", scratch.path()).await?;
         let backup = populate(cluster, &earlier, scratch.path()).await?;
         let traffic = if has_networks { Some(Traffic::start(cluster, &earlier).await?) } else { None };
         upgrade_nodes(cluster, &earlier).await?;
         if let Some(traffic) = traffic {
             traffic.finish(cluster, has_volumes).await?;
         }
+        stacks::check(&earlier, &cluster.nodes[0], "old-cli", scratch.path()).await?;
         check_new_features(cluster).await?;
         restore(cluster, &backup).await
     };
