@@ -115,7 +115,7 @@ async fn port_forward_fails_at_once_on_an_earlier_release() {
     let service = Reply::json(json!({"ID": "s", "Spec": {"Name": "web"}}));
     let run =
         FakeDaemon::start().on("GET /services/web", service).run(&["service", "port-forward", "web", "0:80"]).await;
-    assert!(run.code == Some(1) && run.stderr.contains("cannot forward ports; upgrade it"), "{run:?}");
+    assert!(run.code == Some(1) && run.stderr.contains("does not support port forwarding"), "{run:?}");
 }
 
 // Promise: copy-files

@@ -64,9 +64,7 @@ pub async fn request<T: DeserializeOwned>(
     let (operation, head) = (format!("{method} {path}"), request_head(method, path, query, &[]));
     let body = body.map(|body| encode(path, body)).transpose()?.unwrap_or_default();
     match ctx.client().exchange(&operation, head, body, REPOSITORY_TIMEOUT).await {
-        Err(ClientError::Daemon { status: 404, .. }) => Err(CommandError::text(
-            "this command needs managers of a release after 0.5.0: run `swarmlite node upgrade` first",
-        )),
+        Err(ClientError::Daemon { status: 404, .. }) => Err(crate::compat::unsupported("this command", None)),
         response => Ok(decode(&operation, response?.body())?),
     }
 }

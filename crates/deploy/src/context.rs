@@ -1,9 +1,11 @@
 //! The environment of a deployment: the API, the output and the clock.
 
 use crate::error::CommandError;
+use crate::lookup::{self, Lookup};
 use docker_api::StackState;
-use docker_api::client::Transport;
+use docker_api::client::{ClientError, Transport};
 use futures::future::LocalBoxFuture;
+use serde::de::DeserializeOwned;
 use stack::Diagnostic;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,6 +41,20 @@ pub trait Context {
     fn state(&self) -> Option<Rc<StackState>> {
         None
     }
+
+    /// Returns the source of facts about the swarm.
+    fn lookup(&self) -> Box<dyn Lookup + '_> {
+        lookup::new(self.client(), self.state())
+    }
+}
+
+/// Requests the objects of a stack from a list such as `/tasks`.
+pub async fn list_in_stack<T: DeserializeOwned>(
+    ctx: &dyn Context,
+    path: &str,
+    stack: &str,
+) -> Result<Vec<T>, ClientError> {
+    ctx.client().get(path, &lookup::in_stack(stack)).await
 }
 
 /// Reports the notes about a Compose file.

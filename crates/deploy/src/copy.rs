@@ -9,10 +9,10 @@ mod urls;
 
 pub use urls::copy_urls;
 
+use crate::compat;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::grant::hidden_object_advice;
-use crate::lookup::find_secret_or_config;
 use compact::Sort;
 use docker_api::client::{ClientError, escape, filters_query};
 use docker_api::{GoDuration, Service, StackCopy, StackCopyRequest, StackCopyStart, Swarm};
@@ -95,9 +95,7 @@ pub async fn load_project(
 /// Fails if the daemon does not support copies.
 pub async fn list_copies(ctx: &dyn Context) -> Result<Vec<StackCopy>, CommandError> {
     match ctx.client().get(COPIES_PATH, &[]).await {
-        Err(ClientError::Daemon { status: 404, .. }) => Err(CommandError::text(
-            "the daemon does not support stack copies: upgrade all nodes to Swarmlite 0.3.0 or later",
-        )),
+        Err(ClientError::Daemon { status: 404, .. }) => Err(compat::unsupported("stack copies", None)),
         result => Ok(result?),
     }
 }
@@ -107,19 +105,7 @@ pub async fn list_copies(ctx: &dyn Context) -> Result<Vec<StackCopy>, CommandErr
 /// # Errors
 /// Fails if the daemon cannot tell.
 pub async fn find_copy(ctx: &dyn Context, name: &str) -> Result<Option<StackCopy>, ClientError> {
-    match ctx.client().get(&path(name), &[]).await {
-        Ok(copy) => Ok(Some(copy)),
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
-        // A proxy in front of a Docker daemon may deny the paths that it does not know.
-        Err(error @ ClientError::Daemon { status: 403, .. }) => {
-            if ctx.client().is_swarmlite().await? {
-                Err(error)
-            } else {
-                Ok(None)
-            }
-        }
-        Err(error) => Err(error),
-    }
+    compat::get_if_known(ctx.client(), &path(name)).await
 }
 
 fn path(name: &str) -> String {
@@ -174,8 +160,7 @@ impl CopyDeployment {
         flags: &CopyFlags,
     ) -> Result<Option<CopyDeployment>, CommandError> {
         let creates = flags.creates();
-        let may_exist = ctx.state().is_none_or(|state| state.is_copy);
-        let existing = if may_exist { find_live_copy(ctx, name, creates).await? } else { None };
+        let existing = if ctx.lookup().may_be_copy() { find_live_copy(ctx, name, creates).await? } else { None };
         if existing.is_none() && !creates {
             if flags.fresh || flags.cron || !flags.shared.is_empty() {
                 return Err(CommandError::text(format!(
@@ -242,7 +227,7 @@ impl CopyDeployment {
         }
         let mut errors = Vec::new();
         for &(kind, name) in &external {
-            if find_secret_or_config(ctx, kind, name).await?.is_none() {
+            if ctx.lookup().secret_or_config(kind, name).await?.is_none() {
                 let advice = hidden_object_advice(ctx, kind, name).await;
                 let advice = advice.map(|advice| format!(". To let the copy read the real value instead, {advice}"));
                 errors.push(format!(

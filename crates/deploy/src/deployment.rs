@@ -1,9 +1,7 @@
 //! Reconciles a stack's objects with Compose files.
 
 pub(super) mod backup;
-mod checks;
-mod commit;
-mod dry_run;
+mod changes;
 pub(super) mod guards;
 mod image;
 pub(super) mod partial;
@@ -12,28 +10,28 @@ pub(super) mod problems;
 mod renames;
 pub(super) mod rollback;
 mod sent_files;
-mod sequence;
-mod undo;
 mod unrestored;
 
-use crate::compare::{is_equivalent, is_stable_spec};
+use crate::change_set::{Attempt, ChangeSet, NewObjects, remove_references};
+use crate::compare::is_stable_spec;
+use crate::compat;
 use crate::context::Context;
 use crate::copy::{CopyDeployment, CopyFlags};
 use crate::error::CommandError;
-use crate::lookup::{find_network, find_secret_or_config, stack_services};
+use crate::lookup::Capability;
 use crate::record::{DeployedSpecs, DeploymentRecord};
 use crate::resolve::RegistryTimeouts;
 use crate::session::StackSession;
 use crate::variables::ProjectVariables;
+use crate::version::names;
 use crate::volume_order::volumes;
 use crate::{plan, ports, references, secrets};
 use async_trait::async_trait;
-use commit::Attempt;
 use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{
     CommitResponse, DryRunReport, GoDuration, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig,
-    SecretOrConfigSpec, Service, ServiceSpec, TaskSpec, UpdateStatus,
+    SecretOrConfigSpec, Service, ServiceSpec, UpdateStatus,
 };
 use futures::future::LocalBoxFuture;
 use guards::{Consent, Guards};
@@ -46,9 +44,6 @@ use tokio::time::{Instant, sleep};
 
 /// The engine's predefined networks, which exist on every node.
 const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
-
-/// How many times to retry an update after a version conflict.
-const MAX_CONFLICT_RETRIES: u32 = 10;
 
 /// How long a deployment starts over, because others commit first or because the swarm has no leader.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -181,8 +176,6 @@ struct Deployment<'a> {
     existing: BTreeMap<String, Service>,
     /// The IDs of the deployed services, by name.
     ids: BTreeMap<String, String>,
-    /// The names of the services that were created or updated.
-    changed: BTreeSet<String>,
     /// Whether the copy's record was prepared and the images were pushed, which happens only once.
     has_begun: bool,
     /// The IDs of the operations that have backed up the stack.
@@ -194,15 +187,13 @@ struct Deployment<'a> {
     has_engine_timed_out: Cell<bool>,
 }
 
-/// A service that is ready to be sent, with its references resolved to IDs and its image pinned.
+/// A service that is ready to be sent, with its image pinned. Its references are IDs, unless one of the objects does not
+/// exist yet.
 struct ResolvedService {
     spec: ServiceSpec,
     auth: Vec<(&'static str, String)>,
     /// A warning about its image.
     warning: Option<String>,
-    /// Whether the service refers to a network, secret or config that does not exist yet. If so, `spec` has names
-    /// instead of IDs.
-    needs_new_objects: bool,
 }
 
 /// The validated steps of a deployment.
@@ -220,9 +211,6 @@ struct DeploySteps<'s> {
     /// Whether this is the first deployment: the stack has no services and no deployment record.
     is_first: bool,
 }
-
-/// The objects that a deployment creates before its services, by kind and name.
-type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 
 /// Deploys a stack whose files have been read. Without `images`, nothing is built and no credentials are sent. The caller
 /// must have run the commands of the secrets, unless it requests a plan. A stack that is a copy stays one, whatever
@@ -262,29 +250,11 @@ pub fn deploy<'a>(
     })
 }
 
-fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
-    specs.into_iter().map(|spec| spec.name.clone()).collect_set()
-}
-
 /// Returns a volume's normalized driver. The name `local` becomes empty, because the daemon may report this default
 /// even if the Compose file omits it.
 fn driver(mount: &Mount) -> MountDriver {
     let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.clone()).unwrap_or_default();
     if driver.name == "local" { MountDriver { name: String::new(), ..driver } } else { driver }
-}
-
-/// Removes a task's references to objects that do not exist yet, and returns whether it had any.
-fn remove_references(task: &mut TaskSpec, new: &NewObjects<'_>) -> bool {
-    let count = |task: &TaskSpec| {
-        task.networks.len() + task.container_spec.as_ref().map_or(0, |c| c.secrets.len() + c.configs.len())
-    };
-    let before = count(task);
-    task.networks.retain(|network| !new.contains(&("network", &network.target)));
-    if let Some(container) = &mut task.container_spec {
-        container.secrets.retain(|secret| !new.contains(&("secret", &secret.secret_name)));
-        container.configs.retain(|config| !new.contains(&("config", &config.config_name)));
-    }
-    count(task) < before
 }
 
 fn new_objects<'s>(
@@ -294,15 +264,6 @@ fn new_objects<'s>(
     let files =
         files.iter().filter(|(.., existing)| existing.is_none()).map(|(kind, file, _)| (*kind, file.name.as_str()));
     networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect_set()
-}
-
-// === impl DeploySteps ===
-
-impl<'s> DeploySteps<'s> {
-    /// Returns the secrets and configs that do not exist yet, each with its kind.
-    fn new_files(&self) -> impl Iterator<Item = (&'static str, &'s SecretOrConfigSpec)> {
-        self.files.iter().filter(|(.., existing)| existing.is_none()).map(|(kind, file, _)| (*kind, *file))
-    }
 }
 
 // === impl ResolvedService ===
@@ -363,7 +324,6 @@ impl<'a> Deployment<'a> {
             restores: None,
             existing: BTreeMap::new(),
             ids: BTreeMap::new(),
-            changed: BTreeSet::new(),
             has_begun: false,
             backups: Vec::new(),
             guards: Guards::default(),
@@ -373,16 +333,17 @@ impl<'a> Deployment<'a> {
         }
     }
 
+    fn supports(&self, capability: Capability) -> bool {
+        self.ctx.lookup().supports(capability)
+    }
+
     async fn run(mut self, mut stack: Stack) -> Result<Outcome, CommandError> {
         self.read_services(&stack).await?;
-        secrets::check_variable_support(self.ctx, &stack).await?;
-        crate::host_ip::adapt(self.ctx, &mut stack, &self.existing).await?;
+        compat::adapt(self.ctx, &mut stack, &self.existing).await?;
         self.choose_images(&mut stack).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
         if self.options.plan {
-            let steps = self.prepare(&stack).await?;
-            let changes = self.change_set(&stack, &steps).await?.unwrap_or_else(|| self.changes(&stack, &steps));
-            return Ok(Outcome::Planned(Box::new(self.plan(&stack, steps, &changes).await?)));
+            return Ok(Outcome::Planned(Box::new(self.plan(&stack).await?)));
         }
         let (mut committed, can_retire) = (None, self.leader_retires());
         let deployed = self.change(&stack).await.map(|response| committed = response);
@@ -418,7 +379,7 @@ impl<'a> Deployment<'a> {
 
     /// Reads the stack's services, and selects those to remove.
     async fn read_services(&mut self, stack: &Stack) -> Result<(), CommandError> {
-        let existing = stack_services(self.ctx, self.stack).await?;
+        let existing = self.ctx.lookup().services(self.stack).await?;
         self.existing = existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect_map();
         let named = names(stack.services.iter().map(|service| &service.spec));
         let left = self.existing.keys().filter(|name| !named.contains(*name)).cloned();
@@ -444,15 +405,13 @@ impl<'a> Deployment<'a> {
         let (mut ends_at, mut earlier_files) = (None, Vec::new());
         let committed = loop {
             let steps = self.prepare(stack).await?;
-            let changes = self.change_set(stack, &steps).await?;
+            let (backend, set) = (self.session.backend(), self.change_set(stack, &steps).await?);
             if !self.has_begun {
                 // A commit validates the changes itself, but questions, backups, images and a copy's record come first.
                 let asks = self.options.consent == Consent::Asked || self.options.backup.is_some();
-                let hazards = match &changes {
-                    Some(changes) if !asks && changes.copy.is_none() && changes.images.is_empty() => Vec::new(),
-                    Some(changes) => self.validate(stack, &steps, changes).await?,
-                    None => self.validate(stack, &steps, &self.changes(stack, &steps)).await?,
-                };
+                let commits_first =
+                    set.is_atomic() && !asks && set.changes.copy.is_none() && set.changes.images.is_empty();
+                let hazards = if commits_first { Vec::new() } else { backend.validate(self.ctx, &set).await? };
                 if self.review(stack, hazards).await? {
                     self.read_again(stack).await?;
                     continue;
@@ -465,30 +424,21 @@ impl<'a> Deployment<'a> {
                 }
             }
             let deadline = *ends_at.get_or_insert_with(|| Instant::now() + COMMIT_TIMEOUT);
-            let attempt = match changes {
-                Some(changes) => self.commit(stack, &steps, changes).await?,
-                None => Attempt::TooLarge,
+            let attempt = match backend.apply(self.ctx, &set).await? {
+                Attempt::TooLarge => self.apply_oversized(&set).await?,
+                attempt => attempt,
             };
             match attempt {
                 Attempt::Committed(response) => {
                     self.ids.clone_from(&response.service_ids);
                     break Some(response);
                 }
-                // New secrets and configs can go first, because unused ones are harmless.
-                Attempt::TooLarge if self.ctx.state().is_some() && steps.new_files().next().is_some() => {
-                    for (kind, file) in steps.new_files() {
-                        self.create_secret_or_config(kind, file).await?;
-                    }
-                    self.session.refresh().await?;
+                Attempt::Applied(ids) => {
+                    self.ids = ids;
+                    break None;
                 }
-                Attempt::TooLarge if !stack.directories.is_empty() => {
-                    return Err(CommandError::text(format!(
-                        "cannot take over the directories of stack {}, because it is too large for one commit: deploy \
-                         the services with data first",
-                        self.stack
-                    )));
-                }
-                Attempt::TooLarge => break self.apply_in_sequence(stack, steps).await.map(|()| None)?,
+                // The rest may fit, now that the new secrets and configs exist.
+                Attempt::TooLarge => self.session.refresh().await?,
                 Attempt::Hazardous(hazards) => {
                     self.review(stack, hazards).await?;
                     ends_at = None;
@@ -505,11 +455,28 @@ impl<'a> Deployment<'a> {
             self.read_again(stack).await?;
         };
         self.warn_if_backup_is_unrecorded(committed.is_some());
-        self.session.forget_state();
         if let Err(error) = self.remove_unused_files(earlier_files).await {
             self.ctx.warn(&format!("Note: failed to remove the old files of stack {}: {error}", self.stack));
         }
         Ok(committed)
+    }
+
+    /// Deals with changes that exceed one commit. New secrets and configs go first, because unused ones are harmless.
+    async fn apply_oversized(&self, set: &ChangeSet<'_>) -> Result<Attempt, CommandError> {
+        if set.new_files().next().is_some() {
+            for (kind, file) in set.new_files() {
+                compat::create_secret_or_config(self.ctx, kind, file).await?;
+            }
+            return Ok(Attempt::TooLarge);
+        }
+        if !set.stack.directories.is_empty() {
+            return Err(CommandError::text(format!(
+                "cannot take over the directories of stack {}, because it is too large for one commit: deploy the \
+                 services with data first",
+                self.stack
+            )));
+        }
+        compat::apply(&self.session.live(), set, "its changes exceed the size of one transaction").await
     }
 
     /// Takes in the new state, before the deployment starts over.
@@ -567,7 +534,7 @@ impl<'a> Deployment<'a> {
         let mut files = Vec::new();
         for (kind, objects) in [("secret", &stack.secrets), ("config", &stack.configs)] {
             for object in objects {
-                let existing = find_secret_or_config(self.ctx, kind, &object.name).await?;
+                let existing = self.ctx.lookup().secret_or_config(kind, &object.name).await?;
                 if let Some(existing) = existing.as_ref().filter(|existing| !self.owns(&existing.spec.labels)) {
                     // The existing object does not belong to this stack. Dry-run its update, so that a rejection is
                     // found before anything changes.
@@ -601,11 +568,11 @@ impl<'a> Deployment<'a> {
 
     /// Returns whether the stack already has this network, and prints a note if it differs from the file.
     async fn has_network(&self, network: &NetworkCreate) -> Result<bool, CommandError> {
-        let Some(existing) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
+        let Some(existing) = self.ctx.lookup().network(&network.name).await? else { return Ok(false) };
         // `docker compose stop` leaves the project's networks. They stay, so that Compose can take over again.
         let is_of_compose =
             existing.labels.iter().any(|labels| labels.contains_key(model::ComposeMember::PROJECT_LABEL));
-        if is_of_compose && existing.scope == "local" && self.ctx.state().is_some() {
+        if is_of_compose && existing.scope == "local" && self.supports(Capability::Takeovers) {
             return Ok(false);
         }
         if !existing.labels.as_ref().is_some_and(|labels| self.owns(labels)) {
@@ -673,8 +640,7 @@ impl<'a> Deployment<'a> {
     /// Resolves a service's references and image. Fields that a Compose file cannot set keep their current values.
     async fn resolve_service(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<ResolvedService, CommandError> {
         let (mut spec, existing) = (spec.clone(), self.existing.get(&spec.name));
-        let needs_new_objects = remove_references(&mut spec.task_template.clone(), new);
-        if !needs_new_objects {
+        if !remove_references(&mut spec.task_template.clone(), new) {
             references::resolve_ids(self.ctx, &mut spec).await?;
         }
         let image = image::image_of(&spec).to_owned();
@@ -688,6 +654,6 @@ impl<'a> Deployment<'a> {
             spec.task_template.force_update =
                 existing.spec.task_template.force_update.saturating_add(is_rebuilt.into());
         }
-        Ok(ResolvedService { spec, auth, warning, needs_new_objects })
+        Ok(ResolvedService { spec, auth, warning })
     }
 }

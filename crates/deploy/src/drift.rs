@@ -6,8 +6,7 @@ use super::record::{DeployedSpecs, DeploymentRecord, RecordedVersion};
 use crate::context::Context;
 use crate::error::CommandError;
 use compact::Collect;
-use docker_api::client::filters_query;
-use docker_api::{GoTime, Network, Service, ServiceSpec};
+use docker_api::{GoTime, Service, ServiceSpec};
 use model::familiar_name;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +24,7 @@ impl LiveStack {
     ) -> Result<LiveStack, CommandError> {
         let mut live = LiveStack { specs: BTreeMap::new(), networks: BTreeMap::new() };
         if services.values().any(|service| !service.spec.task_template.networks.is_empty()) {
-            let in_swarm = filters_query(&[("scope".to_owned(), "swarm".to_owned())]);
-            let networks: Vec<Network> = match ctx.state() {
-                Some(state) => state.networks.clone(),
-                None => ctx.client().get("/networks", &in_swarm).await?,
-            };
+            let networks = ctx.lookup().swarm_networks().await?;
             live.networks = networks.into_iter().map(|network| (network.id, network.name)).collect_map();
         }
         for (name, service) in services {

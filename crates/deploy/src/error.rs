@@ -4,6 +4,9 @@ use docker_api::client::ClientError;
 use docker_api::errors::OUT_OF_SEQUENCE;
 use stack::Diagnostic;
 
+/// How many times to retry an update after a version conflict.
+pub(crate) const MAX_CONFLICT_RETRIES: u32 = 10;
+
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {

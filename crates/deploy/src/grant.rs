@@ -1,7 +1,6 @@
 //! Adapts a deployment to a user whose grant is limited to some stacks.
 
 use crate::context::Context;
-use docker_api::AccessGrant;
 
 /// Returns whether a grant limits the user to some stacks. A deployment then omits the optional requests that the daemon
 /// would deny, because each denial enters the audit log. Docker and earlier releases have no grants.
@@ -11,19 +10,12 @@ pub(crate) async fn is_limited(ctx: &dyn Context) -> bool {
 
 /// Returns the name of the user, or an empty string if the daemon does not tell.
 pub(crate) async fn user_name(ctx: &dyn Context) -> String {
-    own_grant(ctx).await.map(|own| own.user).unwrap_or_default()
-}
-
-async fn own_grant(ctx: &dyn Context) -> Option<AccessGrant> {
-    match ctx.state() {
-        Some(state) => Some(state.client.clone()),
-        None => ctx.client().get("/swarmlite/whoami", &[]).await.ok(),
-    }
+    ctx.lookup().own_grant().await.map(|own| own.user).unwrap_or_default()
 }
 
 /// Returns the name of the user, if a grant limits the user to some stacks.
 async fn limited_user(ctx: &dyn Context) -> Option<String> {
-    let own = own_grant(ctx).await?;
+    let own = ctx.lookup().own_grant().await?;
     matches!(own.role.as_str(), "view" | "plan" | "deploy").then_some(own.user)
 }
 

@@ -12,16 +12,18 @@
 
 #![forbid(unsafe_code)]
 
+mod atomic;
 pub mod backup;
 pub mod build;
+mod change_set;
 mod compare;
+pub mod compat;
 mod context;
 mod copy;
 mod deployment;
 mod drift;
 mod error;
 mod grant;
-mod host_ip;
 mod inline;
 mod lookup;
 pub mod plan;
@@ -41,9 +43,10 @@ mod update;
 mod validate;
 mod variables;
 pub mod verdict;
+mod version;
 mod volume_order;
 
-pub use context::{Context, print_notes};
+pub use context::{Context, list_in_stack, print_notes};
 pub use copy::{CopyFlags, copy_urls, find_copy, list_copies, load_project};
 pub use deployment::backup::StackBackup;
 pub use deployment::guards::Consent;
@@ -53,7 +56,7 @@ pub use deployment::rollback::rollback;
 pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, deploy};
 pub use error::CommandError;
 pub use inline::{deploy_inline, rollback_inline};
-pub use lookup::{is_alive, list_in_stack};
+pub use lookup::is_alive;
 pub use record::{DeployedSpecs, RecordedVersion, VersionKind, VersionStamp};
 pub use record::{newly_recorded, record_name, recorded_versions};
 pub use session::StackSession;

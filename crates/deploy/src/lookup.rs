@@ -1,53 +1,91 @@
-//! Finds objects, in the state that the context holds or else with a request.
+//! Finds objects, in the state that a session has read or else with a request.
 
-use crate::context::Context;
-use docker_api::client::{ClientError, decode, escape, filters_query};
-use docker_api::{HostPaths, HostPathsRequest, Network, SecretOrConfig, Service, Task};
-use serde::de::DeserializeOwned;
+mod by_request;
+mod in_state;
+
+use async_trait::async_trait;
+use compact::Collect;
+use docker_api::client::{ClientError, Transport, decode, filters_query};
+use docker_api::{AccessGrant, HostPaths, HostPathsRequest, Network, SecretOrConfig, Service, StackState, Task};
 use stack::STACK_LABEL;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
-/// Returns whether the daemon is Swarmlite's rather than Docker's.
-///
-/// # Errors
-/// Fails if the daemon does not answer.
-pub(crate) async fn is_swarmlite(ctx: &dyn Context) -> Result<bool, ClientError> {
-    Ok(ctx.state().is_some() || ctx.client().is_swarmlite().await?)
+/// Something that Docker and some releases of Swarmlite cannot do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Capability {
+    /// The manager lists a stack's objects in one request, and commits a set of changes in another.
+    Commits,
+    /// The manager looks up many images at once, and tells which are gone or were rebuilt.
+    ImageLookups,
+    /// A stack can take over a Compose project, beside that project's networks.
+    Takeovers,
+    /// The leader removes the services that a deployment retires, and judges partial changes.
+    ReleaseChecks,
+    /// All nodes deliver a project's files into volumes.
+    FileDelivery,
+    /// All nodes take over a single file as a volume.
+    FileAdoption,
+    /// All engines mount a part of a volume.
+    Subpaths,
 }
 
-/// Returns the services of the context's stack, without its one-off commands.
-///
-/// # Errors
-/// Fails if the daemon does not answer.
-pub(crate) async fn stack_services(ctx: &dyn Context, stack: &str) -> Result<Vec<Service>, ClientError> {
-    let mut services: Vec<Service> = match ctx.state() {
-        Some(state) => state.services.clone(),
-        None => ctx.client().get("/services", &in_stack(stack)).await?,
-    };
-    services.retain(|service| service.one_off_of.is_empty());
-    Ok(services)
+/// The leader's verdicts on the recorded versions of a stack.
+#[derive(Debug, Default)]
+pub struct Verdicts {
+    /// The versions that the leader has judged, and that have never worked.
+    pub(crate) unproven: Vec<u64>,
+    /// The versions that the leader has rolled back, each with whether nothing of it stayed.
+    pub(crate) rolled_back: BTreeMap<u64, bool>,
 }
 
-/// Returns the configs of a stack, possibly without their data.
+/// The questions that a deployment asks about the swarm. `kind` is `secret` or `config`.
 ///
 /// # Errors
-/// Fails if the daemon does not answer.
-pub(crate) async fn stack_configs(ctx: &dyn Context, stack: &str) -> Result<Vec<SecretOrConfig>, ClientError> {
-    let Some(state) = ctx.state() else { return ctx.client().get("/configs", &in_stack(stack)).await };
-    Ok(state
-        .configs
-        .iter()
-        .filter(|c| c.spec.labels.get(STACK_LABEL).is_some_and(|own| own == stack))
-        .cloned()
-        .collect())
+/// A method fails if it needs a request, and the daemon does not answer.
+#[async_trait(?Send)]
+pub trait Lookup {
+    /// Returns true if the swarm is known to have a capability.
+    fn supports(&self, capability: Capability) -> bool;
+
+    /// Returns false if the stack is known not to be a copy.
+    fn may_be_copy(&self) -> bool;
+
+    /// Returns the verdicts on the stack's versions.
+    fn verdicts(&self) -> Verdicts;
+
+    /// Returns the user's name and role, if the daemon tells them.
+    async fn own_grant(&self) -> Option<AccessGrant>;
+
+    /// Returns the services of the stack, without its one-off commands.
+    async fn services(&self, stack: &str) -> Result<Vec<Service>, ClientError>;
+
+    /// Returns the configs of any stack, possibly without their data.
+    async fn configs(&self, stack: &str) -> Result<Vec<SecretOrConfig>, ClientError>;
+
+    /// Returns the networks of the swarm, without those of the manager's engine.
+    async fn swarm_networks(&self) -> Result<Vec<Network>, ClientError>;
+
+    /// Finds a network of the swarm or of the manager's engine by exact name.
+    async fn network(&self, name: &str) -> Result<Option<Network>, ClientError>;
+
+    /// Returns the ID of a network of the swarm, or `None` if the lookup fails.
+    async fn network_id(&self, name: &str) -> Option<String>;
+
+    /// Finds a secret or config by exact name.
+    async fn secret_or_config(&self, kind: &str, name: &str) -> Result<Option<SecretOrConfig>, ClientError>;
+
+    /// Returns the IDs of secrets or configs by name, at least of those in `names` that exist.
+    async fn ids(&self, kind: &str, names: &[&str]) -> Result<BTreeMap<String, String>, ClientError>;
 }
 
-/// Requests the objects of a stack from a list such as `/tasks`.
-pub async fn list_in_stack<T: DeserializeOwned>(
-    ctx: &dyn Context,
-    path: &str,
-    stack: &str,
-) -> Result<Vec<T>, ClientError> {
-    ctx.client().get(path, &in_stack(stack)).await
+/// Returns the lookup that answers from `state`, or without one from the daemon.
+pub(crate) fn new(client: &dyn Transport, state: Option<Rc<StackState>>) -> Box<dyn Lookup + '_> {
+    let requests = by_request::RequestLookup(client);
+    match state {
+        Some(state) => Box::new(in_state::StateLookup { state, requests }),
+        None => Box::new(requests),
+    }
 }
 
 /// Returns whether the task may still have a running container.
@@ -59,48 +97,21 @@ pub(crate) fn in_stack(stack: &str) -> Vec<(&'static str, String)> {
     filters_query(&[("label".to_owned(), format!("{STACK_LABEL}={stack}"))])
 }
 
-/// Finds a network by exact name.
-pub(crate) async fn find_network(ctx: &dyn Context, name: &str) -> Result<Option<Network>, ClientError> {
-    // A name that the swarm lacks can still belong to a network of the manager's engine.
-    if let Some(known) = ctx.state().and_then(|state| state.networks.iter().find(|n| n.name == name).cloned()) {
-        return Ok(Some(known));
-    }
-    find(ctx, "networks", name, |network: &Network| &network.name).await
-}
-
-/// Finds a `secret` or `config` by exact name.
-pub(crate) async fn find_secret_or_config(
-    ctx: &dyn Context,
-    kind: &str,
-    name: &str,
-) -> Result<Option<SecretOrConfig>, ClientError> {
-    if let Some(state) = ctx.state() {
-        let all = if kind == "secret" { &state.secrets } else { &state.configs };
-        return Ok(all.iter().find(|object| object.spec.name == name).cloned());
-    }
-    find(ctx, &format!("{kind}s"), name, |object: &SecretOrConfig| &object.spec.name).await
-}
-
-async fn find<T: DeserializeOwned>(
-    ctx: &dyn Context,
-    kind: &str,
-    name: &str,
-    name_of: impl Fn(&T) -> &String,
-) -> Result<Option<T>, ClientError> {
-    match ctx.client().get(&format!("/{kind}/{}", escape(name)), &[]).await {
-        // Compare the name, because the daemon may have matched `name` as the ID prefix of another object.
-        Ok(found) => Ok(Some(found).filter(|found| name_of(found) == name)),
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 /// Looks for absolute paths on the nodes, and for the containers of a Compose project unless `project` is empty.
 pub(crate) async fn find_host_paths(
-    ctx: &dyn Context,
+    client: &dyn Transport,
     paths: Vec<String>,
     project: String,
 ) -> Result<HostPaths, ClientError> {
     const PATH: &str = "/swarmlite/host-paths";
-    decode(&format!("POST {PATH}"), &ctx.client().post(PATH, &[], &HostPathsRequest { paths, project }).await?)
+    decode(&format!("POST {PATH}"), &client.post(PATH, &[], &HostPathsRequest { paths, project }).await?)
+}
+
+fn without_one_offs(mut services: Vec<Service>) -> Vec<Service> {
+    services.retain(|service| service.one_off_of.is_empty());
+    services
+}
+
+fn ids_by_name(objects: &[SecretOrConfig]) -> BTreeMap<String, String> {
+    objects.iter().map(|object| (object.spec.name.clone(), object.id.clone())).collect_map()
 }

@@ -51,10 +51,6 @@ pub fn find_service<'a>(stack: &str, services: &[&'a str], name: &str) -> Result
     })
 }
 
-fn is_deployed(session: &StackSession<'_>) -> bool {
-    session.state().is_some_and(|state| !state.services.is_empty())
-}
-
 // === impl Project ===
 
 impl Project {
@@ -150,9 +146,9 @@ impl Project {
         let is_service =
             stack.services.iter().any(|service| service.spec.name == model::compose_service_name(name, name));
         if is_service
-            && !is_deployed(session)
+            && !session.is_deployed()
             && let Ok(Some(own)) = self.find_name(None)
-            && StackSession::open(ctx, &own).await.is_ok_and(|own| is_deployed(&own))
+            && StackSession::open(ctx, &own).await.is_ok_and(|own| own.is_deployed())
         {
             return Err(CommandError::text(format!(
                 "{name} is a service of stack {own}, but the argument names a stack: omit it to update the changed \

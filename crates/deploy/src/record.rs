@@ -5,9 +5,9 @@
 //! The record is one JSON object with the fields of [`History`] and of [`LastTwo`]. Release 0.2.0 reads the latter,
 //! and drops the former when it writes.
 
-use super::lookup::find_secret_or_config;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::lookup::Verdicts;
 use compact::Collect;
 use docker_api::{Data, GoTime, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, ServiceSpec};
 use model::limits::STACK_VERSIONS_MAX as MAX_VERSIONS;
@@ -83,10 +83,7 @@ pub(super) struct DeploymentRecord {
     pub(super) written_at: GoTime,
     /// The ID and object version of that config.
     config: Option<(String, u64)>,
-    /// The versions that the leader has judged, and that have never worked.
-    unproven: Vec<u64>,
-    /// The versions that the leader has rolled back, each with whether nothing of it stayed.
-    rolled_back: BTreeMap<u64, bool>,
+    verdicts: Verdicts,
 }
 
 /// The stored form of the newest two versions.
@@ -276,7 +273,7 @@ impl DeploymentRecord {
     /// the `docker` CLI.
     pub(super) async fn read(ctx: &dyn Context, stack: &str) -> Result<Option<DeploymentRecord>, CommandError> {
         let name = DeploymentRecord::name(stack);
-        let Some(config) = find_secret_or_config(ctx, "config", &name).await? else { return Ok(None) };
+        let Some(config) = ctx.lookup().secret_or_config("config", &name).await? else { return Ok(None) };
         let SecretOrConfig { id, version, updated_at, spec, data_version, .. } = config;
         let versions = recorded_versions(&spec.data.0, data_version, updated_at).map_err(|error| {
             CommandError::text(format!(
@@ -284,22 +281,13 @@ impl DeploymentRecord {
                  discard the history with `swarmlite config rm {name}`, and deploy again"
             ))
         })?;
-        let (unproven, rolled_back) = ctx
-            .state()
-            .map(|state| (state.unproven_versions.clone(), state.rolled_back_versions.clone()))
-            .unwrap_or_default();
-        Ok(Some(DeploymentRecord {
-            versions,
-            written_at: updated_at,
-            config: Some((id, version.index)),
-            unproven,
-            rolled_back,
-        }))
+        let verdicts = ctx.lookup().verdicts();
+        Ok(Some(DeploymentRecord { versions, written_at: updated_at, config: Some((id, version.index)), verdicts }))
     }
 
     /// Returns the versions, newest first, without those that the leader has rolled back completely.
     pub(super) fn effective(&self) -> impl Iterator<Item = &RecordedVersion> {
-        self.versions.iter().filter(|version| self.rolled_back.get(&version.stamp.number) != Some(&true))
+        self.versions.iter().filter(|version| self.verdicts.rolled_back.get(&version.stamp.number) != Some(&true))
     }
 
     /// Returns the current version.
@@ -337,8 +325,9 @@ impl DeploymentRecord {
     pub(super) fn good(&self) -> impl Iterator<Item = &RecordedVersion> {
         self.versions.iter().filter(|RecordedVersion { stamp, .. }| {
             let previous = stamp.number.saturating_sub(1);
-            let follows_failure = self.unproven.contains(&previous) && !self.rolled_back.contains_key(&previous);
-            !(self.unproven.contains(&stamp.number) || stamp.kind == VersionKind::Found && follows_failure)
+            let follows_failure =
+                self.verdicts.unproven.contains(&previous) && !self.verdicts.rolled_back.contains_key(&previous);
+            !(self.verdicts.unproven.contains(&stamp.number) || stamp.kind == VersionKind::Found && follows_failure)
         })
     }
 

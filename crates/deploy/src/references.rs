@@ -2,10 +2,8 @@
 
 use crate::context::Context;
 use crate::error::CommandError;
-use compact::Collect;
-use docker_api::client::{escape, filters_query};
-use docker_api::{FileTarget, SecretOrConfig, ServiceSpec};
-use std::collections::{BTreeMap, BTreeSet};
+use docker_api::{FileTarget, ServiceSpec};
+use std::collections::BTreeSet;
 
 /// Resolves all names in a spec from a Compose file to IDs.
 pub(crate) async fn resolve_ids(ctx: &dyn Context, spec: &mut ServiceSpec) -> Result<(), CommandError> {
@@ -36,22 +34,7 @@ pub async fn resolve_secret_and_config_ids(ctx: &dyn Context, spec: &mut Service
 /// Returns a network's ID. If the lookup fails, returns the name instead. The daemon then reports an unknown network
 /// when it receives the spec.
 pub async fn network_id(ctx: &dyn Context, name: &str) -> String {
-    #[derive(serde::Deserialize)]
-    struct Found {
-        #[serde(rename = "Id", default)]
-        id: String,
-    }
-    if let Some(state) = ctx.state() {
-        return state
-            .networks
-            .iter()
-            .find(|network| network.name == name)
-            .map_or(name, |network| &network.id)
-            .to_owned();
-    }
-    let path = format!("/networks/{}", escape(name));
-    let found = ctx.client().get::<Found>(&path, &[("scope", "swarm".to_owned())]).await;
-    found.map(|f| f.id).ok().filter(|id| !id.is_empty()).unwrap_or_else(|| name.to_owned())
+    ctx.lookup().network_id(name).await.unwrap_or_else(|| name.to_owned())
 }
 
 /// A reference to a secret or config: its name, its target file and its ID field.
@@ -67,19 +50,7 @@ async fn find_ids(ctx: &dyn Context, kind: &str, mut references: Vec<Reference<'
     if references.is_empty() {
         return Ok(());
     }
-    let names: Vec<(String, String)> =
-        references.iter().map(|(name, ..)| ("name".to_owned(), (*name).to_owned())).collect();
-    let id_of = |object: &SecretOrConfig| (object.spec.name.clone(), object.id.clone());
-    let ids: BTreeMap<String, String> = match ctx.state() {
-        Some(state) => if kind == "secret" { &state.secrets } else { &state.configs }.iter().map(id_of).collect_map(),
-        None => ctx
-            .client()
-            .get::<Vec<_>>(&format!("/{kind}s"), &filters_query(&names))
-            .await?
-            .iter()
-            .map(id_of)
-            .collect_map(),
-    };
+    let ids = ctx.lookup().ids(kind, &Vec::from_iter(references.iter().map(|(name, ..)| *name))).await?;
     for (name, _, id) in references {
         let Some(known) = ids.get(name) else {
             let advice = crate::grant::hidden_object_advice(ctx, kind, name).await.map(|advice| format!("; {advice}"));

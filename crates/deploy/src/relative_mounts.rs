@@ -16,10 +16,10 @@ mod source;
 pub use checkout::{Checkout, LocalSource, TrackedSource};
 pub use content::{Content, Entry, Kind, is_metadata, too_large};
 
+use crate::compat;
 use crate::context::{Context, print_notes};
 use crate::copy::CopyFlags;
 use crate::error::CommandError;
-use crate::lookup::is_swarmlite;
 use futures::future::LocalBoxFuture;
 use rewrite::Rewriter;
 use rule::Plan;
@@ -41,7 +41,7 @@ pub fn replace<'a>(
     is_plan: bool,
 ) -> LocalBoxFuture<'a, Result<Vec<Diagnostic>, CommandError>> {
     Box::pin(async move {
-        if stack.relative_sources.is_empty() || !is_swarmlite(ctx).await? {
+        if stack.relative_sources.is_empty() || compat::is_docker(ctx).await? {
             return Ok(Vec::new());
         }
         let mut facts = search::facts(ctx, name, dialect, copy).await?;

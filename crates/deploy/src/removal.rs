@@ -5,9 +5,9 @@ mod volumes;
 
 pub use volumes::StackVolumes;
 
-use crate::context::Context;
+use crate::context::{Context, list_in_stack};
 use crate::error::CommandError;
-use crate::lookup::{is_alive, list_in_stack};
+use crate::lookup::is_alive;
 use compact::{Collect, Sort};
 use docker_api::client::{ClientError, decode, escape, filters_query, without_rpc_prefix};
 use docker_api::{

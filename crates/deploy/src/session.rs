@@ -1,7 +1,11 @@
 //! The connection of one command to one stack.
 
+use crate::atomic::AtomicBackend;
+use crate::change_set::Backend;
+use crate::compat::{self, SequentialBackend};
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::lookup::Capability;
 use docker_api::StackState;
 use docker_api::client::{ClientError, Transport, escape};
 use futures::future::LocalBoxFuture;
@@ -25,26 +29,34 @@ impl<'a> StackSession<'a> {
     /// # Errors
     /// Fails if the daemon cannot be reached, or denies the request.
     pub async fn open(inner: &'a dyn Context, stack: &'a str) -> Result<StackSession<'a>, CommandError> {
-        let session = StackSession { inner, stack, state: RefCell::default(), notes: RefCell::default() };
+        let session = StackSession::without_state(inner, stack);
         session.refresh().await?;
         Ok(session)
     }
 
+    fn without_state(inner: &'a dyn Context, stack: &'a str) -> StackSession<'a> {
+        StackSession { inner, stack, state: RefCell::default(), notes: RefCell::default() }
+    }
+
     pub(crate) async fn refresh(&self) -> Result<(), ClientError> {
-        let state = match self.client().get(&format!("/swarmlite/stacks/{}/state", escape(self.stack)), &[]).await {
-            Ok(state) => Some(Rc::new(state)),
-            Err(ClientError::Daemon { status: 404, .. }) => None,
-            // A proxy in front of a Docker daemon may deny the paths that it does not know.
-            Err(ClientError::Daemon { status: 403, .. }) if self.client().is_swarmlite().await == Ok(false) => None,
-            Err(error) => return Err(error),
-        };
-        self.state.replace(state);
+        let path = format!("/swarmlite/stacks/{}/state", escape(self.stack));
+        self.state.replace(compat::get_if_known(self.client(), &path).await?.map(Rc::new));
         Ok(())
     }
 
-    /// Makes lookups ask the daemon, because the stack is about to change.
-    pub(crate) fn forget_state(&self) {
-        self.state.take();
+    /// Returns the way in which the daemon can take a deployment.
+    pub(crate) fn backend(&self) -> &'static dyn Backend {
+        if self.lookup().supports(Capability::Commits) { &AtomicBackend } else { &SequentialBackend }
+    }
+
+    /// Returns a session whose lookups ask the daemon, for the time during and after a change to the stack.
+    pub(crate) fn live(&self) -> StackSession<'_> {
+        StackSession::without_state(self, self.stack)
+    }
+
+    /// Returns true if the stack is known to have services.
+    pub(crate) fn is_deployed(&self) -> bool {
+        self.state.borrow().as_ref().is_some_and(|state| !state.services.is_empty())
     }
 }
 

@@ -47,23 +47,18 @@ pub fn validate_offline(stack: &Stack, unix_now: Duration) -> Vec<Diagnostic> {
 pub(super) async fn against_swarm(
     ctx: &dyn Context,
     stack: &Stack,
-    changes: StackChanges,
+    changes: &StackChanges,
     exists: impl Fn(&str, &str) -> bool,
 ) -> Result<Vec<Hazard>, CommandError> {
-    // Skip validation when deploying to a Docker daemon. Docker accepts some settings that Swarmlite's checks reject,
-    // such as other network drivers.
-    if changes == StackChanges::default() || !crate::lookup::is_swarmlite(ctx).await? {
-        return Ok(Vec::new());
-    }
     // Prefer the daemon's validation to the offline checks: the daemon may be newer than this client and accept more.
-    let fits = fits_in_request(&changes);
-    let response = if fits { request_validation(ctx, &changes).await? } else { None };
+    let fits = fits_in_request(changes);
+    let response = if fits { request_validation(ctx, changes).await? } else { None };
     let (mut errors, hazards) = match response {
         Some(ValidateResponse { errors, hazards }) => (errors, hazards),
-        None => (offline(as_written(stack, &changes), ctx.unix_now()), Vec::new()),
+        None => (offline(as_written(stack, changes), ctx.unix_now()), Vec::new()),
     };
     if !fits && errors.is_empty() {
-        let changes = without_data(changes, &exists);
+        let changes = without_data(changes.clone(), &exists);
         if fits_in_request(&changes) {
             errors = validate_on_daemon(ctx, &changes).await?.unwrap_or_default();
         } else {

@@ -9,14 +9,13 @@ use crate::opts;
 use base64::Engine as _;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgAction, Args, Subcommand};
+use deploy::compat;
 use docker_api::AccessGrant;
 use model::{InvalidPattern, InvalidPortRange, NamePattern, PortRange};
 use std::path::Path;
 use tokio::io::AsyncReadExt as _;
 
 const PATH: &str = "/swarmlite/access";
-/// The message with which release 0.2.0 responds to a route that it lacks.
-const RELEASED_UNKNOWN_ROUTE: &str = "page not found";
 
 const VIEW: TableView = TableView {
     table: "{{.User}}\t{{.Role}}\t{{.Stacks}}\t{{.Allowed}}\t{{.SSHKeys}}",
@@ -172,13 +171,7 @@ pub(crate) async fn run(ctx: &Context, command: AccessCommand) -> Result<(), Cli
 
 /// Explains the response of a daemon that has neither grants nor an audit log. Other errors stay unchanged.
 pub(super) fn unsupported(error: ClientError) -> CliError {
-    match error {
-        ClientError::Daemon { status: 404, message } if message == RELEASED_UNKNOWN_ROUTE => CliError::text(
-            "the daemon does not support grants or the audit log, because it runs Swarmlite 0.2.0 or earlier, or is \
-             not Swarmlite: upgrade the managers with `swarmlite node upgrade`",
-        ),
-        error => error.into(),
-    }
+    if compat::is_unknown_route(&error) { compat::unsupported("grants or the audit log", None) } else { error.into() }
 }
 
 async fn grant(ctx: &Context, args: GrantArgs) -> Result<(), CliError> {

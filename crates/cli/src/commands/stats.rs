@@ -100,8 +100,8 @@ pub(crate) async fn nodes(ctx: &Context, args: &NodeStatsArgs, ids: &[String]) -
 
 async fn fetch(ctx: &Context, query: &[(&'static str, String)]) -> Result<Stats, CliError> {
     match ctx.client.get("/swarmlite/stats", query).await {
-        Err(error) if error.to_string().ends_with("page not found") => {
-            Err(CliError::text("the manager does not support usage metrics: upgrade the swarm first"))
+        Err(error) if deploy::compat::is_unknown_route(&error) => {
+            Err(deploy::compat::unsupported("usage metrics", None))
         }
         response => Ok(response?),
     }

@@ -6,11 +6,11 @@ mod takeover;
 
 use super::{Deployment, ResolveImage};
 use crate::error::CommandError;
-use crate::resolve::LOOKUP_PATH;
-use crate::{grant, plan, resolve};
+use crate::lookup::Capability;
+use crate::{grant, resolve};
 use compact::Collect;
-use docker_api::client::{ClientError, decode, filters_query};
-use docker_api::{ImageLookup, ImageLookupRequest, ResolvedImage, Secret, Service, ServiceSpec};
+use docker_api::client::filters_query;
+use docker_api::{ImageLookup, ResolvedImage, Secret, Service, ServiceSpec};
 use logins::{is_login, registry_of};
 use model::familiar_name;
 use serde_json::Value;
@@ -18,8 +18,6 @@ use stack::{IMAGE_LABEL, PullPolicy, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The number of images in one request.
-const LOOKUP_BATCH: usize = 200;
 /// How long the manager's engine may take to describe an image, or to tell whether it was rebuilt.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -98,24 +96,11 @@ impl Deployment<'_> {
         // A digest needs no resolution, but its image may be gone or private.
         let is_new = self.existing.get(&spec.name).is_none_or(|old| image_of(&old.spec) != familiar_name(image));
         let may_need_login = self.options.sends_logins.is_none() && self.options.resolve_image != ResolveImage::Never;
-        may_need_login || is_new && self.is_rollback() && self.ctx.state().is_some()
+        may_need_login || is_new && self.is_rollback() && self.supports(Capability::ImageLookups)
     }
 
     async fn look_up(&self, images: Vec<ImageLookup>) -> Result<Vec<ResolvedImage>, CommandError> {
-        let mut found = Vec::new();
-        if self.ctx.state().is_none() {
-            for ImageLookup { name, auth } in images {
-                let auth = Vec::from_iter((!auth.0.is_empty()).then_some(("X-Registry-Auth", auth.0)));
-                found.push(resolve::look_up(self.ctx, &self.registry_timeouts, &auth, &name).await);
-            }
-            return Ok(found);
-        }
-        for batch in images.chunks(LOOKUP_BATCH) {
-            let request = ImageLookupRequest { stack: self.stack.to_owned(), images: batch.to_vec() };
-            let response = self.ctx.client().post(LOOKUP_PATH, &[], &request).await?;
-            found.extend(decode::<Vec<ResolvedImage>>(&format!("POST {LOOKUP_PATH}"), &response)?);
-        }
-        Ok(found)
+        self.session.backend().look_up_images(self.ctx, self.stack, &self.registry_timeouts, images).await
     }
 
     /// Tries the user's logins for images that the nodes cannot pull without one, and keeps those that work.
@@ -209,7 +194,7 @@ impl Deployment<'_> {
         }
         let found = self.known.found.get(&familiar_name(image))?;
         let platforms = spec.task_template.placement.as_ref().map(|at| at.platforms.clone()).unwrap_or_default();
-        let pinned = resolve::pin_to(found, self.ctx.state().is_some(), spec);
+        let pinned = resolve::pin_to(found, self.supports(Capability::ImageLookups), spec);
         if !platforms.is_empty() {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
@@ -227,43 +212,6 @@ impl Deployment<'_> {
         let retry = if auth.is_empty() { "deploy with --with-registry-auth" } else { "deploy again" };
         let advice = format!("The registry denied access: for a private image, run `docker login` and {retry}.\n");
         Some(format!("{unpinned}Reason: {error}\n{}", if unpinned.is_unauthorized { &advice } else { "" }))
-    }
-
-    /// Sends the credentials of `--with-registry-auth` to a service that needs no update. With `--plan`, only
-    /// describes the change, and returns that description.
-    pub(super) async fn renew_registry_auth(
-        &self,
-        service: &Service,
-        auth: &[(&'static str, String)],
-    ) -> Result<Vec<String>, CommandError> {
-        if auth.is_empty() {
-            return Ok(Vec::new());
-        }
-        let (name, path) = (&service.spec.name, format!("/swarmlite/services/{}/registry-auth", service.id));
-        let (version, body) = ([("version", service.version.index.to_string())], serde_json::json!({}));
-        let is_plan = self.options.plan;
-        let result = if is_plan {
-            plan::request(self.ctx, &path, &version, &body, auth).await.map(|report| report.objects)
-        } else {
-            let sent = self.ctx.client().post_with(&path, &version, &body, auth).await;
-            sent.map(|_| Vec::new()).map_err(CommandError::Client)
-        };
-        let reason = match result {
-            Err(CommandError::Client(ClientError::Daemon { status: 404, .. })) => {
-                "the manager runs an earlier release".to_owned()
-            }
-            Err(CommandError::Client(ClientError::Daemon { status: 409, message, .. })) => message,
-            // Release 0.2.0 renews credentials, but has no dry run for it.
-            Err(CommandError::Client(ClientError::Daemon { status: 400, .. })) if is_plan => {
-                self.ctx.warn(&format!(
-                    "Note: the plan omits whether the registry credentials of service {name} would be renewed"
-                ));
-                return Ok(Vec::new());
-            }
-            result => return result,
-        };
-        self.ctx.warn(&convert::registry_auth::kept_warning(name, &reason));
-        Ok(Vec::new())
     }
 
     /// Returns whether the service's image was rebuilt under the same tag, and a container of the service still runs
@@ -284,7 +232,7 @@ impl Deployment<'_> {
         if self.has_engine_timed_out.get() || grant::is_limited(self.ctx).await {
             return None;
         }
-        let checked = match self.known.found.get(image).filter(|_| self.ctx.state().is_some()) {
+        let checked = match self.known.found.get(image).filter(|_| self.supports(Capability::ImageLookups)) {
             Some(found) => (!found.is_rebuild_unknown).then(|| Some(found.rebuilt_for.contains(&existing.id))),
             None => tokio::time::timeout(ENGINE_TIMEOUT, self.runs_earlier_build(existing, image)).await.ok(),
         };

@@ -1,16 +1,17 @@
 //! Makes the change of one secret, config or service a version of its stack, so that the leader judges it.
 
-use super::commit::{PATH, explicit_options};
-use super::{Deployment, DeploymentRecord, MAX_CONFLICT_RETRIES, Options, names};
+use super::changes::explicit_options;
+use super::{Deployment, DeploymentRecord, Options};
+use crate::atomic;
 use crate::context::Context;
 use crate::drift::LiveStack;
-use crate::error::CommandError;
+use crate::error::{CommandError, MAX_CONFLICT_RETRIES};
 use crate::grant::user_name;
-use crate::lookup::stack_services;
 use crate::plan;
 use crate::session::StackSession;
+use crate::version::names;
 use compact::Collect;
-use docker_api::client::{ClientError, decode};
+use docker_api::client::ClientError;
 use docker_api::{
     CommitResponse, DeploymentRequest, DryRunReport, Hazard, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec,
     StackChanges,
@@ -63,7 +64,7 @@ pub(crate) async fn update_service(
     is_plan: bool,
 ) -> Result<Option<DryRunReport>, CommandError> {
     let (stack, name) = (session.stack, &spec.name);
-    let services = stack_services(session, stack).await?;
+    let services = session.lookup().services(stack).await?;
     let old = services
         .iter()
         .find(|old| old.spec.name == *name && spec.labels.get(STACK_LABEL).is_some_and(|own| own == stack));
@@ -93,14 +94,13 @@ pub(crate) async fn update_service(
 pub async fn restart(session: &StackSession<'_>, names: &[String]) -> Result<Option<CommitResponse>, CommandError> {
     for _ in 0..MAX_CONFLICT_RETRIES {
         let Some(request) = new_version(session, VersionCause::Restart).await? else { return Ok(None) };
-        let mut services = Vec::from_iter(stack_services(session, session.stack).await?.into_iter().map(|s| s.spec));
+        let mut services = Vec::from_iter(session.lookup().services(session.stack).await?.into_iter().map(|s| s.spec));
         services.retain(|spec| names.contains(&spec.name));
         for task in services.iter_mut().map(|spec| &mut spec.task_template) {
             task.force_update = task.force_update.saturating_add(1);
         }
         let changes = StackChanges { services, deployment: Some(request), ..StackChanges::default() };
-        let response: CommitResponse =
-            decode(&format!("POST {PATH}"), &session.client().post(PATH, &[], &changes).await?)?;
+        let response = atomic::commit(session, &changes).await?;
         if let Some(error) = response.errors.first() {
             return Err(CommandError::text(format!("cannot restart service {}: {}", error.name, error.message)));
         }
@@ -124,8 +124,7 @@ async fn commit(session: &StackSession<'_>, mut changes: StackChanges) -> Result
         let cause = changes.services.first().map_or(VersionCause::Data, VersionCause::Service);
         let Some(request) = new_version(session, cause).await? else { return Ok(None) };
         changes.deployment = Some(DeploymentRequest { accepted: accepted.clone(), ..request });
-        let response: CommitResponse =
-            decode(&format!("POST {PATH}"), &session.client().post(PATH, &[], &changes).await?)?;
+        let response = atomic::commit(session, &changes).await?;
         if let Some(job) = response.hazards.iter().find(|hazard| hazard.kind == Hazard::RUNNING_JOB) {
             return Err(CommandError::text(format!(
                 "cannot change job {0}, because that would stop its run: try again when it has ended, or stop it with \
@@ -170,7 +169,7 @@ async fn new_version(
     let mut record = DeploymentRecord::read(session, stack).await?.unwrap_or_default();
     let Some(running) = record.effective().next().cloned() else { return Ok(None) };
     let existing: BTreeMap<String, Service> =
-        stack_services(session, stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
+        session.lookup().services(stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
     let live = LiveStack::read(session, &existing).await?;
     let mut now = live.replaced_by(running.specs.clone(), &names(&running.specs.services));
     if let VersionCause::Service(edited) = cause
@@ -192,7 +191,7 @@ async fn new_version(
     // After another client's change, the restart is the first version that has it.
     let is_same_release = matches!(cause, VersionCause::Restart) && live.changed(&record).is_empty();
     let (variables, restart_of) = (deployment.variable_names(&record), record.origin().filter(|_| is_same_release));
-    let repeats = deployment.add_version(&mut record, &live, &user_name(session).await, &now);
+    let repeats = deployment.new_version(now).add_to(&mut record, session, &live, &user_name(session).await);
     record.versions[0].stamp.variables = variables;
     record.versions[0].stamp.restart_of = restart_of;
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };

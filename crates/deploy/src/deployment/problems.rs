@@ -1,9 +1,10 @@
 //! Collects all reasons why a stack cannot be deployed, so that one run shows them.
 
-use super::{Deployment, NewObjects, PREDEFINED_NETWORKS, ResolveImage, remove_references};
+use super::{Deployment, PREDEFINED_NETWORKS, ResolveImage};
+use crate::change_set::{NewObjects, remove_references};
 use crate::error::CommandError;
 use crate::grant::hidden_object_advice;
-use crate::lookup::{find_network, find_secret_or_config};
+use crate::lookup::Capability;
 use crate::{secrets, validate};
 use compact::Collect;
 use convert::validate::{fits_in_request, offline};
@@ -58,7 +59,7 @@ impl Deployment<'_> {
     pub(super) async fn check_problems(&mut self, stack: &mut Stack) -> Result<(), CommandError> {
         let lists_all = self.options.policy.has_own_output;
         let mut unusable = self.missing_networks(stack).await?;
-        if lists_all && self.ctx.state().is_some() {
+        if lists_all && self.supports(Capability::Commits) {
             unusable.extend(self.unusable_objects(stack).await?);
         }
         if unusable.is_empty() && stack.problems.is_empty() {
@@ -78,7 +79,7 @@ impl Deployment<'_> {
     async fn missing_networks(&self, stack: &Stack) -> Result<Vec<Unusable>, CommandError> {
         let mut missing = Vec::new();
         for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
-            let why = match find_network(self.ctx, name).await? {
+            let why = match self.ctx.lookup().network(name).await? {
                 Some(network) if network.scope == "swarm" => continue,
                 Some(network) => format!(
                     "it is not in the right scope: \"{}\" instead of \"swarm\"; stop its containers, and run \
@@ -106,7 +107,7 @@ impl Deployment<'_> {
     async fn unusable_objects(&self, stack: &Stack) -> Result<Vec<Unusable>, CommandError> {
         let (mut found, mut new) = (Vec::new(), StackChanges::default());
         for network in &stack.networks {
-            if !self.ctx.state().is_some_and(|state| state.networks.iter().any(|known| known.name == network.name)) {
+            if self.ctx.lookup().network_id(&network.name).await.is_none() {
                 new.networks.push(network.clone());
             } else if let Err(error) = self.has_network(network).await {
                 found.push(Unusable { kind: "network", name: network.name.clone(), reason: error.to_string() });
@@ -121,7 +122,7 @@ impl Deployment<'_> {
         let configs = containers().flat_map(|c| &c.configs).map(|config| &config.config_name).collect_set();
         for (kind, used, own) in [("secret", secrets, &stack.secrets), ("config", configs, &stack.configs)] {
             for name in &used - &own.iter().map(|object| &object.name).collect_set() {
-                if find_secret_or_config(self.ctx, kind, name).await?.is_none() {
+                if self.ctx.lookup().secret_or_config(kind, name).await?.is_none() {
                     let advice = hidden_object_advice(self.ctx, kind, name).await;
                     let advice = advice.unwrap_or_else(|| format!("create it with `swarmlite {kind} create`"));
                     found.push(Unusable {
@@ -140,17 +141,17 @@ impl Deployment<'_> {
         self.options.resolve_image = ResolveImage::Never;
         self.read_services(stack).await?;
         let steps = self.prepare(stack).await?;
-        let changes = self.change_set(stack, &steps).await?.unwrap_or_else(|| self.changes(stack, &steps));
-        if !fits_in_request(&changes) {
+        let set = self.change_set(stack, &steps).await?;
+        if !fits_in_request(&set.changes) {
             return Ok(());
         }
-        let mut errors = validate::validate_on_daemon(self.ctx, &changes).await?.unwrap_or_default();
+        let mut errors = validate::validate_on_daemon(self.ctx, &set.changes).await?.unwrap_or_default();
         // An error in a service's definition leaves its spec incomplete, and the swarm would report that again.
         let invalid = offline(validate::as_written(stack, &self.changes(stack, &steps)), self.ctx.unix_now());
         let is_repeat = |error: &ValidationError| {
             has_problem(stack, &error.kind, &error.name) && invalid.iter().any(|other| other.name == error.name)
         };
         errors.retain(|error| !is_repeat(error));
-        validate::reject(stack, errors, self.existence(&steps))
+        validate::reject(stack, errors, |kind, name| set.exists(kind, name))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Deployment;
 use crate::error::CommandError;
+use crate::lookup::Capability;
 use crate::volume_order::volumes;
 use compact::Collect;
 use docker_api::ServiceSpec;
@@ -21,7 +22,7 @@ fn can_overlap(spec: &ServiceSpec) -> bool {
 impl Deployment<'_> {
     /// Returns true if the leader removes the retired services. With earlier releases, a client that waits does so.
     pub(super) fn leader_retires(&self) -> bool {
-        self.ctx.state().is_some_and(|state| state.checks_releases)
+        self.supports(Capability::ReleaseChecks)
     }
 
     /// Checks the services in `left`, which the stack no longer defines. Fails if one would write to the volume of its

@@ -1,15 +1,14 @@
-//! Rolls back a stack, and maintains the history that this requires.
+//! Rolls back a stack to a version of its history.
 
-use super::MAX_CONFLICT_RETRIES;
-use super::{DeployedSpecs, Deployment, DeploymentRecord, Options, Outcome, PREDEFINED_NETWORKS, ResolveImage, names};
+use super::{DeployedSpecs, Deployment, DeploymentRecord, Options, Outcome, PREDEFINED_NETWORKS, ResolveImage};
 use crate::context::Context;
 use crate::copy::{CopyDeployment, CopyFlags};
 use crate::drift::LiveStack;
 use crate::error::CommandError;
-use crate::grant::{hidden_object_advice, user_name};
-use crate::lookup::{find_secret_or_config, stack_services};
-use crate::record::{RecordedVersion, VersionKind, VersionStamp};
+use crate::grant::hidden_object_advice;
+use crate::record::{RecordedVersion, VersionKind};
 use crate::session::StackSession;
+use crate::version::{NewVersion, names};
 use compact::Collect;
 use docker_api::Network;
 use docker_api::client::{ClientError, escape};
@@ -76,7 +75,7 @@ async fn default_target(
     let previous = record.effective().find(|version| version.stamp.number < record.versions[0].stamp.number);
     let target = if options.policy.returns_to_good_version {
         let services =
-            stack_services(session, stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
+            session.lookup().services(stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
         if services.is_empty() && record.versions.is_empty() {
             return Err(CommandError::text(format!("stack {stack} is not deployed: see `swarmlite stack ls`")));
         }
@@ -121,7 +120,7 @@ async fn check_references(ctx: &dyn Context, stack: &str, version: &RecordedVers
                 Err(ClientError::Daemon { status: 404, .. }) => false,
                 Err(error) => return Err(error.into()),
             },
-            _ => find_secret_or_config(ctx, kind, name).await?.is_some(),
+            _ => ctx.lookup().secret_or_config(kind, name).await?.is_some(),
         };
         if !exists {
             let advice = hidden_object_advice(ctx, kind, name).await.map(|advice| format!(" ({advice})"));
@@ -165,75 +164,14 @@ impl Deployment<'_> {
         Ok(to_remove)
     }
 
-    /// Records a deployment or a rollback with a request of its own.
-    pub(super) async fn record_version(&self, now: &DeployedSpecs) -> Result<(), CommandError> {
-        let user = user_name(self.ctx).await;
-        let live = LiveStack::read(self.ctx, &self.existing).await?;
-        self.update_record(|record| self.add_version(record, &live, &user, now).is_none()).await
-    }
-
-    /// Adds a version to the record, after the state that a deployment replaces if the record lacks that. Returns the
-    /// number of the current version if the new one only repeats it, and undoes no change of another client.
-    pub(super) fn add_version(
-        &self,
-        record: &mut DeploymentRecord,
-        live: &LiveStack,
-        user: &str,
-        now: &DeployedSpecs,
-    ) -> Option<u64> {
-        let kind = self.restores.map_or(VersionKind::Deploy, VersionKind::Rollback);
-        let is_repeat = |current: &&RecordedVersion| match self.restores {
-            // The next `swarmlite rollback` starts from this one's target, even if only a secret differs.
-            Some(number) => {
-                !self.options.policy.returns_to_good_version
-                    || current.stamp.number == number
-                    || current.stamp.kind == kind
-            }
-            None => {
-                let changed = live.changed(record);
-                !now.services.iter().any(|spec| changed.contains(spec.name.as_str()))
-            }
-        };
-        let repeats =
-            record.effective().next().filter(|current| current.specs == *now).filter(is_repeat).map(|v| v.stamp.number);
-        // The first `swarmlite deploy` of another client's stack may have to return to what it found.
-        let last = record.now().cloned().or_else(|| self.options.policy.rolls_back_stack.then(DeployedSpecs::default));
-        if let Some(last) = last.filter(|_| !self.is_rollback()) {
-            let found = live.replaced_by(last.clone(), &(&names(&now.services) | &self.to_remove));
-            if found != last {
-                record.push(self.ctx, VersionStamp { kind: VersionKind::Found, ..VersionStamp::default() }, found);
-            }
+    /// Returns the version that records these specs.
+    pub(super) fn new_version(&self, specs: DeployedSpecs) -> NewVersion {
+        NewVersion {
+            specs,
+            removed: self.to_remove.clone(),
+            restores: self.restores,
+            policy: self.options.policy,
+            commit: self.options.commit.clone(),
         }
-        let (user, commit) = (user.to_owned(), self.options.commit.clone());
-        record.push(self.ctx, VersionStamp { kind, user, commit, ..VersionStamp::default() }, now.clone());
-        repeats
-    }
-
-    /// Applies `change` to the record, and stores it if that returns true. Starts over if another client wrote first.
-    async fn update_record(&self, change: impl Fn(&mut DeploymentRecord) -> bool) -> Result<(), CommandError> {
-        let mut conflicts = 0;
-        loop {
-            let mut record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
-            if !change(&mut record) {
-                return Ok(());
-            }
-            match record.write(self.ctx, self.stack).await {
-                Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
-                result => return result,
-            }
-        }
-    }
-
-    /// Records a rollback after all its changes were applied. If it were recorded first, retrying a failed rollback
-    /// would restore the version that it replaces.
-    pub(super) async fn record_rollback(&self, restored: &DeployedSpecs) -> Result<(), CommandError> {
-        // The write may have been applied despite an error, so do not suggest a retry.
-        self.record_version(restored).await.map_err(|error| {
-            CommandError::text(format!(
-                "stack {} was rolled back, but saving its history failed: {error}\nDo not repeat the rollback, which \
-                 could undo it.",
-                self.stack
-            ))
-        })
     }
 }

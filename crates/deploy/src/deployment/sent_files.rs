@@ -2,8 +2,8 @@
 //! that a rollback finds the files of its version.
 
 use super::{DeploySteps, Deployment, DeploymentRecord};
+use crate::context::Context;
 use crate::error::CommandError;
-use crate::lookup::{stack_configs, stack_services};
 use compact::Collect;
 use docker_api::{SecretOrConfig, Service};
 use labels::RELATIVE_MOUNT;
@@ -15,7 +15,7 @@ impl Deployment<'_> {
         {
             return Ok(Vec::new());
         }
-        let mut configs = stack_configs(self.ctx, self.stack).await?;
+        let mut configs = self.ctx.lookup().configs(self.stack).await?;
         configs.retain(|config| config.spec.labels.contains_key(RELATIVE_MOUNT));
         Ok(configs)
     }
@@ -25,12 +25,13 @@ impl Deployment<'_> {
         if configs.is_empty() {
             return Ok(());
         }
-        let record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
-        let services: Vec<Service> = stack_services(self.ctx, self.stack).await?;
+        let live = self.session.live();
+        let record = DeploymentRecord::read(&live, self.stack).await?.unwrap_or_default();
+        let services: Vec<Service> = live.lookup().services(self.stack).await?;
         let recorded = record.versions.iter().flat_map(|version| &version.specs.services);
-        let live = services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
+        let current = services.iter().flat_map(|service| service.previous_spec.iter().chain([&service.spec]));
         let references =
-            recorded.chain(live).flat_map(|spec| &spec.task_template.container_spec).flat_map(|c| &c.configs);
+            recorded.chain(current).flat_map(|spec| &spec.task_template.container_spec).flat_map(|c| &c.configs);
         let used = references.map(|reference| &reference.config_name).collect_set();
         for config in configs.iter().filter(|config| !used.contains(&config.spec.name)) {
             self.ctx.client().delete(&format!("/configs/{}", config.id), &[]).await?;

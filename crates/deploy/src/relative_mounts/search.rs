@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::copy::{CopyFlags, find_copy};
 use crate::error::CommandError;
 use crate::grant::is_limited;
-use crate::lookup::{find_host_paths, in_stack, stack_configs, stack_services};
+use crate::lookup::{Capability, find_host_paths, in_stack};
 use compact::Collect;
 use docker_api::client::{ClientError, escape};
 use docker_api::{HostPaths, ProjectContainer, Service, SwarmVolume};
@@ -24,25 +24,26 @@ pub(super) async fn facts(
     flags: &CopyFlags,
 ) -> Result<Facts, CommandError> {
     let specs = |services: Vec<Service>| Vec::from_iter(services.into_iter().map(|service| service.spec));
-    let state = ctx.state();
-    let delivers_files = state.as_ref().is_some_and(|state| state.delivers_files);
+    let lookup = ctx.lookup();
+    let (delivers_files, has_subpaths) =
+        (lookup.supports(Capability::FileDelivery), lookup.supports(Capability::Subpaths));
     let mut facts = Facts {
         stack: name.to_owned(),
         is_compose: dialect == Dialect::Compose && delivers_files,
         delivers_files,
-        adopts_files: state.as_ref().is_some_and(|state| state.adopts_files && !state.lacks_subpaths),
-        lacks_subpaths: state.as_ref().is_none_or(|state| state.lacks_subpaths),
-        running: specs(stack_services(ctx, name).await?),
+        adopts_files: lookup.supports(Capability::FileAdoption) && has_subpaths,
+        lacks_subpaths: !has_subpaths,
+        running: specs(lookup.services(name).await?),
         ..Facts::default()
     };
-    let mut configs = stack_configs(ctx, name).await?;
-    let copy = if state.is_none_or(|state| state.is_copy) { find_copy(ctx, name).await? } else { None };
+    let mut configs = lookup.configs(name).await?;
+    let copy = if lookup.may_be_copy() { find_copy(ctx, name).await? } else { None };
     if copy.is_some() || flags.creates() {
         let copy = copy.unwrap_or_default();
         let (stack, mut running) = (flags.data_from.clone().unwrap_or(copy.data_from), Vec::new());
         if !stack.is_empty() {
             running = specs(ctx.client().get("/services", &in_stack(&stack)).await?);
-            configs.extend(stack_configs(ctx, &stack).await?);
+            configs.extend(lookup.configs(&stack).await?);
         }
         facts.copy = Some(Original { stack, running, shared: [copy.shared, flags.shared.clone()].concat() });
     }
@@ -129,7 +130,7 @@ fn is_open(source: &Source, facts: &Facts) -> bool {
 
 async fn request(ctx: &dyn Context, facts: &Facts, paths: &BTreeSet<String>) -> Result<HostPaths, ClientError> {
     let project = if facts.is_compose { facts.stack.clone() } else { String::new() };
-    find_host_paths(ctx, paths.iter().cloned().collect(), project).await
+    find_host_paths(ctx.client(), paths.iter().cloned().collect(), project).await
 }
 
 /// Returns where a node may have a source: where the stack or else Compose binds it, or in Compose's directory, or at

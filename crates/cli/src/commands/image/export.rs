@@ -155,7 +155,7 @@ async fn known_layers(ctx: &Context, digests: Vec<String>) -> Result<KnownLayers
     let path = "/swarmlite/images/known-layers";
     let layers: Vec<Layer> = match ctx.client.post(path, &[], &DigestList { digests }).await {
         Err(ClientError::Daemon { status: 404, .. }) => {
-            return Err(CliError::text("the manager does not support pushed images: upgrade the swarm first"));
+            return Err(deploy::compat::unsupported("pushed images", None));
         }
         response => decode(path, &response?)?,
     };

@@ -127,10 +127,7 @@ async fn check(ctx: &Context, destination: &Destination) -> Result<(), CliError>
             Ok(())
         }
         // The service exists, so the daemon lacks the route.
-        Err(ClientError::Daemon { status: 404, .. }) => Err(CliError::text(format!(
-            "the daemon at {} cannot forward ports; upgrade it to this release of Swarmlite",
-            ctx.client.host()
-        ))),
+        Err(ClientError::Daemon { status: 404, .. }) => Err(deploy::compat::unsupported("port forwarding", None)),
         Err(error) => Err(error.into()),
     }
 }

@@ -50,9 +50,7 @@ pub(super) async fn request(ctx: &Context, stack: &str) -> Result<Vec<StackVersi
     let path = format!("/swarmlite/stacks/{}/history", escape(stack));
     let versions: Vec<StackVersion> = match ctx.client.get(&path, &[]).await {
         Err(ClientError::Daemon { status: 404, .. }) => {
-            return Err(CliError::text(
-                "the daemon does not support `stack history`: upgrade it to Swarmlite 0.3.0 or later",
-            ));
+            return Err(::deploy::compat::unsupported("`stack history`", None));
         }
         result => result?,
     };

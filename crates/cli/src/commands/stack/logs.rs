@@ -1,17 +1,14 @@
 //! The `stack logs` and `logs` commands, which stream the output of a stack's services.
 
 use super::status;
-use crate::client::{ClientError, escape};
+use crate::client::escape;
 use crate::commands::project_files::required_project_name;
 use crate::commands::service::logs::{LogFlags, LogSource, print};
 use crate::context::Context;
 use crate::error::CliError;
 use ::deploy::project::find_service;
-use ::deploy::stack_name;
+use ::deploy::{compat, stack_name};
 use clap::Args;
-
-/// How Docker and the releases up to 0.2.0 begin their response to an unknown route.
-const RELEASED_UNKNOWN_ROUTE: &str = "page not found";
 
 /// Arguments of `logs`.
 #[derive(Args, Debug)]
@@ -54,13 +51,8 @@ pub(crate) async fn run_project(ctx: &Context, args: &ProjectLogsArgs) -> Result
 async fn print_stack(ctx: &Context, flags: &LogFlags, stack: &str, source: LogSource) -> Result<(), CliError> {
     let source = LogSource { path: format!("/swarmlite/stacks/{}/logs", escape(stack)), ..source };
     match print(ctx, flags, flags.times(ctx)?, &source).await {
-        Err(CliError::Client(ClientError::Daemon { status: 404, message }))
-            if message.starts_with(RELEASED_UNKNOWN_ROUTE) =>
-        {
-            Err(CliError::text(format!(
-                "cannot read the logs of stack {stack}: the daemon is Docker's or of an earlier release; upgrade it, or \
-                 run `swarmlite service logs` for each service"
-            )))
+        Err(CliError::Client(error)) if compat::is_unknown_route(&error) => {
+            Err(compat::unsupported("the logs of a stack", Some("run `swarmlite service logs` for each service")))
         }
         printed => printed,
     }

@@ -62,9 +62,9 @@ pub(crate) async fn run(ctx: &Context, args: &StatusArgs) -> Result<(), CliError
 pub(crate) async fn request(ctx: &Context, stack: Option<&str>) -> Result<StatusReport, CliError> {
     let query = Vec::from_iter(stack.map(|stack| ("stack", stack.to_owned())));
     match (ctx.client.get::<StatusReport>("/swarmlite/status", &query).await, stack) {
-        (Err(ClientError::Daemon { status: 404, .. }), _) => Err(CliError::text(
-            "this command needs a manager of Swarmlite 0.5.0 or later: upgrade it, or use the `swarmlite service` commands",
-        )),
+        (Err(ClientError::Daemon { status: 404, .. }), _) => {
+            Err(::deploy::compat::unsupported("this command", Some("use the `swarmlite service` commands")))
+        }
         (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(not_deployed(ctx, stack)),
         (result, _) => Ok(result?),
     }

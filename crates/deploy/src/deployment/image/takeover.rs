@@ -19,7 +19,7 @@ use super::pull_policy::tagged;
 use super::{image_of, tag_of};
 use crate::deployment::Deployment;
 use crate::error::CommandError;
-use crate::lookup::find_host_paths;
+use crate::lookup::{Capability, find_host_paths};
 use crate::{grant, resolve};
 use compact::Collect;
 use docker_api::client::ClientError;
@@ -218,10 +218,10 @@ impl Deployment<'_> {
 
     /// Returns the containers of the Compose project that has the stack's name.
     async fn project_containers(&self) -> Result<Vec<ProjectContainer>, CommandError> {
-        if self.ctx.state().is_none() || grant::is_limited(self.ctx).await {
+        if !self.supports(Capability::Takeovers) || grant::is_limited(self.ctx).await {
             return Ok(Vec::new());
         }
-        let found = match find_host_paths(self.ctx, Vec::new(), self.stack.to_owned()).await {
+        let found = match find_host_paths(self.ctx.client(), Vec::new(), self.stack.to_owned()).await {
             Err(ClientError::Daemon { status: 404 | 501, .. }) => return Ok(Vec::new()),
             found => found?,
         };

@@ -1,9 +1,9 @@
 //! Compatibility checks for ports that are published on a specific host IP, as in `127.0.0.1:8080:80`. Docker Swarm and
 //! earlier Swarmlite releases do not support host IPs.
 
-use super::validate::validate_on_daemon;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::validate::validate_on_daemon;
 use docker_api::{ContainerSpec, HOST_IP_LABEL, PortConfig, Service, ServiceSpec, StackChanges};
 use stack::Stack;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(super) async fn adapt(
     if bound.is_empty() {
         return Ok(());
     }
-    if !crate::lookup::is_swarmlite(ctx).await? {
+    if super::is_docker(ctx).await? {
         for ServiceSpec { name, .. } in bound {
             ctx.warn(&format!(
                 "Note: service {name}: the target swarm runs Docker Swarm, which ignores host IPs, so the ports are \
