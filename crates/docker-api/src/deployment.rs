@@ -77,7 +77,7 @@ bodies! {
         "ExternalVolumes" external_volumes: Vec<String>, "omit";
         /// The hazards that the client accepts. Any other one prevents the commit. Without this field, none does.
         "Accepted" accepted: Option<Vec<Hazard>>, "omit";
-        /// Whether a volume that starts without another swarm's backup is a hazard, and not only a warning.
+        /// Whether a start without another swarm's backup or a Compose project's data is a hazard, not only a warning.
         "OffersRestore" offers_restore: bool, "omit";
         /// The record to store if the version in `Repeats` stays current. It has new facts about that version.
         "AmendedRecord" amended_record: Option<SecretOrConfigSpec>, "omit";
@@ -229,6 +229,8 @@ impl Hazard {
     pub const REPLACED_SECRET: &str = "replaced-secret";
     /// A volume starts empty, although the repository has another swarm's backup of it.
     pub const UNRESTORED_VOLUME: &str = "unrestored-volume";
+    /// A new stack starts without data, although a node has a Compose project of another name.
+    pub const UNUSED_PROJECT: &str = "unused-project";
 
     /// Returns the fields that identify the hazard.
     pub fn key(&self) -> [&str; 3] {

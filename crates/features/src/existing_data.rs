@@ -60,6 +60,8 @@ pub struct Adoption {
     pub notes: Vec<String>,
     /// The pinned volumes that start empty, each with its first service.
     pub empty_volumes: BTreeMap<VolumeName, ServiceName>,
+    /// The Compose projects that a new stack without data may have been meant to take over, and the remedy.
+    pub other_projects: Option<String>,
     /// The reasons to reject the change.
     pub refusals: Vec<(ServiceName, Refusal)>,
     /// The reverts that must succeed before the change is committed. The search is then repeated.

@@ -135,10 +135,16 @@ async fn adopt_data(
     if !step.is_empty() {
         applied.draft.apply(step).map_err(|conflict| convert::rejection::propose_failure(conflict.into()))?;
     }
-    // Only a terminal offers the restore. Everyone else gets the warning, without a second search.
-    if let Some(accepted) = request.filter(|own| own.offers_restore).and_then(|own| own.accepted.as_ref()) {
+    // Only a terminal asks about a start without data. Everyone else gets the warning, without a second search.
+    if let Some(DeploymentRequest { stack, offers_restore: true, accepted: Some(accepted), .. }) = request {
+        let unused_project = adoption.other_projects.map(|advice| Hazard {
+            kind: Hazard::UNUSED_PROJECT.to_owned(),
+            object: stack.clone(),
+            item: String::new(),
+            message: format!("start the new stack {stack} without data, although the nodes have {advice}"),
+        });
         let is_new = |hazard: &Hazard| accepted.iter().all(|own| own.key() != hazard.key());
-        applied.hazards.extend(last_search.backups.hazards().filter(is_new));
+        applied.hazards.extend(last_search.backups.hazards().chain(unused_project).filter(is_new));
     }
     applied.notes.extend(adoption.notes);
     applied.data_warnings.extend(adoption.warnings);

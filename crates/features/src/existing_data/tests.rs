@@ -20,6 +20,8 @@ struct Case {
     grant: Option<Grant>,
     /// The nodes whose data has not changed.
     unchanged: Vec<NodeId>,
+    /// The Compose project that node a has.
+    project: &'static str,
 }
 
 fn id(hostname: &str) -> NodeId {
@@ -41,7 +43,17 @@ impl Case {
         Arc::make_mut(&mut service.spec.task).container_mut().unwrap().mounts.push(mount);
         let findings = ["a", "b", "c"].map(|name| (id(name), DataFindings::default())).into();
         let (directories, records, others, grant, unchanged) = Default::default();
-        Case { service, findings, directories, records, others, policy: DeploymentPolicy::DEPLOY, grant, unchanged }
+        Case {
+            service,
+            findings,
+            directories,
+            records,
+            others,
+            policy: DeploymentPolicy::DEPLOY,
+            grant,
+            unchanged,
+            project: "shop",
+        }
     }
 
     fn on(&mut self, node: &str) -> &mut DataFindings {
@@ -68,7 +80,7 @@ impl Case {
             let mut node = testing::node(name);
             let description = node.description.as_mut().unwrap();
             description.reads_format = persisted::FORMAT;
-            description.compose_projects.extend((name == "a").then(|| "shop".to_owned()));
+            description.compose_projects.extend((name == "a").then(|| self.project.to_owned()));
             let port = ForeignPort { port: 80, project: Some("blog".into()), ..ForeignPort::default() };
             description.foreign_ports.extend((name == "b").then_some(port));
             tx.create(node);
@@ -113,6 +125,16 @@ impl Case {
 }
 
 const SOURCES: [&str; 2] = ["shop_rows", "/srv/rows"];
+
+#[test]
+fn empty_stack_names_the_project_that_it_leaves_unused() {
+    let mut case = Case::mounting("shop_rows");
+    assert_eq!(case.decide().other_projects, None);
+    case.project = "store";
+    assert!(case.decide().other_projects.unwrap().contains("set `name: store`"));
+    case.data("a", "shop_rows");
+    assert_eq!(case.decide().other_projects, None);
+}
 
 #[test]
 fn empty_stack_does_not_take_the_port_of_another_project() {

@@ -203,13 +203,16 @@ impl<'a> Decision<'a> {
         let projects: BTreeSet<&str> = projects.map(String::as_str).collect();
         let others = projects.into_iter().filter(|name| *name != stack && services_of(before, name).next().is_none());
         let others: Vec<&str> = others.take(NAMES_MAX).collect();
-        if !others.is_empty() {
-            self.result.notes.push(format!(
-                "stack {stack} starts without data; to take over a Compose project of the nodes instead ({}), run \
-                 `swarmlite deploy PROJECT`",
+        let advice = match others[..] {
+            [] => return,
+            [one] => format!("Compose project {one}; to take that over instead, set `name: {one}` in the Compose file"),
+            _ => format!(
+                "the Compose projects {}; to take one over instead, set it as `name:` in the Compose file",
                 others.join(", ")
-            ));
-        }
+            ),
+        };
+        self.result.notes.push(format!("stack {stack} starts without data, although the nodes have {advice}"));
+        self.result.other_projects = Some(advice);
     }
 
     /// A project that is deployed under a second name would report a URL at which its first stack answers. A stack
