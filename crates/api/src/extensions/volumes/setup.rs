@@ -27,7 +27,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The maximum number of nodes that a message names.
 const NAMED_NODES_MAX: usize = 10;
 /// The advice after a failure that wrong credentials can cause. The node's message names the backup secret.
-const CREDENTIALS_ADVICE: &str = "`swarmlite backup setup` takes the storage's credentials from the environment.";
+const CREDENTIALS_ADVICE: &str = "To correct the storage's credentials, run `swarmlite backup setup` again. It takes \
+    them from the environment, and asks for any that are missing.";
 /// Describes a node that can neither test the repository nor freeze its tasks.
 const OUTDATED: &str = "earlier release, which stops services for each backup until you run `swarmlite node upgrade`";
 /// The advice after a failure that a wrong password can cause.
