@@ -131,7 +131,7 @@ enum Command {
     /// Inspect the routes of the built-in reverse proxy, and switch to it from Traefik
     #[command(subcommand)]
     Route(route::RouteCommand),
-    /// List the swarm's problems, and test the webhook that receives them
+    /// List the swarm's problems, and test the webhook that `swarm update --alert-secret` sets
     #[command(subcommand)]
     Alert(alert::AlertCommand),
     /// Give users and CI jobs access to some stacks

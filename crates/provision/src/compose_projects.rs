@@ -63,7 +63,7 @@ impl Project {
         lines.push(format!("  swarmlite deploy {}{name}    # in {place}, or in a checkout of it", self.file_flags()));
         if self.has_web_port {
             lines.push(
-                "It has port 80 or 443. Once the swarm has a route, a proxy on this node takes both ports when they are free."
+                "It has port 80 or 443, and keeps it while it runs. Once it stops, the swarm's routes take both ports."
                     .into(),
             );
         }
