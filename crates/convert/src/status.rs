@@ -59,7 +59,7 @@ pub fn report(state: &Snapshot, only: Option<&str>, inputs: &AlertInputs, now: T
     // An empty swarm and a stack copy have nothing to alert about.
     risks.extend(protection::missing_webhook(state).filter(|_| services.iter().any(|s| !state.is_of_stack_copy(s))));
     let runs_proxy = |node: &&Arc<Node>| state.cluster().is_some_and(|cluster| cluster.spec.policy.is_route_node(node));
-    let proxies = state.nodes().filter(|_| only.is_some()).filter(runs_proxy);
+    let proxies = state.nodes().filter(runs_proxy);
     let proxy_addresses = proxies.flat_map(|node| features::route_dns::public_addresses(node)).collect_set();
     StatusReport {
         is_down,

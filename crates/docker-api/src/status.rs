@@ -18,7 +18,7 @@ bodies! {
         "Warnings" warnings: Vec<String>, "omit";
         /// The time of the last backup of the swarm's state.
         "StateBackedUpAt" state_backed_up_at: Option<GoTime>, "omit";
-        /// The addresses at which the routes' DNS records should point, if the request names a stack.
+        /// The addresses at which the routes' DNS records should point.
         "ProxyAddresses" proxy_addresses: Vec<String>, "omit";
         /// Whether the swarm is the rehearsal of a recovery.
         "Rehearsal" is_rehearsal: bool, "omit";

@@ -4,6 +4,8 @@ use crate::client::{ClientError, DEFAULT_HOST};
 use crate::commands::doctor;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::commands::provisioning::{CONTEXT_NAME, FirewallFlag, SourceFlags, context_name};
+use crate::commands::stack::deploy::https;
+use crate::commands::stack::status;
 use crate::commands::swarm::Info;
 use crate::context::Context;
 use crate::contexts::Store;
@@ -112,6 +114,9 @@ pub(super) async fn run(ctx: &Context, args: &AddArgs) -> Result<(), CliError> {
         plan.apply(&swarm).await?;
         ctx.line("")?;
         let checked = doctor::after_node_add(&swarm).await;
+        // The machines are ready, so a failure of this optional request is no failure of the command.
+        let report = status::request(&swarm, None).await.unwrap_or_default();
+        https::dns_advice(&report.proxy_addresses).iter().for_each(|advice| ctx.note(format_args!("\n{advice}")));
         print_advice();
         checked.map_err(with_advice(RESUMABLE))
     })

@@ -4,7 +4,7 @@
 mod converge;
 mod copy;
 pub(crate) mod follow;
-mod https;
+pub(crate) mod https;
 mod with_data;
 
 use super::{git, relative_mounts, secret_commands, stack_name, status};

@@ -95,18 +95,27 @@ async fn unresolved<'a>(net: &dyn Net, hosts: BTreeSet<&'a str>) -> Vec<&'a str>
 }
 
 fn missing_records(hosts: &[&str], addresses: &[String]) -> String {
+    let records = records(hosts, addresses).map(|records| format!(" Add these DNS records:{records}"));
+    format!("Note: this machine cannot resolve {}.{}", hosts.join(", "), records.unwrap_or_default())
+}
+
+/// Returns the advice on DNS for a swarm whose proxies have these addresses, if it has any.
+pub(crate) fn dns_advice(addresses: &[String]) -> Option<String> {
+    records(&["HOST"], addresses)
+        .map(|records| format!("Add these DNS records for each host name of a route:{records}"))
+}
+
+/// Returns one line for each host and address, each after a line break.
+fn records(hosts: &[&str], addresses: &[String]) -> Option<String> {
     let addresses = Vec::from_iter(addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()));
-    let mut text = format!("Note: this machine cannot resolve {}.", hosts.join(", "));
-    if !addresses.is_empty() {
-        text += " Add these DNS records:";
-    }
+    let mut text = String::new();
     for (host, address) in hosts.iter().flat_map(|host| addresses.iter().map(move |address| (host, address))) {
         text += &format!("\n  {host}  {}  {address}", if address.is_ipv4() { "A" } else { "AAAA" });
     }
     if addresses.iter().any(|address| !model::is_internet_address(*address)) {
         text += "\nFor visitors from the internet, use the servers' public addresses in place of private ones.";
     }
-    text
+    (!text.is_empty()).then_some(text)
 }
 
 #[cfg(test)]
@@ -131,5 +140,7 @@ mod tests {
         let text = missing_records(&["a.org"], &["1.2.3.4".into(), "2600::1".into()]);
         assert!(text.ends_with("records:\n  a.org  A  1.2.3.4\n  a.org  AAAA  2600::1"), "{text}");
         assert!(missing_records(&["a.org"], &["10.0.0.1".into()]).ends_with("in place of private ones."));
+        assert!(dns_advice(&["1.2.3.4".into()]).unwrap().ends_with("of a route:\n  HOST  A  1.2.3.4"));
+        assert_eq!(dns_advice(&[]), None);
     }
 }
