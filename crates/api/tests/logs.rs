@@ -133,6 +133,24 @@ async fn stack_logs_merge_its_services() {
 }
 
 #[tokio::test]
+async fn stack_logs_name_an_unavailable_node() {
+    let world = manager().await;
+    let mut spec = minimal("shop_web", 3);
+    spec["Labels"] = json!({STACK_LABEL: "shop"});
+    world.post("/services/create", &spec).await.ok(201);
+    change_node(&world, 1, |node| node.description.as_mut().unwrap().hostname = "one".into()).await;
+    for n in 1..=3 {
+        run(&world, "shop_web", n, &[(1, "kept")]).await;
+    }
+    let fail = |n, error| world.swarm.logs.lock().insert(id('t', n).parse().unwrap(), Err(error));
+    let last = async || read(&world, "/swarmlite/stacks/shop/logs?stdout=1").await.pop().unwrap();
+    fail(2, swarmlite_api::LogError::NodeUnavailable(node_id(1)));
+    assert!(last().await.ends_with("reasons: node one is not available; the lines of the other nodes are complete"));
+    fail(3, swarmlite_api::LogError::Failed("its node is busy".into()));
+    assert!(last().await.ends_with(": its node is busy"));
+}
+
+#[tokio::test]
 async fn logs_that_left_with_their_node_are_not_an_error() {
     let world = manager().await;
     world.service("web", 2).await;

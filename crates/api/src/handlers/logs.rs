@@ -67,11 +67,12 @@ pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>
     // Subscribe before taking the snapshot, so that no task is missed in between.
     let changes = store.changes();
     let snapshot = api.read(request).await?;
+    let is_for_stack = matches!(log_target, LogTarget::Stack(_));
     let (source, tty) = find(&snapshot, log_target, query.get("services"))?;
     let format = LogFormat { tty, timestamps: query.is_on("timestamps"), details: query.is_on("details") };
     let (out, body) = mpsc::channel::<Bytes>(BACKLOG);
     let is_filtered = filter.is_active();
-    let selection = LogSelection { source, options, filter, has_removed };
+    let selection = LogSelection { source, options, filter, has_removed, is_for_stack };
     let collector = LogCollector::new(api.clone(), selection, format, out);
     let (mut reply, completion) = confirmed(body);
     api.deps().tasks.spawn("log request", collector.run(store, snapshot, changes, completion));

@@ -57,6 +57,8 @@ pub(super) struct LogSelection {
     pub(super) filter: LogFilter,
     /// Whether to include the tasks that the task history has dropped.
     pub(super) has_removed: bool,
+    /// Whether the request is for a stack. Docker has no such request, so its messages need not match SwarmKit's.
+    pub(super) is_for_stack: bool,
 }
 
 /// Collects the logs for one request.
@@ -83,17 +85,27 @@ struct Shared {
     permits: Semaphore,
     /// The reasons why some logs could not be retrieved.
     missing: Mutex<BTreeSet<String>>,
+    /// The reasons that say nothing against the other nodes' logs: unavailable nodes, and tasks without a node.
+    absent: Mutex<BTreeSet<Absence>>,
+    is_for_stack: bool,
     /// Whether the request names a single task.
     is_for_task: bool,
     /// The nodes that were removed from the swarm with the logs of some tasks.
     removed_nodes: Mutex<BTreeSet<NodeId>>,
 }
 
+/// A source of logs that cannot be asked.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Absence {
+    UnavailableNode(NodeId),
+    UnscheduledTask(TaskId),
+}
+
 // === impl LogCollector ===
 
 impl LogCollector {
     pub(super) fn new(api: Api, selection: LogSelection, format: LogFormat, out: mpsc::Sender<Bytes>) -> LogCollector {
-        let LogSelection { source, options, filter, has_removed } = selection;
+        let LogSelection { source, options, filter, has_removed, is_for_stack } = selection;
         let readers = api.deps().tasks.child();
         let shared = Arc::new(Shared {
             api,
@@ -103,6 +115,8 @@ impl LogCollector {
             out,
             permits: Semaphore::new(MAX_CONCURRENT_READS),
             missing: Mutex::default(),
+            absent: Mutex::default(),
+            is_for_stack,
             is_for_task: matches!(source, LogSource::Task(_)),
             removed_nodes: Mutex::default(),
         });
@@ -262,7 +276,7 @@ impl LogCollector {
         }
         if task.node_id.is_none() {
             if !self.shared.options.follow && task.should_run() {
-                self.shared.record_missing(format!("task {} has not been scheduled", task.id));
+                self.shared.absent.lock().insert(Absence::UnscheduledTask(task.id.clone()));
             }
             return false;
         }
@@ -327,11 +341,18 @@ impl LogCollector {
         // This is not an error, because no later request could retrieve them.
         let nodes = std::mem::take(&mut *self.shared.removed_nodes.lock());
         self.shared.warn_about(&nodes, "the logs of some tasks are gone", "left the swarm").await;
-        let missing = std::mem::take(&mut *self.shared.missing.lock());
+        let mut missing = std::mem::take(&mut *self.shared.missing.lock());
+        let absent = std::mem::take(&mut *self.shared.absent.lock());
+        let lacks_only_nodes = missing.is_empty() && matches!(absent.first(), Some(Absence::UnavailableNode(_)));
+        missing.extend(absent.iter().take(TASKS_MAX).map(|absence| self.shared.describe(absence)));
         if missing.is_empty() {
             return true;
         }
-        let text = incomplete(&missing.into_iter().collect::<Vec<_>>().join(", "));
+        let mut reasons = missing.into_iter().collect::<Vec<_>>().join(", ");
+        if lacks_only_nodes && self.shared.is_for_stack {
+            reasons += "; the lines of the other nodes are complete";
+        }
+        let text = incomplete(&reasons);
         let _client_is_gone = self.shared.out.send(self.shared.format.error(&text)).await;
         false
     }
@@ -348,11 +369,32 @@ impl Shared {
         }
     }
 
+    /// Returns the node's host name for a stack, and otherwise its ID.
+    fn node_name(&self, node: &NodeId) -> String {
+        let store = self.api.store().ok().filter(|_| self.is_for_stack);
+        let hostname = store.map(|store| convert::node_with_hostname(&store.local(), node, "").hostname);
+        hostname.filter(|name| !name.is_empty()).unwrap_or_else(|| node.to_string())
+    }
+
+    fn describe(&self, absence: &Absence) -> String {
+        match absence {
+            Absence::UnavailableNode(node) => format!("node {} is not available", self.node_name(node)),
+            Absence::UnscheduledTask(task) => format!("task {task} has not been scheduled"),
+        }
+    }
+
+    fn reason(&self, origin: &Origin, e: &LogError) -> String {
+        match e {
+            LogError::NodeUnavailable(node) => self.describe(&Absence::UnavailableNode(node.clone())),
+            LogError::Failed(text) => format!("task {}: {text}", origin.task),
+        }
+    }
+
     /// Sends a warning that names the first of these nodes, if there are any.
     async fn warn_about(&self, nodes: &BTreeSet<NodeId>, effect: &str, cause: &str) {
         if let Some(node) = nodes.first().filter(|_| self.options.stderr) {
             let others = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
-            let text = format!("warning: {effect}, because node {node}{others} {cause}\n");
+            let text = format!("warning: {effect}, because node {}{others} {cause}\n", self.node_name(node));
             let _client_is_gone = self.out.send(self.format.warning(self.api.now().0, &text)).await;
         }
     }
@@ -501,14 +543,19 @@ impl Shared {
         match origin.node.as_ref().filter(is_removed) {
             Some(node) if self.is_for_task => self.record_missing(format!("node {node} left the swarm with the log")),
             Some(node) => _ = self.removed_nodes.lock().insert(node.clone()),
-            None => self.record_missing(reason(origin, e)),
+            None => match e {
+                LogError::NodeUnavailable(node) => {
+                    _ = self.absent.lock().insert(Absence::UnavailableNode(node.clone()))
+                }
+                LogError::Failed(_) => self.record_missing(self.reason(origin, e)),
+            },
         }
     }
 
     /// Reports in mid-stream that a task's logs are unavailable. The warning is sent as an ordinary log line, because
     /// an error frame would make the client stop reading.
     async fn send_warning(&self, origin: &Origin, e: &LogError) {
-        let data = incomplete(&reason(origin, e)).into();
+        let data = incomplete(&self.reason(origin, e)).into();
         let line = LogLine { stderr: true, at_unix_ns: self.api.now().0, data, ..LogLine::default() };
         let _client_is_gone = self.out.send(self.format.line(origin, &line)).await;
     }
@@ -532,13 +579,6 @@ fn filtered(lines: BoxStream<'static, LineResult>, filter: LogFilter) -> BoxStre
 
 fn timed_out(origin: &Origin, idle_timeout: Duration) -> String {
     format!("task {}: timed out: its node sent no logs for {idle_timeout:?}", origin.task)
-}
-
-fn reason(origin: &Origin, e: &LogError) -> String {
-    match e {
-        LogError::NodeUnavailable(_) => e.to_string(),
-        LogError::Failed(text) => format!("task {}: {text}", origin.task),
-    }
 }
 
 /// Formats SwarmKit's warning about missing logs.
