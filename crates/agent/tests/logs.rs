@@ -130,7 +130,7 @@ async fn failure_is_reported_with_its_last_lines_unless_they_are_slow() {
     fixture.until_state(1, TaskState::Failed).await;
     let status = fixture.manager().status(&task_id(1));
     let lines: Vec<&str> = status.last_lines().unwrap().lines().collect();
-    assert_eq!((lines.len(), lines[0], lines[9]), (10, "lines:450: line 442", "container exited with code 4"));
+    assert_eq!((lines.len(), lines[0], lines[39]), (40, "lines:450: line 412", "container exited with code 4"));
 
     let killed_at = Instant::now();
     fixture.engine.faults().hang_next(EngineCall::Logs, 1);

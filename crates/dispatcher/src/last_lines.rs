@@ -9,7 +9,7 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// The number of tasks with lines, which the services share equally. Each service may have at least one.
-const SWARM_TASKS_MAX: usize = 16_384;
+const SWARM_TASKS_MAX: usize = (16 << 20) / model::LastLines::BYTES_MAX;
 /// The number of tasks with lines in one service.
 const SERVICE_TASKS_MAX: usize = 256;
 /// The number of those that have the same spec and failed within [`RECENT_PERIOD`]. Further lines would repeat theirs.

@@ -39,10 +39,10 @@ pub struct SavedLog {
 // === impl LastLines ===
 
 impl LastLines {
-    /// The maximum number of lines.
-    pub const LINES_MAX: usize = 10;
+    /// The maximum number of lines. A usual traceback must fit, because a rollback removes a new service with its log.
+    pub const LINES_MAX: usize = 40;
     /// The maximum size of all lines together.
-    pub const BYTES_MAX: usize = 1024;
+    pub const BYTES_MAX: usize = 4096;
     /// The size at which one line is truncated.
     const LINE_BYTES_MAX: usize = 400;
 
@@ -127,10 +127,10 @@ mod tests {
         let colored = LastLines::new("\x1b[1;31merror\x1b[0m:\tx\r\n\n\x1b]52;c;e\x07\u{9b}\u{202e}!\n");
         assert_eq!(colored.lines().collect::<Vec<_>>(), ["error:\tx", "]52;c;e!"]);
         assert_eq!(format!("{colored:?}"), "LastLines(17 bytes)");
-        let many = LastLines::new(&(1..=30).map(|n| n.to_string()).collect::<Vec<_>>().join("\n"));
+        let many = LastLines::new(&(1..=60).map(|n| n.to_string()).collect::<Vec<_>>().join("\n"));
         assert_eq!((many.lines().count(), many.lines().next()), (LastLines::LINES_MAX, Some("21")));
-        let long = LastLines::new(&format!("{}\n", "é".repeat(5000)).repeat(5));
+        let long = LastLines::new(&format!("{}\n", "é".repeat(5000)).repeat(20));
         assert!(long.0.len() <= LastLines::BYTES_MAX && long.lines().all(|line| line.ends_with("é…")));
-        assert_eq!((long.lines().count(), long.sanitized()), (2, long.clone()));
+        assert_eq!((long.lines().count(), long.sanitized()), (10, long.clone()));
     }
 }

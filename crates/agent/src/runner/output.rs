@@ -14,6 +14,8 @@ use tokio::time::Instant;
 const LAST_LINES_TIMEOUT: Duration = Duration::from_millis(300);
 /// The number of records to read. It exceeds the number of lines that are kept, because some may be blank.
 const LAST_RECORDS: u64 = 2 * LastLines::LINES_MAX as u64;
+/// The number of lines from the end of a health check's output, which are joined into one.
+const CHECK_LINES_MAX: usize = 10;
 
 impl Runner {
     /// Adds the container's last lines to the status of a failed task, if the engine returns them in time.
@@ -31,8 +33,8 @@ impl Runner {
                 && matches!(status.cause, Some(TaskCause::Unhealthy | TaskCause::BrokenHealthCheck))
             {
                 let log = Vec::from_iter(container.last_lines.lines()).join("\n");
-                let output =
-                    if output.is_empty() { "no output".to_owned() } else { Vec::from_iter(output.lines()).join(" ") };
+                let end = output.lines().skip(output.lines().count().saturating_sub(CHECK_LINES_MAX));
+                let output = if output.is_empty() { "no output".to_owned() } else { Vec::from_iter(end).join(" ") };
                 container.last_lines = LastLines::new(&format!("{log}\nhealth check (exit code {code}): {output}"));
             }
         }
