@@ -75,13 +75,8 @@ pub(crate) struct LogSource {
     pub(crate) services: Vec<String>,
     /// The start of the services' names that the lines omit.
     pub(crate) hidden_prefix: String,
-}
-
-impl LogsArgs {
-    /// Returns the arguments for printing only the last `lines` lines of a service.
-    pub(crate) fn last(name: &str, lines: usize) -> LogsArgs {
-        LogsArgs { flags: LogFlags { tail: lines.to_string(), ..LogFlags::default() }, name: name.to_owned() }
-    }
+    /// A note that precedes the first line, if there is any line.
+    pub(crate) heading: Option<String>,
 }
 
 impl LogFlags {
@@ -118,13 +113,20 @@ struct LogPrinter<'a> {
     colors: BTreeMap<String, Color>,
     padding: usize,
     hidden_prefix: &'a str,
+    /// The heading, until it is printed.
+    heading: Option<&'a str>,
 }
 
 /// Prints the output of a service's tasks, or of one task.
 pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
     let times = args.flags.times(ctx)?;
-    let (path, tty, slots) = source(ctx, &args.name).await?;
-    print(ctx, &args.flags, times, &LogSource { path, tty, slots, ..LogSource::default() }).await
+    print(ctx, &args.flags, times, &source(ctx, &args.name).await?).await
+}
+
+/// Prints the end of the log of a service or a task below a heading. An empty log prints nothing.
+pub(crate) async fn print_end(ctx: &Context, name: &str, heading: String) -> Result<(), CliError> {
+    let flags = LogFlags { tail: model::LastLines::LINES_MAX.to_string(), ..LogFlags::default() };
+    print(ctx, &flags, Default::default(), &LogSource { heading: Some(heading), ..source(ctx, name).await? }).await
 }
 
 /// Requests logs and prints them. `since` and `until` come from [`LogFlags::times`].
@@ -165,20 +167,24 @@ pub(crate) async fn print(
         colors: BTreeMap::new(),
         padding: digits(source.slots),
         hidden_prefix: &source.hidden_prefix,
+        heading: source.heading.as_deref(),
     };
     printer.print(stream, source.tty).await
 }
 
-/// Returns the API path, whether the container has a TTY, and the highest slot number.
-async fn source(ctx: &Context, name: &str) -> Result<(String, bool, u64), CliError> {
-    let tty = |spec: &docker_api::TaskSpec| spec.container_spec.as_ref().is_some_and(|c| c.tty);
+/// Finds a service or a task.
+async fn source(ctx: &Context, name: &str) -> Result<LogSource, CliError> {
+    let found = |path, spec: &docker_api::TaskSpec, slots| {
+        let tty = spec.container_spec.as_ref().is_some_and(|c| c.tty);
+        LogSource { path, tty, slots, ..LogSource::default() }
+    };
     match get(ctx, name).await {
         Ok(service) => {
             let replicas = service.spec.mode.replicated.as_ref().and_then(|r| r.replicas).unwrap_or(1);
-            Ok((format!("/services/{}/logs", service.id), tty(&service.spec.task_template), replicas))
+            Ok(found(format!("/services/{}/logs", service.id), &service.spec.task_template, replicas))
         }
         Err(CliError::Client(ClientError::Daemon { status: 404, .. })) => match find_task(ctx, name).await? {
-            Some(task) => Ok((format!("/tasks/{}/logs", task.id), tty(&task.spec), task.slot)),
+            Some(task) => Ok(found(format!("/tasks/{}/logs", task.id), &task.spec, task.slot)),
             None => Err(CliError::text(format!("no such task or service: {name}"))),
         },
         Err(e) => Err(e),
@@ -198,6 +204,7 @@ impl LogPrinter<'_> {
         let mut decoder = Decoder::new();
         while let Some(bytes) = stream.next().await? {
             if !multiplexed {
+                self.print_heading();
                 self.ctx.out_bytes(&bytes)?;
                 continue;
             }
@@ -215,7 +222,14 @@ impl LogPrinter<'_> {
         Ok(())
     }
 
+    fn print_heading(&mut self) {
+        if let Some(heading) = self.heading.take() {
+            self.ctx.note(heading);
+        }
+    }
+
     async fn line(&mut self, from: From, data: &[u8]) -> Result<(), CliError> {
+        self.print_heading();
         let mut out: Vec<u8> = Vec::with_capacity(data.len() + 64);
         match (self.args.raw, parse(data, self.args.timestamps)) {
             (false, Some(line)) => {

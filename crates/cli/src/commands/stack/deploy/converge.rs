@@ -10,9 +10,6 @@ use docker_api::GoDuration;
 use stack::StackService;
 use std::collections::BTreeSet;
 
-/// How many log lines to show for a service that fails to converge.
-const LOG_TAIL_LINES: usize = 10;
-
 /// Waits for each service to converge, for at most `timeout` each.
 pub(super) async fn wait(
     ctx: &Context,
@@ -77,8 +74,7 @@ pub(super) fn removed(name: &str) -> CliError {
 
 /// Prints the end of the log of `source`, which is the service `name` or one of its tasks.
 pub(super) async fn print_logs(ctx: &Context, name: &str, source: &str) {
-    ctx.note(format_args!("Last log lines of {name}, if any:"));
-    if let Err(error) = logs::run(ctx, logs::LogsArgs::last(source, LOG_TAIL_LINES)).await {
-        ctx.note(format_args!("  They cannot be read: {error}"));
+    if let Err(error) = logs::print_end(ctx, source, format!("Last log lines of {name}:")).await {
+        ctx.note(format_args!("Cannot read the log of {name}: {error}"));
     }
 }
