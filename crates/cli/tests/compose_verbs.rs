@@ -131,6 +131,9 @@ async fn terminal_gets_short_changes_color_and_one_offer_of_https() {
         "{first}"
     );
     project.write(&routed("http:201"));
+    let plan = on_terminal(&project, &format!("MODE=fast swarmlite {UP} --plan"), "").await;
+    assert!(plan.contains("\nweb: image 200 → 201, variable MODE\n") && !plan.contains("com.docker"), "{plan}");
+    assert!(project.run(&format!("{UP} --plan"), 2).await.stdout.contains("service myshop_web: label com.docker"));
     let second = on_terminal(&project, &format!("MODE=fast swarmlite {UP}"), "").await;
     assert!(second.contains("\nweb: image 200 → 201, variable MODE\n") && !second.contains("HTTPS"), "{second}");
 

@@ -21,7 +21,7 @@ pub(crate) struct AtomicBackend;
 
 /// Asks the manager to commit changes. The response tells whether it has.
 pub(crate) async fn commit(ctx: &dyn Context, changes: &StackChanges) -> Result<CommitResponse, ClientError> {
-    decode(&format!("POST {PATH}"), &ctx.client().post(PATH, &[], changes).await?)
+    decode(&format!("POST {PATH}"), &ctx.client().post(PATH, &plan::form_query(ctx, changes), changes).await?)
 }
 
 /// Returns the lines that `docker stack deploy` prints for the changes.
@@ -38,12 +38,7 @@ fn docker_lines(set: &ChangeSet<'_>) -> Vec<String> {
 
 /// Reports the changes that the manager has committed.
 fn report(ctx: &dyn Context, set: &ChangeSet<'_>, response: &CommitResponse) -> Result<(), CommandError> {
-    let lines = match set.version.policy.has_own_output {
-        // Managers up to release 0.5.0 send no summary.
-        true if ctx.is_terminal() && !response.summary.is_empty() => response.summary.clone(),
-        true => response.changes.clone(),
-        false => docker_lines(set),
-    };
+    let lines = if set.version.policy.has_own_output { response.changes.clone() } else { docker_lines(set) };
     lines.iter().try_for_each(|line| ctx.step(line))?;
     set.warn_about_images(ctx);
     response.warnings.iter().for_each(|warning| ctx.warn(warning));

@@ -74,8 +74,15 @@ pub async fn combine(
 /// Requests the plan of a deployment that the manager can commit.
 pub(crate) async fn request_joint(ctx: &dyn Context, changes: &StackChanges) -> Result<DryRunReport, CommandError> {
     let mut report = DryRunReport::default();
-    merge(&mut report, decode(&format!("POST {JOINT_PATH}"), &ctx.client().post(JOINT_PATH, &[], changes).await?)?);
+    let body = ctx.client().post(JOINT_PATH, &form_query(ctx, changes), changes).await?;
+    merge(&mut report, decode(&format!("POST {JOINT_PATH}"), &body)?);
     Ok(report)
+}
+
+/// Returns the query with which Swarmlite's own commands request the short form of the changes for a terminal.
+pub(crate) fn form_query(ctx: &dyn Context, changes: &StackChanges) -> Vec<(&'static str, String)> {
+    let is_short = ctx.is_terminal() && changes.deployment.as_ref().is_some_and(|own| own.policy.has_own_output);
+    Vec::from_iter(is_short.then(|| ("short", "1".to_owned())))
 }
 
 fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {

@@ -43,8 +43,13 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
     }
 }
 
-/// Formats a plan for the terminal.
+/// Formats a plan with plain tables.
 pub fn format_plan(dry_run: &DryRunReport) -> String {
+    format_plan_with(dry_run, &|rows| table::align(rows, table::MIN_WIDTH, table::PADDING))
+}
+
+/// Formats a plan. `align` lays out the tab-separated lines of each table.
+pub fn format_plan_with(dry_run: &DryRunReport, align: &dyn Fn(&str) -> String) -> String {
     let mut parts = Vec::new();
     if !dry_run.changes {
         parts.push("Nothing would change.\n".to_owned());
@@ -52,11 +57,14 @@ pub fn format_plan(dry_run: &DryRunReport) -> String {
     if !dry_run.objects.is_empty() {
         parts.push(dry_run.objects.iter().map(|o| format!("{o}\n")).collect());
     }
-    parts.extend(volume_moves_table(&dry_run.volume_moves));
-    parts.extend(steps_table(&dry_run.steps));
-    parts.extend(services_table(&dry_run.services));
-    parts.extend(unplaced_table(&dry_run.unplaced));
-    parts.extend(placement_table(&dry_run.landing));
+    let tables = [
+        volume_moves_table(&dry_run.volume_moves),
+        steps_table(&dry_run.steps),
+        services_table(&dry_run.services),
+        unplaced_table(&dry_run.unplaced),
+        placement_table(&dry_run.landing),
+    ];
+    parts.extend(tables.iter().flatten().map(|rows| align(rows)));
     if dry_run.changes {
         parts.push(format_outcome(dry_run));
     }
@@ -72,9 +80,10 @@ pub fn format_plan(dry_run: &DryRunReport) -> String {
     parts.join("\n")
 }
 
-fn align_table(rows: Vec<String>) -> Option<String> {
-    // The first row is the header.
-    (rows.len() > 1).then(|| table::align(&rows.concat(), table::MIN_WIDTH, table::PADDING))
+/// Puts a header above the rows, if there are any.
+fn with_header(header: &str, rows: impl Iterator<Item = String>) -> Option<String> {
+    let rows: String = rows.collect();
+    (!rows.is_empty()).then(|| format!("{header}\n{rows}"))
 }
 
 fn volume_moves_table(moves: &[VolumeMovePlan]) -> Option<String> {
@@ -97,7 +106,7 @@ fn volume_moves_table(moves: &[VolumeMovePlan]) -> Option<String> {
             bytes(planned.free_bytes)
         )
     });
-    align_table(["VOLUME\tNODE\tTO COPY\tFREE ON TARGET\tDOWNTIME\n".to_owned()].into_iter().chain(rows).collect())
+    with_header("VOLUME\tNODE\tTO COPY\tFREE ON TARGET\tDOWNTIME", rows)
 }
 
 fn steps_table(steps: &[DryRunReportStep]) -> Option<String> {
@@ -111,7 +120,7 @@ fn steps_table(steps: &[DryRunReportStep]) -> Option<String> {
             one_line(&s.why)
         )
     });
-    align_table(["AT\tACTION\tTASK\tNODE\tWHY\n".to_owned()].into_iter().chain(rows).collect())
+    with_header("AT\tACTION\tTASK\tNODE\tWHY", rows)
 }
 
 fn format_offset(ms: u64) -> String {
@@ -155,12 +164,12 @@ fn services_table(services: &[DryRunService]) -> Option<String> {
         };
         format!("{}\t{desired}\t{}\t{dip}\n", s.service, s.least_running)
     });
-    align_table(["SERVICE\tTASKS WANTED\tLEAST RUNNING\tTOO FEW\n".to_owned()].into_iter().chain(rows).collect())
+    with_header("SERVICE\tTASKS WANTED\tLEAST RUNNING\tTOO FEW", rows)
 }
 
 fn unplaced_table(unplaced: &[DryRunPendingTask]) -> Option<String> {
     let rows = unplaced.iter().map(|u| format!("{}\t{}\n", task_name(&u.service, u.slot), one_line(&u.reason)));
-    align_table(["NO PLACE FOR\tWHY\n".to_owned()].into_iter().chain(rows).collect())
+    with_header("NO PLACE FOR\tWHY", rows)
 }
 
 fn placement_table(nodes: &[DryRunNode]) -> Option<String> {
@@ -170,7 +179,7 @@ fn placement_table(nodes: &[DryRunNode]) -> Option<String> {
         let tasks = if tasks.is_empty() { "-".to_owned() } else { tasks.join(", ") };
         format!("{host}\t{tasks}\n")
     });
-    align_table(["NODE\tTASKS IN THE END\n".to_owned()].into_iter().chain(rows).collect())
+    with_header("NODE\tTASKS IN THE END", rows)
 }
 
 fn format_outcome(dry_run: &DryRunReport) -> String {

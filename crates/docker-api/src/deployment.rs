@@ -137,8 +137,6 @@ bodies! {
         "TooLarge" is_too_large: bool, "omit";
         /// The changes, one line for each object.
         "Changes" changes: Vec<String>, "omit";
-        /// The same for a terminal: without digests and internal labels, and with the names of variables and files.
-        "Summary" summary: Vec<String>, "omit";
         /// Warnings for the user.
         "Warnings" warnings: Vec<String>, "omit";
         /// The routes that the swarm no longer serves.

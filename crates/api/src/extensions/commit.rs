@@ -12,6 +12,7 @@ use compact::Collect;
 use control::change::stop::services_of;
 use convert::rollout::{progress, removed_routes, revision};
 use convert::validate::AppliedChanges;
+use diagnostics::dry_run::{describe_objects, summarize};
 use docker_api::{CommitResponse, DeploymentRequest, Failure, StackChanges};
 use features::access::Purpose;
 use model::{AccessRole, PackedAuditEntry};
@@ -26,9 +27,9 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     api.set_audit_action(if changes.deployment.is_some() { "stack deploy" } else { "stack change" });
     let has_removals =
         changes.removed_secrets.len() + changes.removed_configs.len() + changes.removed_networks.len() > 0;
-    let search = &mut LastSearch::default();
+    let (search, is_short) = (&mut LastSearch::default(), request.query.is_on("short"));
     if !has_removals {
-        return Ok(json(&commit_all(api, changes, search).await?));
+        return Ok(json(&commit_all(api, changes, search, is_short).await?));
     }
     let (_, state) = api.read_for_write().await?;
     if let Err(errors) = change_set::apply(api, state, changes.clone(), AccessRole::Deploy, search).await? {
@@ -41,9 +42,9 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
         removed_networks: std::mem::take(&mut changes.removed_networks),
         ..StackChanges::default()
     };
-    let mut response = commit_all(api, changes, search).await?;
+    let mut response = commit_all(api, changes, search, is_short).await?;
     if response.errors.is_empty() && response.hazards.is_empty() && !response.is_outdated && !response.is_too_large {
-        let cleanup = commit_all(api, unused, search).await.map_err(|Failure { status, message }| {
+        let cleanup = commit_all(api, unused, search, is_short).await.map_err(|Failure { status, message }| {
             Failure::new(status, format_args!("changed the services, but failed to remove unused objects: {message}"))
         })?;
         let reason = cleanup.errors.first().map(|error| format!("{} {}: {}", error.kind, error.name, error.message));
@@ -55,7 +56,12 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     Ok(json(&response))
 }
 
-async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -> Result<CommitResponse, Failure> {
+async fn commit_all(
+    api: &Api,
+    changes: StackChanges,
+    search: &mut LastSearch,
+    is_short: bool,
+) -> Result<CommitResponse, Failure> {
     let (stack, mut conflicts) = (changes.deployment.as_ref().map(|deployment| deployment.stack.as_str()), 0);
     let mut earlier_notes = Vec::new();
     loop {
@@ -99,7 +105,7 @@ async fn commit_all(api: &Api, changes: StackChanges, search: &mut LastSearch) -
             return Err(Failure::new(503, control::outdated_state::MESSAGE));
         }
         match api.propose(&*store, tx).await {
-            Ok(()) => return describe(api, applied, changes.deployment.as_ref()).await,
+            Ok(()) => return describe(api, applied, changes.deployment.as_ref(), is_short).await,
             Err(ProposeError::TooLarge(_)) => {
                 return Ok(CommitResponse { is_too_large: true, ..CommitResponse::default() });
             }
@@ -149,6 +155,7 @@ async fn describe(
     api: &Api,
     applied: AppliedChanges,
     deployment: Option<&DeploymentRequest>,
+    is_short: bool,
 ) -> Result<CommitResponse, Failure> {
     let stack = deployment.map(|deployment| deployment.stack.as_str());
     // Such a rollback stops the services itself, and returns to specs and data that have run before.
@@ -163,7 +170,8 @@ async fn describe(
     let (load, now, may_read_logs) = (api.deps().swarm.load().unwrap_or_default(), api.now(), api.may_read_logs());
     let stack = stack.map(str::to_owned);
     api.compute(move || {
-        let changes = diagnostics::dry_run::describe_objects(&before, &after, &steps, |_| false);
+        let short = stack.as_ref().filter(|_| is_short).and_then(|stack| summarize(&before, &after, &steps, stack));
+        let changes = short.unwrap_or_else(|| describe_objects(&before, &after, &steps, |_| false));
         let mut warnings = [applied.warnings, applied.data_warnings].concat();
         warnings.extend(applied.notes.iter().map(|note| format!("Note: {note}")));
         let Some(stack) = stack else { return CommitResponse { changes, warnings, ..CommitResponse::default() } };
@@ -185,7 +193,6 @@ async fn describe(
         }
         CommitResponse {
             changes,
-            summary: diagnostics::dry_run::summarize(&before, &after, &steps, &stack),
             warnings,
             removed_routes: removed_routes(&before, &after, &stack),
             service_ids: services_of(&after, &stack).map(|s| (s.spec.name.to_string(), s.id.to_string())).collect_map(),

@@ -5,7 +5,7 @@ use crate::extensions::{change_set, dry_run, stack_copies};
 use crate::state::data_search::LastSearch;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use diagnostics::dry_run::DryRunOptions;
+use diagnostics::dry_run::{DryRunOptions, summarize};
 use docker_api::{Failure, StackChanges};
 use features::access::Purpose;
 use features::stack_copies::stopped_services;
@@ -29,12 +29,21 @@ pub(crate) async fn plan(api: &Api, mut request: Request) -> Result<Reply, Failu
     let started = fresh_copy.and_then(|stack| after.cluster()?.stack_copies.get(&stack));
     let stopped = started.map(|copy| stopped_services(&after, copy)).unwrap_or_default();
     let view = api.view(applied.draft.base().clone(), Purpose::Diagnosis).await?;
+    let short = match stack.clone().filter(|_| request.query.is_on("short")) {
+        Some(stack) => {
+            let (before, after, steps) =
+                (view.clone(), api.view(after.clone(), Purpose::Diagnosis).await?, changes.clone());
+            api.compute(move || summarize(&before, &after, &steps, &stack)).await?
+        }
+        None => None,
+    };
     let removed = stack.map(|stack| convert::rollout::removed_routes(&view, &after, &stack)).unwrap_or_default();
     if let Some((stack, cluster)) = copy_name.zip(view.cluster()) {
         assume_filled(&mut changes, cluster, &stack, api);
     }
     let warning = backup_warning(&stopped, &view);
     let mut report = dry_run::predict(api, view, changes, DryRunOptions::default()).await?;
+    report.objects = short.unwrap_or(report.objects);
     report.warnings.extend(warning.into_iter().chain(applied.data_warnings));
     report.warnings.extend(removed.iter().map(|route| convert::rollout::removed_route_warning(route)));
     report.notes.extend(applied.notes);

@@ -4,9 +4,10 @@
 use crate::client::Query;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::format::short_digests;
 use clap::Args;
 use deploy::plan::{request, request_delete};
-use deploy::report::format_plan;
+use deploy::report::format_plan_with;
 use docker_api::DryRunReport;
 use serde::Serialize;
 
@@ -39,6 +40,8 @@ pub(crate) async fn delete(ctx: &Context, path: &str, query: Query<'_>) -> Resul
 
 /// Prints a plan, and returns [`EXIT_CHANGES`] as an error if it contains changes.
 pub(crate) fn show(ctx: &Context, dry_run: &DryRunReport) -> Result<(), CliError> {
-    ctx.out(&format_plan(dry_run))?;
+    let screen = ctx.screen();
+    let align = |rows: &str| if ctx.is_terminal() { screen.table(&short_digests(rows)) } else { screen.table(rows) };
+    ctx.out(&format_plan_with(dry_run, &align))?;
     if dry_run.changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
 }

@@ -17,6 +17,17 @@ pub(crate) fn short_id(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }
 
+/// Shortens each image digest in a text, so that `nginx@sha256:…` becomes `nginx@0123456789ab`.
+pub(crate) fn short_digests(text: &str) -> String {
+    let mut parts = text.split("@sha256:");
+    let mut out = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (digest, rest) = part.split_at(part.bytes().take_while(u8::is_ascii_hexdigit).count());
+        out.extend(["@", short_id(digest), rest]);
+    }
+    out
+}
+
 /// Formats a bar such as `[=====>     ]`, with a leading space.
 pub(crate) fn progress_bar(done: u64, total: u64) -> String {
     let filled = BAR_WIDTH.saturating_mul(done).checked_div(total).map_or(BAR_WIDTH, |filled| filled.min(BAR_WIDTH));
@@ -71,6 +82,12 @@ mod tests {
         let mut names = vec!["web.10", "web.2", "api.1", "web.1", "web", "web.02"];
         names.sort_by(|a, b| natural_cmp(a, b));
         assert_eq!(names, ["api.1", "web", "web.1", "web.2", "web.02", "web.10"]);
+    }
+
+    #[test]
+    fn every_digest_is_shortened() {
+        let text = format!("image a:1@sha256:{} -> b@sha256:{}, mounts", "1".repeat(64), "f".repeat(64));
+        assert_eq!(short_digests(&text), "image a:1@111111111111 -> b@ffffffffffff, mounts");
     }
 
     #[test]

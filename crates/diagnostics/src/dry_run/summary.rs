@@ -11,8 +11,14 @@ use store::{Object, Snapshot, Transaction};
 /// The prefix of the labels that a deployment adds by itself.
 const INTERNAL_LABELS: &str = "com.docker.stack.";
 
-/// Returns a line such as `web: image 1.27 → 1.28` for each changed object of the stack.
-pub fn summarize(before: &Snapshot, after: &Snapshot, transactions: &[Transaction], stack: &str) -> Vec<String> {
+/// Returns a line such as `web: image 1.27 → 1.28` for each changed object of the stack. Returns `None` if no change
+/// has a short form, because an empty list would mean that nothing changes.
+pub fn summarize(
+    before: &Snapshot,
+    after: &Snapshot,
+    transactions: &[Transaction],
+    stack: &str,
+) -> Option<Vec<String>> {
     let line = |(old, new): (Option<Object>, Option<Object>)| {
         let object = new.as_ref().or(old.as_ref())?;
         let name = object.name()?.to_string();
@@ -27,7 +33,9 @@ pub fn summarize(before: &Snapshot, after: &Snapshot, transactions: &[Transactio
         };
         (!changes.is_empty()).then(|| format!("{name}: {changes}"))
     };
-    describe::changed_ids(transactions).iter().filter_map(|id| line((before.get(id), after.get(id)))).collect()
+    let ids = describe::changed_ids(transactions);
+    Some(Vec::from_iter(ids.iter().filter_map(|id| line((before.get(id), after.get(id))))))
+        .filter(|all| !all.is_empty())
 }
 
 /// Describes the parts that have a short form, and leaves the others to [`describe::service`].

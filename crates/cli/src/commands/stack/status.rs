@@ -7,7 +7,7 @@ use crate::commands::tasks::without_digest;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::screen::{Color, Screen};
-use crate::format::{duration, stale_copy};
+use crate::format::{duration, short_digests, stale_copy};
 use clap::Args;
 use compact::Collect;
 use deploy::project::short_name;
@@ -119,9 +119,7 @@ pub(super) fn service_table(screen: Screen, stack: &str, services: &[ServiceRepo
     let row = |service: &ServiceReport| {
         let ServiceReport { name, health, reason, serving, desired, image, .. } = service;
         let health = if reason.is_empty() { health.clone() } else { format!("{health} ({reason})") };
-        let image = if screen.columns.is_some() { without_digest(image) } else { image };
-        let image =
-            image.split_once("@sha256:").map_or(image.to_owned(), |(tag, digest)| format!("{tag}@{digest:.12}"));
+        let image = short_digests(if screen.columns.is_some() { without_digest(image) } else { image });
         format!(
             "{}\t{health}\t{serving}/{desired}\t{image}\t{}",
             short_name(stack, name),
