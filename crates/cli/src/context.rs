@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::error::{CliError, EXIT_INTERRUPTED, EXIT_PIPE};
 use crate::format::screen::{Color, Screen};
+use crate::format::view::{Row, TableView};
 use crate::project_flags::ProjectFlags;
 use bytes::Bytes;
 use docker_api::client::Transport;
@@ -69,6 +70,17 @@ impl Context {
     /// Writes a line to standard output.
     pub(crate) fn line(&self, text: impl std::fmt::Display) -> Result<(), CliError> {
         self.out(&format!("{text}\n"))
+    }
+
+    /// Prints the rows of one of Swarmlite's own lists, whose default table adapts to a terminal.
+    pub(crate) fn list(
+        &self,
+        view: &TableView,
+        rows: &[Row],
+        format: Option<&str>,
+        quiet: bool,
+    ) -> Result<(), CliError> {
+        self.out(&view.render_for(self.screen(), rows, format, quiet)?)
     }
 
     /// Writes a line to standard error.

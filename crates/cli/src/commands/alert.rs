@@ -94,7 +94,7 @@ async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
         result => result?,
     };
     let rows: Vec<Row> = list.alerts.iter().map(|alert| to_row(alert, ctx.now())).collect();
-    ctx.out(&VIEW.render_for(ctx.screen(), &rows, args.format.as_deref(), args.quiet)?)?;
+    ctx.list(&VIEW, &rows, args.format.as_deref(), args.quiet)?;
     if list.omitted > 0 {
         ctx.note(format_args!("The list omits {}.", count(list.omitted as usize, "alert")));
     }

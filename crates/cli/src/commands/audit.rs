@@ -73,7 +73,7 @@ pub(crate) async fn run(ctx: &Context, args: AuditArgs) -> Result<(), CliError> 
         start = seconds(first.time);
     }
     let rows: Vec<Row> = records.into_iter().map(to_row).collect();
-    ctx.out(&VIEW.render_for(ctx.screen(), &rows, args.format.as_deref(), false)?)?;
+    ctx.list(&VIEW, &rows, args.format.as_deref(), false)?;
     for FullAuditPart { part, oldest } in full.into_iter().filter(|part| start < seconds(part.oldest)) {
         ctx.note(format_args!(
             "Note: the audit log has no {part} from before {}, because it is full and older entries were dropped.",

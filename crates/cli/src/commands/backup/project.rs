@@ -84,12 +84,7 @@ pub(super) async fn list(ctx: &Context, args: &ListArgs) -> Result<(), CliError>
             "Swarm": point.other_swarm().map_or("this swarm".to_owned(), |id| format!("other ({})", short_id(id))),
         }
     });
-    ctx.out(&VIEW.render_for(
-        ctx.screen(),
-        &rows.collect::<Vec<Row>>(),
-        args.flags.format.as_deref(),
-        args.flags.quiet,
-    )?)?;
+    ctx.list(&VIEW, &rows.collect::<Vec<Row>>(), args.flags.format.as_deref(), args.flags.quiet)?;
     if points.is_empty() {
         ctx.note(no_backups(&stack, &scope));
     }

@@ -52,7 +52,7 @@ pub(super) async fn run(ctx: &Context, mut args: ListArgs) -> Result<(), CliErro
         natural_cmp(&a.service_name, &b.service_name).then_with(|| natural_cmp(&a.name, &b.name))
     });
     let rows: Vec<Row> = routes.iter().map(|route| to_row(route, ctx.now())).collect();
-    ctx.out(&VIEW.render_for(ctx.screen(), &rows, args.show.format.as_deref(), args.show.quiet)?)?;
+    ctx.list(&VIEW, &rows, args.show.format.as_deref(), args.show.quiet)?;
     // Print the problems to stderr, because scripts may parse stdout.
     if !args.show.quiet && args.show.format.is_none() {
         problem_lines(&routes).iter().for_each(|line| ctx.note(printable(line)));

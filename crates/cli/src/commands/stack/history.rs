@@ -98,5 +98,5 @@ pub(super) async fn run(ctx: &Context, stack: &str, args: &HistoryFlags) -> Resu
         }
     };
     let rows: Vec<Row> = versions.iter().map(to_row).collect();
-    ctx.out(&VIEW.render_for(ctx.screen(), &rows, args.format.as_deref(), false)?)
+    ctx.list(&VIEW, &rows, args.format.as_deref(), false)
 }

@@ -79,12 +79,7 @@ pub(super) async fn list(ctx: &Context, args: &ListArgs) -> Result<(), CliError>
             "Swarm": short_id(&backup.swarm_id),
         }
     });
-    ctx.out(&VIEW.render_for(
-        ctx.screen(),
-        &rows.collect::<Vec<Row>>(),
-        args.flags.format.as_deref(),
-        args.flags.quiet,
-    )?)?;
+    ctx.list(&VIEW, &rows.collect::<Vec<Row>>(), args.flags.format.as_deref(), args.flags.quiet)?;
     if backups.is_empty() {
         ctx.note(format_args!(
             "The repository has no backups of volume {0}. Check the name with `swarmlite volume ls`, or run `swarmlite volume backup {0}`.",

@@ -46,7 +46,7 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
     volumes.sort_compact_by(|a, b| natural_cmp(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(|volume| to_row(volume, ctx.now())).collect();
     let view = if volumes.iter().any(|volume| volume.drill.is_some()) { DRILL_VIEW } else { VIEW };
-    ctx.out(&view.render_for(ctx.screen(), &rows, args.format.as_deref(), args.quiet)?)?;
+    ctx.list(&view, &rows, args.format.as_deref(), args.quiet)?;
     // Printed to stderr, so that scripts that parse stdout are not affected.
     if !args.quiet && args.format.is_none() {
         for volume in volumes.iter().filter(|volume| volume.backup.health == "failed") {
