@@ -329,13 +329,12 @@ async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
         targets.push((name, replicas));
     }
     let (mut scaled, mut plans, mut changes) = (Vec::new(), Vec::new(), docker_api::StackChanges::default());
+    let known = names::ServiceNames::new(ctx);
     let result = each!(ctx, targets, async |(name, replicas): (&str, &str)| {
         let scale_one = async {
             let invalid = |e| CliError::text(format!("invalid replicas value {replicas}: {e}"));
             let number = crate::opts::uint(replicas).map_err(invalid)?;
-            let mut full_name = name.to_owned();
-            names::expand(ctx, [&mut full_name]).await?;
-            let service = get(ctx, &full_name).await?;
+            let service = get(ctx, &known.full_name(name).await?).await?;
             let mut spec = service.spec.clone();
             spec::set_replicas(&mut spec, number)?;
             let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &[], auth: &[] };
