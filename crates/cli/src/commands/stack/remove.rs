@@ -17,6 +17,9 @@ use std::time::Duration;
 /// Slightly longer than the time that the daemon gives a node to delete a volume.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3700);
 
+/// The default of `--timeout`.
+const DEFAULT_TIMEOUT: &str = "10m";
+
 /// Arguments of `stack rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
@@ -28,7 +31,7 @@ pub(crate) struct RmArgs {
     #[arg(short, long, requires = "volumes")]
     force: bool,
     /// Maximum time to wait for the tasks of each stack, with --detach=false or --volumes
-    #[arg(long, default_value = "10m", value_parser = crate::opts::duration, value_name = "duration")]
+    #[arg(long, default_value = DEFAULT_TIMEOUT, value_parser = crate::opts::duration, value_name = "duration")]
     timeout: GoDuration,
     /// Also delete the volumes that the stack created, after its tasks have stopped; their backups are kept
     #[arg(long)]
@@ -41,7 +44,8 @@ pub(crate) struct RmArgs {
 impl RmArgs {
     /// Returns the arguments that remove one stack, and wait for its tasks.
     pub(crate) fn waiting(stack: String, volumes: bool, force: bool) -> RmArgs {
-        RmArgs { detach: false, force, timeout: GoDuration::from_secs(600), volumes, stacks: vec![stack] }
+        let timeout = crate::opts::duration(DEFAULT_TIMEOUT).expect("the default is a valid duration");
+        RmArgs { detach: false, force, timeout, volumes, stacks: vec![stack] }
     }
 }
 

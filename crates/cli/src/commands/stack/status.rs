@@ -70,10 +70,15 @@ pub(crate) async fn request(ctx: &Context, stack: Option<&str>) -> Result<Status
     }
 }
 
+/// Returns the host name of a URL from the API.
+pub(super) fn host_of(url: &str) -> &str {
+    url.split('/').nth(2).unwrap_or_default()
+}
+
 /// Returns the hosts that have an `https` URL, but no certificate.
 pub(super) fn hosts_without_certificate(report: &StatusReport) -> BTreeSet<&str> {
     let urls = report.stacks.iter().flat_map(|stack| &stack.services).flat_map(|service| &service.urls);
-    let secure = urls.filter_map(|url| url.strip_prefix("https://")?.split('/').next()).collect_set();
+    let secure = urls.filter(|url| url.starts_with("https://")).map(|url| host_of(url)).collect_set();
     let lacking = report.stacks.iter().flat_map(|stack| &stack.certificates).filter(|own| own.expires_at.is_none());
     lacking.map(|own| own.host.as_str()).filter(|host| secure.contains(host)).collect_set()
 }

@@ -1,6 +1,6 @@
 //! Offers HTTPS after a deployment, and reports the missing DNS records and certificates of its URLs.
 
-use crate::commands::stack::status;
+use crate::commands::stack::status::{self, host_of};
 use crate::commands::swarm::update_query;
 use crate::context::Context;
 use crate::error::CliError;
@@ -16,11 +16,6 @@ const TERMS: &str = "https://letsencrypt.org/repository/";
 /// The number of host names that are looked up.
 const LOOKUPS_MAX: usize = 20;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Returns the host name of a URL from the API.
-fn host_of(url: &str) -> &str {
-    url.split('/').nth(2).unwrap_or_default()
-}
 
 fn public_hosts<'a>(urls: impl Iterator<Item = &'a String>) -> BTreeSet<&'a str> {
     let is_public =
