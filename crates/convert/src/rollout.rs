@@ -68,6 +68,7 @@ pub fn progress(
         service: failure.service.to_string(),
         cause: failure.cause.clone(),
         task_id: failure.task.as_ref().map(ToString::to_string).unwrap_or_default(),
+        task_error: failure.task.iter().flat_map(|id| state.task(id)).map(|task| task.status.err.as_str()).collect(),
         lines: failure.last_lines.lines().filter(|_| may_read_logs).map(str::to_owned).collect(),
     };
     let kept = |(name, why): &(String, KeptReason)| {

@@ -49,6 +49,19 @@ pub fn log_source<'a>(progress: &DeploymentProgress, failure: &'a DeploymentFail
     (failure.lines.is_empty() && exists && !source.is_empty()).then_some(source.as_str())
 }
 
+/// Returns whether a failure adds nothing to those that the user has seen. The verdict about a service usually comes
+/// from a task that was reported before, or from a later task that failed in the same way.
+pub fn is_repeated(failure: &DeploymentFailure, seen: &[DeploymentFailure]) -> bool {
+    let is_same = |own: &String, other: &String| !own.is_empty() && own == other;
+    let has_same_cause = |earlier: &DeploymentFailure| {
+        is_same(&failure.task_id, &earlier.task_id)
+            || is_same(&failure.task_error, &earlier.task_error)
+            || failure == earlier
+    };
+    let mut earlier = seen.iter().filter(|earlier| earlier.service == failure.service);
+    earlier.any(|earlier| has_same_cause(earlier) && (failure.lines.is_empty() || !earlier.lines.is_empty()))
+}
+
 /// Returns the restored version, if the rollback left out a service that the user can still return to it.
 pub fn partly_restored(progress: &DeploymentProgress) -> Option<u64> {
     let has_kept_service =
@@ -72,6 +85,29 @@ mod tests {
         ] {
             let progress = DeploymentProgress { state: state.into(), restored, ..Default::default() };
             assert_eq!((Verdict::of(&progress), is_settled(&progress)), (expected, expected != Verdict::InProgress));
+        }
+    }
+
+    #[test]
+    fn failure_is_repeated_by_its_task_or_the_same_error() {
+        let failure = |cause: &str, task: &str, error: &str| DeploymentFailure {
+            service: "web".into(),
+            cause: cause.into(),
+            task_id: task.into(),
+            task_error: error.into(),
+            lines: Vec::new(),
+        };
+        let seen = [failure("has a failed task", "t1", "exit 1"), failure("has no node", "", "")];
+        for (failure, expected) in [
+            (failure("failed", "t1", ""), true),
+            (failure("failed", "t2", "exit 1"), true),
+            (failure("has no node", "", ""), true),
+            (failure("failed", "t2", "unhealthy"), false),
+            (failure("was removed", "", ""), false),
+            (DeploymentFailure { service: "db".into(), ..seen[0].clone() }, false),
+            (DeploymentFailure { lines: vec!["new".into()], ..seen[0].clone() }, false),
+        ] {
+            assert_eq!(is_repeated(&failure, &seen), expected, "{failure:?}");
         }
     }
 

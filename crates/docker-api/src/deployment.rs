@@ -193,6 +193,8 @@ bodies! {
         "Cause" cause: String;
         /// The ID of the task that failed, or empty.
         "TaskID" task_id: String, "omit";
+        /// The error of that task, while the task exists. Tasks that failed in the same way have the same one.
+        "TaskError" task_error: String, "omit";
         /// The end of that task's output, if the client may read logs.
         "Lines" lines: Vec<String>;
     }

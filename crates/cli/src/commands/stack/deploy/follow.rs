@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::format::screen::{Color, Screen};
 use deploy::project::short_name;
-use deploy::verdict::{self, Verdict};
+use deploy::verdict::{self, Verdict, is_repeated};
 use docker_api::{DeploymentFailure, DeploymentProgress, ServiceRolloutProgress};
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -89,13 +89,6 @@ fn note_once(ctx: &Context, failure: &DeploymentFailure, printed: &mut Vec<Deplo
         ctx.note(describe(failure, printed));
         printed.push(failure.clone());
     }
-}
-
-/// The verdict about a service repeats the error of its last task, after other opening words.
-fn is_repeated(failure: &DeploymentFailure, printed: &[DeploymentFailure]) -> bool {
-    let error = failure.cause.split_once(": ").map_or(failure.cause.as_str(), |(_, error)| error);
-    let mut earlier = printed.iter().filter(|earlier| earlier.service == failure.service);
-    earlier.any(|earlier| earlier.cause.ends_with(error) && (failure.lines.is_empty() || !earlier.lines.is_empty()))
 }
 
 /// Returns the cause and the log lines of a failure, without repeating the lines of one that was `printed`.
