@@ -381,3 +381,20 @@ async fn one_run_lists_the_problems_of_the_file_and_of_the_swarm() {
     }
     assert_eq!(project.words("service ls --format {{.Name}}").await, "first");
 }
+
+#[tokio::test]
+async fn good_release_reports_no_crash_of_an_old_task() {
+    let project = Project::start("127.67.109.4").await;
+    let file = |worker: &str| {
+        let deploy = json!({"restart_policy": {"delay": "10ms"}, "update_config": {"monitor": "10ms"}});
+        json!({"services": {"worker": {"image": worker, "deploy": deploy}}})
+    };
+    project.write(&file(CRASHING)).run(&format!("{DEPLOY} --detach"), 0).await;
+    // The worker's update waits for two jobs in turn, which is longer than its old task lives.
+    let (mut good, completed) = (file("worker:2"), json!({"condition": "service_completed_successfully"}));
+    good["services"]["migrate"] = json!({"image": "exit:0"});
+    good["services"]["seed"] = json!({"image": "exit:0", "depends_on": {"migrate": completed}});
+    good["services"]["worker"]["depends_on"] = json!({"seed": completed});
+    let run = project.write(&good).run(DEPLOY, 0).await;
+    assert!(!run.stderr.contains("failed task"), "{run:?}");
+}

@@ -95,11 +95,16 @@ pub fn progress(
         report.warnings.extend(warning);
         is_busy |= !(phase.works() || matches!(phase, Phase::AwaitingPromotion | Phase::Waiting));
         report.awaiting_promotion.extend((phase == Phase::AwaitingPromotion).then(|| service.spec.name.to_string()));
-        report.progress.extend(is_judged.then(|| ServiceRolloutProgress {
-            name: service.spec.name.to_string(),
-            is_ready: phase.works(),
-            message: describe(state, service, &phase, now),
-            last_failure: failed.map(|task| failure(&rollouts::failure(service, "has a failed task", Some(&task)))),
+        report.progress.extend(is_judged.then(|| {
+            ServiceRolloutProgress {
+                name: service.spec.name.to_string(),
+                is_ready: phase.works(),
+                message: describe(state, service, &phase, now),
+                // An old task may crash while a changed database restarts, which is no fault of the release.
+                last_failure: failed
+                    .filter(|task| task.spec.matches_ignoring_data_versions(&service.spec.task))
+                    .map(|task| failure(&rollouts::failure(service, "has a failed task", Some(&task)))),
+            }
         }));
     }
     if version == all.latest.version {
