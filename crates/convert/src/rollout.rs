@@ -92,7 +92,7 @@ pub fn progress(
             continue;
         }
         let Assessment { phase, failed, warning } = assessor.assess(service);
-        report.warnings.extend(warning);
+        report.warnings.extend(warning.or_else(|| lasting_run(state, service).filter(|_| is_judged)));
         is_busy |= !(phase.works() || matches!(phase, Phase::AwaitingPromotion | Phase::Waiting));
         report.awaiting_promotion.extend((phase == Phase::AwaitingPromotion).then(|| service.spec.name.to_string()));
         report.progress.extend(is_judged.then(|| {
@@ -116,6 +116,20 @@ pub fn progress(
         report.urls = Vec::from_iter(report.services.iter().flat_map(|service| service.urls.clone()).collect_set());
     }
     Some(report)
+}
+
+/// Returns the warning for a job that a rollback has restored after the other version of it had completed.
+fn lasting_run(state: &Snapshot, job: &Service) -> Option<String> {
+    let tasks = job.progress.is_run_skipped.then(|| state.tasks_of_service(&job.id))?;
+    let newest = tasks.max_by_key(|task| task.meta.created_at)?;
+    let has_run = newest.status.state == model::TaskState::Complete
+        && !newest.spec.matches_ignoring_data_versions(&job.spec.task);
+    has_run.then(|| {
+        format!(
+            "job {} ran before the rollback, which does not undo a migration or any other of its effects",
+            job.spec.name
+        )
+    })
 }
 
 /// Adds the routes that do not answer: as the progress of their services, or else as warnings.
