@@ -6,6 +6,11 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::terminal;
 use compact::Collect;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The shortest time between two updates that are not redrawn. A log needs no state that passes within it.
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Named lines that are redrawn on a terminal, and otherwise printed when their words change.
 pub(crate) struct LiveLines {
@@ -14,6 +19,7 @@ pub(crate) struct LiveLines {
     /// The terminal's rows and columns.
     size: Option<[usize; 2]>,
     quiet: bool,
+    painted_at: Instant,
 }
 
 /// Returns the part of a line that does not change as time passes.
@@ -24,7 +30,7 @@ fn words(text: &str) -> String {
 impl LiveLines {
     pub(crate) fn new(ctx: &Context, quiet: bool) -> LiveLines {
         let size = terminal::size().filter(|_| ctx.is_terminal()).map(|size| size.map(usize::from));
-        LiveLines { lines: ProgressLines::default(), painter: None, size, quiet }
+        LiveLines { lines: ProgressLines::default(), painter: None, size, quiet, painted_at: Instant::now() }
     }
 
     /// Shows the lines in the order of their names. Returns whether any of them changed in more than its numbers.
@@ -36,6 +42,9 @@ impl LiveLines {
         let (lines, mut is_changed) = (lines.collect_map(), false);
         // Lines that scroll or wrap cannot be redrawn.
         self.size = self.size.filter(|[rows, _]| lines.len() < *rows);
+        // A rollback concerns other services than its deployment did.
+        let gone = Vec::from_iter(self.lines.names.iter().filter(|name| !lines.contains_key(name.as_str())).cloned());
+        gone.iter().for_each(|name| self.lines.remove(name));
         for (name, text) in lines {
             let text =
                 truncate(text, self.size.map_or(MAX_WHY_CHARS, |[_, columns]| columns.saturating_sub(name.len() + 3)));
@@ -45,12 +54,22 @@ impl LiveLines {
             }
             is_changed |= is_new;
         }
-        let text = self.painter.get_or_insert_with(|| Painter::new(self.size.is_some())).paint(&mut self.lines);
-        if self.quiet { Ok(is_changed) } else { ctx.out(&text).map(|()| is_changed) }
+        if self.size.is_some() || self.painted_at.elapsed() >= LOG_INTERVAL {
+            self.paint(ctx)?;
+        }
+        Ok(is_changed)
     }
 
-    /// Leaves the lines where they are, because other output follows.
-    pub(crate) fn interrupt(&mut self) {
+    /// Prints the latest state and leaves it where it is, because other output follows.
+    pub(crate) fn interrupt(&mut self, ctx: &Context) -> Result<(), CliError> {
+        self.paint(ctx)?;
         self.painter = None;
+        Ok(())
+    }
+
+    fn paint(&mut self, ctx: &Context) -> Result<(), CliError> {
+        self.painted_at = Instant::now();
+        let text = self.painter.get_or_insert_with(|| Painter::new(self.size.is_some())).paint(&mut self.lines);
+        if self.quiet { Ok(()) } else { ctx.out(&text) }
     }
 }

@@ -42,7 +42,7 @@ pub(crate) async fn wait(
     let mut printed: Vec<DeploymentFailure> = Vec::new();
     loop {
         if progress.restored.is_some() && !std::mem::replace(&mut is_rolling_back, true) {
-            lines.interrupt();
+            lines.interrupt(ctx)?;
             for failure in &progress.failures {
                 match ctx.is_terminal() {
                     true => note_once(ctx, failure, &mut printed),
@@ -57,11 +57,11 @@ pub(crate) async fn wait(
             changed_at = Instant::now();
         }
         if verdict::is_settled(progress) {
-            return Ok(printed);
+            return lines.interrupt(ctx).map(|()| printed);
         }
         for failure in progress.progress.iter().flat_map(|service| &service.last_failure) {
             if reported.insert((failure.service.clone(), is_rolling_back)) {
-                lines.interrupt();
+                lines.interrupt(ctx)?;
                 note_once(ctx, failure, &mut printed);
             }
         }
