@@ -137,6 +137,9 @@ async fn terminal_gets_short_changes_color_and_one_offer_of_https() {
     let second = on_terminal(&project, &format!("MODE=fast swarmlite {UP}"), "").await;
     assert!(second.contains("\nweb: image 200 → 201, variable MODE\n") && !second.contains("HTTPS"), "{second}");
 
+    let back = on_terminal(&project, "swarmlite rollback", "").await;
+    assert!(back.contains("Version 3 of stack myshop is deployed, and restores version 1"), "{back}");
+
     assert!(on_terminal(&project, "swarmlite status", "").await.contains("\x1b[32mhealthy"));
     let plain = on_terminal(&project, "NO_COLOR=1 swarmlite status", "").await;
     let table = Vec::from_iter(plain.split("\n\n").nth(1).unwrap().lines());

@@ -7,7 +7,7 @@ pub(crate) mod follow;
 pub(crate) mod https;
 mod with_data;
 
-use super::{git, relative_mounts, secret_commands, stack_name, status};
+use super::{git, history, relative_mounts, secret_commands, stack_name, status};
 use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
@@ -146,6 +146,7 @@ struct Invocation<'a> {
     report: JsonReport,
     /// Whether the command may ask the user to turn HTTPS on.
     offers_https: bool,
+    is_rollback: bool,
 }
 
 /// The output of `--format json`.
@@ -254,6 +255,7 @@ impl<'a> Invocation<'a> {
             policy,
             report,
             offers_https: false,
+            is_rollback: false,
         }
     }
 
@@ -339,6 +341,7 @@ impl<'a> Invocation<'a> {
     async fn rollback(&mut self, args: &RollbackArgs, named: Option<&str>) -> Result<(), CliError> {
         let name = required_project_name(&self.ctx, named).await?;
         self.report.progress.stack.clone_from(&name);
+        self.is_rollback = true;
         let options = Options { force: args.force, ..self.options() };
         let session = self.open("Rolling back", &name).await?;
         let outcome = if args.with_data {
@@ -412,7 +415,7 @@ impl<'a> Invocation<'a> {
             ctx.line(format!("service {retired}: removed"))?;
         }
         if is_judged {
-            self.print_summary(stack, waits)?;
+            self.print_summary(stack, waits).await?;
         }
         if stack.is_copy || self.policy.has_own_output && !is_judged {
             self.report.progress.urls = deploy::copy_urls(ctx, &stack.services).await?;
@@ -430,7 +433,7 @@ impl<'a> Invocation<'a> {
         Ok(())
     }
 
-    fn print_summary(&self, applied: &AppliedStack, has_waited: bool) -> Result<(), CliError> {
+    async fn print_summary(&self, applied: &AppliedStack, has_waited: bool) -> Result<(), CliError> {
         let (ctx, progress @ DeploymentProgress { stack, version, .. }) = (&self.ctx, &self.report.progress);
         let has_succeeded = Verdict::of(progress) == Verdict::Succeeded;
         if !self.policy.has_own_output {
@@ -446,7 +449,9 @@ impl<'a> Invocation<'a> {
                 .for_each(|route| ctx.note(format_args!("WARNING: the route {route} was removed")));
         }
         let state = if has_succeeded {
-            "is deployed".to_owned()
+            let names_origin = self.is_rollback && ctx.is_terminal();
+            let restored = if names_origin { history::restored_by(ctx, stack, *version).await } else { None };
+            restored.map_or("is deployed".to_owned(), |restored| format!("is deployed, and restores {restored}"))
         } else {
             format!("is in progress: see `swarmlite status {stack}`")
         };

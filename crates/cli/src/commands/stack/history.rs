@@ -63,6 +63,15 @@ pub(super) async fn request(ctx: &Context, stack: &str) -> Result<Vec<StackVersi
     Ok(versions)
 }
 
+/// Names the version and the commit that the version `number` restored, if the history shows a rollback.
+pub(super) async fn restored_by(ctx: &Context, stack: &str, number: u64) -> Option<String> {
+    let version = request(ctx, stack).await.ok()?.into_iter().find(|version| version.version == number)?;
+    Some(match super::git::short(&version.commit).as_str() {
+        "" => format!("version {}", version.restores?),
+        commit => format!("version {} (commit {commit})", version.restores?),
+    })
+}
+
 pub(super) async fn run(ctx: &Context, stack: &str, args: &HistoryFlags) -> Result<(), CliError> {
     let mut versions = request(ctx, stack).await?;
     if let Some(number) = args.diff {
