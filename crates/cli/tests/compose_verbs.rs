@@ -67,6 +67,13 @@ async fn daily_commands_act_on_the_project() {
     project.run(UP, 0).await;
     assert_eq!(names("").await, "myshop_db.1 myshop_web.1");
 
+    project.run("stop", 0).await;
+    let mut broken = shop("web:2");
+    broken["services"]["migrate"] = json!({"image": "exit:1", "restart": "no", "deploy": {"mode": "replicated-job"}});
+    project.deploy(&broken, 0).await;
+    let failed = project.run("start", 1).await.stderr;
+    assert!(failed.contains("the job is not retried\n") && failed.contains("\n  | exit:1: line 2\n"), "{failed}");
+
     for line in ["swarmlite down", "swarmlite down -v"] {
         assert!(on_terminal(&project, line, "n\n").await.contains("to only pause it"), "{line}");
     }

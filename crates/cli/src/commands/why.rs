@@ -88,11 +88,20 @@ fn format_explanation(why: &Diagnosis) -> String {
         out.push_str(&format!("Update: {}\n", why.update));
     }
     why.tasks.iter().for_each(|task| out.push_str(&format_task(task)));
-    if let Some(failure) = &why.last_failure {
-        out.push_str(&format!("\n{}. Its last lines:\n", failure.message));
-        failure.lines.iter().for_each(|line| out.push_str(&format!("  | {line}\n")));
-    }
+    out.extend(format_last_failure(why).map(|text| format!("\n{text}\n")));
     out
+}
+
+/// Requests the last lines of the service's latest failed task. Returns `None` if the user may not read them.
+pub(crate) async fn request_last_failure(client: &Client, service_id: &str) -> Option<String> {
+    let path = format!("{}?logs=1", path("services", service_id));
+    format_last_failure(&client.get_with_timeout(&path, &[], WHY_TIMEOUT).await.ok()?)
+}
+
+fn format_last_failure(why: &Diagnosis) -> Option<String> {
+    let failure = why.last_failure.as_ref()?;
+    let lines = String::from_iter(failure.lines.iter().map(|line| format!("\n  | {line}")));
+    Some(format!("{}. Its last lines:{lines}", failure.message))
 }
 
 fn format_task(task: &TaskDiagnosis) -> String {

@@ -70,20 +70,34 @@ pub(crate) async fn start(ctx: &Context, scope: Scope, name: &str, args: &StartF
     let wait = async |service: &Service| {
         // The progress bars of several services would overwrite each other.
         let is_stack = matches!(scope, Scope::Stack);
-        progress::wait_for_all(ctx, &service.id, args.quiet || is_stack).await?;
+        if let Err(error) = progress::wait_for_all(ctx, &service.id, args.quiet || is_stack).await {
+            return Err(with_last_lines(ctx, service, error).await);
+        }
         let now = service::get(ctx, &service.id).await?;
         let is_rolled_back = now.update_status.is_some_and(|status| status.state.starts_with("rollback"))
             && now.spec.task_template != service.spec.task_template;
         match (&service.spec.name, now.is_stopped) {
             (name, true) => Err(CliError::text(format!("another command stopped service {name} again"))),
-            (name, _) if is_rolled_back => Err(CliError::text(format!(
-                "service {name} was rolled back to its previous spec: run `swarmlite service ps {name}` to see what failed"
-            ))),
+            (name, _) if is_rolled_back => {
+                let error = CliError::text(format!(
+                    "service {name} was rolled back to its previous spec: run `swarmlite service ps {name}` to see \
+                     what failed"
+                ));
+                Err(with_last_lines(ctx, service, error).await)
+            }
             (name, _) if is_stack && !args.quiet => ctx.line(format!("Service {name} started")),
             _ => Ok(()),
         }
     };
     args.common.run(ctx, (scope, name), "start", &StopRequest::default(), wait).await
+}
+
+/// Adds the output of the task that failed to the reason why a service did not start.
+async fn with_last_lines(ctx: &Context, service: &Service, error: CliError) -> CliError {
+    let CliError::Text(reason) = error else { return error };
+    let lines = why::request_last_failure(&ctx.client, &service.id).await;
+    let advice = || format!("See `swarmlite service why {}`.", service.spec.name);
+    CliError::Text(format!("{reason}\n{}", lines.unwrap_or_else(advice)))
 }
 
 /// Starts the stopped services of a stack, if it has any, and waits for them.
@@ -159,7 +173,8 @@ impl CommonFlags {
             let name = &service.spec.name;
             let why = why::request_summary(&ctx.client, &service.id).await;
             let why = why.unwrap_or_else(|| format!("see `swarmlite service ps {name}`"));
-            Err(CliError::text(format!("service {name} did not {verb} within {}: {why}", self.timeout)))
+            let error = CliError::text(format!("service {name} did not {verb} within {}: {why}", self.timeout));
+            Err(if verb == "start" { with_last_lines(ctx, service, error).await } else { error })
         };
         let waits = stream::iter(&services).map(&wait_or_explain).buffer_unordered(WAITS_MAX);
         until_interrupted(async {

@@ -382,8 +382,12 @@ fn permanent_failure_message(service: &Service, task: &Task) -> String {
     let error = if task.status.err.is_empty() { &task.status.message } else { &task.status.err };
     let partial_update =
         service.update_status.as_ref().filter(|u| u.old_tasks_kept == Some(true)).map(|u| u.message.as_str());
-    let then = partial_update
-        .map_or(", and the restart policy does not allow a replacement".to_owned(), |message| format!("; {message}"));
+    let then = match partial_update {
+        Some(message) => format!("; {message}"),
+        // A Compose file that implies a job has no restart policy to blame.
+        None if service.job_status.is_some() => ", and the job is not retried".to_owned(),
+        None => ", and the restart policy does not allow a replacement".to_owned(),
+    };
     format!("service {name} cannot converge: task {id} ended ({state}: {error}){then}")
 }
 
