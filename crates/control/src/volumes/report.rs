@@ -313,8 +313,8 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
         None
     } else if was_scheduled && is_pinned && !has_schedule(service) && !service.local_mounts(1).all(is_scheduled) {
         Some(format!(
-            "the volumes of service {name} are no longer backed up, because the service label {SCHEDULE_LABEL} was \
-             removed; set it again to resume the backups"
+            "WARNING: the volumes of service {name} are no longer backed up, because the service label \
+             {SCHEDULE_LABEL} was removed; set it again to resume the backups"
         ))
     } else if !ServiceBackup::is_requested(spec) && !restores || !is_pinned && may_declare_volumes() {
         None
