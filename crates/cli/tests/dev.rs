@@ -178,6 +178,9 @@ fn extension_commands_work_on_real_cluster() {
     let created = dev.swarmlite(&[&create[..], &["web", "--replicas", "3", "nginx:1"]].concat());
     assert_eq!(created.2, Some(0), "{created:?}");
 
+    // The README's example has a route.
+    assert!(dev.swarmlite(&["info", "--format", "{{json .Swarm.Cluster.Spec.Labels}}"]).0.contains(":\"managers\""));
+
     // A plan changes nothing.
     let (plan, _, code) = dev.swarmlite(&["service", "scale", "--plan", "web=6"]);
     assert!(plan.contains("service web: replicas 3 -> 6\n") && plan.contains("web.6") && code == Some(2), "{plan}");

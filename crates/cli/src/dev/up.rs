@@ -90,7 +90,7 @@ async fn bring_up(api: &DevClient, cluster_dir: &ClusterDir, cluster: &mut Clust
         wait_for_api(api, node, Some(child)).await?;
     }
     let first = cluster.nodes[0].clone();
-    api.post(&first, "/swarm/init", &init_request(&first))
+    api.post(&first, "/swarm/init", &init_request(&first, cluster.engine))
         .await
         .map_err(request_failed(&first, "failed to initialize the swarm"))?;
     cluster.nodes[0].node_id = wait_for_membership(api, &first).await?;
@@ -212,8 +212,13 @@ fn request_failed(node: &DevNode, action: &'static str) -> impl FnOnce(String) -
     move |reason| DevError::RequestFailed { name, action, reason, log }
 }
 
-fn init_request(node: &DevNode) -> Value {
-    json!({ "ListenAddr": node.remote(), "AdvertiseAddr": node.remote() })
+fn init_request(node: &DevNode, engine: EngineKind) -> Value {
+    let mut request = json!({ "ListenAddr": node.remote(), "AdvertiseAddr": node.remote() });
+    // A stack with a route fails without a proxy. Real proxies would compete for this host's ports 80 and 443.
+    if engine == EngineKind::Embedded {
+        request["Spec"] = json!({ "Labels": { labels::ROUTE_NODES: "managers" } });
+    }
+    request
 }
 
 fn join_request(node: &DevNode, first: &DevNode, token: &Value) -> Value {
