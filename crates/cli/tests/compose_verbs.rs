@@ -147,6 +147,18 @@ async fn terminal_gets_short_changes_color_and_one_offer_of_https() {
     let back = on_terminal(&project, "swarmlite rollback", "").await;
     assert!(back.contains("Version 3 of stack myshop is deployed, and restores version 1"), "{back}");
 
+    // A deployment does not wait until its old tasks have ended, but `stop` does.
+    for line in ["stop web", "start web"] {
+        project.run(line, 0).await;
+    }
+    let logs = on_terminal(&project, "NO_COLOR=1 swarmlite logs web", "").await;
+    let is_marked = |text: &str| {
+        logs.lines().filter(|line| line.contains(text)).map(|line| line.contains(" (ended) ")).collect::<Vec<_>>()
+    };
+    assert_eq!(is_marked("http:201: line 1"), [true], "{logs}");
+    assert!(is_marked("http:200: line 1").contains(&false), "{logs}");
+    assert!(!project.run("logs web", 0).await.stdout.contains("(ended)"));
+
     assert!(on_terminal(&project, "swarmlite status", "").await.contains("\x1b[32mhealthy"));
     let plain = on_terminal(&project, "NO_COLOR=1 swarmlite status", "").await;
     let table = Vec::from_iter(plain.split("\n\n").nth(1).unwrap().lines());

@@ -52,7 +52,7 @@ pub(crate) struct LogFlags {
     /// Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)
     #[arg(long, value_name = "string", default_value = "", hide_default_value = true)]
     since: String,
-    /// Number of lines to show from the end of the logs
+    /// Number of lines to show from the end of the logs, counted over all selected tasks together, including ended ones
     #[arg(short = 'n', long, value_name = "string", default_value = "all", value_parser = tail)]
     tail: String,
     /// Show timestamps
@@ -75,6 +75,8 @@ pub(crate) struct LogSource {
     pub(crate) services: Vec<String>,
     /// The start of the services' names that the lines omit.
     pub(crate) hidden_prefix: String,
+    /// Whether to mark the lines of tasks that have ended.
+    pub(crate) marks_ended: bool,
     /// A note that precedes the first line, if there is any line.
     pub(crate) heading: Option<String>,
 }
@@ -113,6 +115,7 @@ struct LogPrinter<'a> {
     colors: BTreeMap<String, Color>,
     padding: usize,
     hidden_prefix: &'a str,
+    marks_ended: bool,
     /// The heading, until it is printed.
     heading: Option<&'a str>,
 }
@@ -167,6 +170,7 @@ pub(crate) async fn print(
         colors: BTreeMap::new(),
         padding: digits(source.slots),
         hidden_prefix: &source.hidden_prefix,
+        marks_ended: source.marks_ended,
         heading: source.heading.as_deref(),
     };
     printer.print(stream, source.tty).await
@@ -252,11 +256,11 @@ impl LogPrinter<'_> {
             return prefix.clone();
         }
         let client = &self.ctx.client;
-        let slot = match line.removed_slot {
-            Some(slot) => slot,
+        let (slot, has_ended) = match line.removed_slot {
+            Some(slot) => (slot, true),
             None => {
                 let task: Option<Task> = client.get(&format!("/tasks/{}", escape(&line.task)), &[]).await.ok();
-                task.map_or(0, |t| t.slot)
+                task.map_or((0, false), |task| (task.slot, !deploy::is_alive(&task)))
             }
         };
         let (mut service, mut node) = (line.service.clone(), line.node.clone());
@@ -274,7 +278,8 @@ impl LogPrinter<'_> {
         };
         let padding = " ".repeat(self.padding.saturating_sub(digits(slot)));
         let service = service.strip_prefix(self.hidden_prefix).unwrap_or(&service);
-        let mut prefix = format!("{service}.{slot_text}{id}@{node}{padding}");
+        let mark = if has_ended && self.marks_ended { " (ended)" } else { "" };
+        let mut prefix = format!("{service}.{slot_text}{id}@{node}{mark}{padding}");
         if !self.hidden_prefix.is_empty() {
             let count = self.colors.len();
             let color = *self.colors.entry(service.to_owned()).or_insert(Color::of_source(count));

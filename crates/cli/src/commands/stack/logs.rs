@@ -9,6 +9,7 @@ use crate::error::CliError;
 use ::deploy::project::find_service;
 use ::deploy::{compat, stack_name};
 use clap::Args;
+use std::io::IsTerminal as _;
 
 /// Arguments of `logs`.
 #[derive(Args, Debug)]
@@ -49,7 +50,9 @@ pub(crate) async fn run_project(ctx: &Context, args: &ProjectLogsArgs) -> Result
 }
 
 async fn print_stack(ctx: &Context, flags: &LogFlags, stack: &str, source: LogSource) -> Result<(), CliError> {
-    let source = LogSource { path: format!("/swarmlite/stacks/{}/logs", escape(stack)), ..source };
+    // The lines go to both streams.
+    let marks_ended = ctx.is_terminal() && std::io::stderr().is_terminal();
+    let source = LogSource { path: format!("/swarmlite/stacks/{}/logs", escape(stack)), marks_ended, ..source };
     match print(ctx, flags, flags.times(ctx)?, &source).await {
         Err(CliError::Client(error)) if compat::is_unknown_route(&error) => {
             Err(compat::unsupported("the logs of a stack", Some("run `swarmlite service logs` for each service")))
