@@ -1,5 +1,6 @@
 //! The parts of the help that clap does not derive: commands grouped by topic, and examples.
 
+mod deploy;
 mod examples;
 #[cfg(test)]
 mod reference_tests;
@@ -56,6 +57,7 @@ fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent} {}", command.get_name());
     let path = path.trim_start();
     let command = command.mut_subcommands(|subcommand| with_examples(subcommand, path));
+    let command = if matches!(path, "deploy" | "up") { deploy::arrange(command) } else { command };
     let Some(examples) = examples_of(path) else { return command };
     let header = *command.get_styles().get_header();
     // Indentation also prevents man pages from joining the lines into one paragraph.

@@ -28,7 +28,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example(
         "deploy",
         "Deploy it as the stack staging, with an override file",
-        "-c compose.yaml -c staging.yaml staging",
+        "-f compose.yaml -f staging.yaml staging",
     ),
     example("deploy", "Back up the data first, so that a migration can be undone", "--backup"),
     example("status", "Check the stack shop from any directory", "shop"),

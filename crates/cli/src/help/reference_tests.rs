@@ -75,7 +75,7 @@ fn argument_table(command: &Command) -> String {
 
 /// Returns the help text of an argument, with its possible values, default and environment variable.
 fn describe(arg: &Arg) -> String {
-    let mut parts = vec![escape(&arg.get_help().map(ToString::to_string).unwrap_or_default())];
+    let mut parts = vec![escape(&arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default())];
     let values: Vec<String> = arg.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
     if !values.is_empty() && !arg.is_hide_possible_values_set() {
         parts.push(format!("[possible values: {}]", values.join(", ")));
