@@ -17,9 +17,6 @@ use deploy::{ServiceUpdate, StackSession};
 use docker_api::{Service, Task};
 use model::RolloutState;
 
-/// The table of `ps`, which fits a terminal better than that of `stack ps`.
-const PS_TABLE: &str = "{{.Name}}\t{{.Node}}\t{{.Image}}\t{{.CurrentState}}\t{{.Error}}";
-
 /// The arguments of a command for some or all services of the project.
 #[derive(Args, Debug)]
 pub(crate) struct ServicesArgs<T: Args> {
@@ -139,7 +136,7 @@ pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(
         |task: &Task| !matches!(task.desired_state.as_str(), "shutdown" | "remove") && tasks::is_alive(task);
     tasks.retain(|task| all || is_current(task) && !stopped.contains(&task.service_id));
     let flags = PsFlags { filter: Vec::new(), format, no_resolve: false, no_trunc, quiet };
-    tasks::show(ctx, &flags, tasks, PS_TABLE, ctx.screen()).await
+    tasks::show_project(ctx, &flags, &project.stack, tasks).await
 }
 
 /// Runs a command in a task's container.

@@ -6,12 +6,12 @@ use crate::client::{Query, escape};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::ago;
-use crate::format::screen::Screen;
 use crate::format::view::{Row, TableView, row};
-use crate::format::{capitalized, natural_cmp, short_id};
+use crate::format::{capitalized, natural_cmp, short_digests, short_id};
 use crate::opts;
 use clap::Args;
 use compact::Sort;
+use deploy::project::short_name;
 use docker_api::{Node, Service, Task};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,6 +51,10 @@ const VIEW: TableView = TableView {
     ],
 };
 
+/// The table of `ps`, which fits a terminal better than that of `stack ps`.
+const PROJECT_VIEW: TableView =
+    TableView { table: "{{.Name}}\t{{.Node}}\t{{.Image}}\t{{.CurrentState}}\t{{.Error}}", ..VIEW };
+
 /// The maximum length of an error in the table.
 const MAX_ERROR_CHARS: usize = 30;
 
@@ -59,29 +63,35 @@ const MAX_ERROR_CHARS: usize = 30;
 struct ObjectNames {
     services: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
+    /// The project's stack, if the names of its tasks and images are shortened for a terminal.
+    project: Option<String>,
 }
 
 /// Lists the tasks that match `query`.
 pub(crate) async fn list(ctx: &Context, flags: &PsFlags, query: Query<'_>) -> Result<(), CliError> {
-    show(ctx, flags, ctx.client.get("/tasks", query).await?, VIEW.table, Screen::default()).await
+    let tasks: Vec<Task> = ctx.client.get("/tasks", query).await?;
+    let names = resolve(ctx, flags, &tasks).await;
+    ctx.out(&VIEW.render(&rows(tasks, &names, flags, ctx.now()), flags.format.as_deref(), flags.quiet)?)
 }
 
-/// Prints tasks. `table` is the template of the default format.
-pub(crate) async fn show(
+/// Prints the tasks of a project's stack.
+pub(crate) async fn show_project(
     ctx: &Context,
     flags: &PsFlags,
+    stack: &str,
     tasks: Vec<Task>,
-    table: &'static str,
-    screen: Screen,
 ) -> Result<(), CliError> {
-    let names = if flags.quiet || flags.no_resolve { ObjectNames::default() } else { resolve(ctx, &tasks).await };
-    let rows = rows(tasks, &names, flags, ctx.now());
-    ctx.out(&TableView { table, ..VIEW }.render_for(screen, &rows, flags.format.as_deref(), flags.quiet)?)
+    let mut names = resolve(ctx, flags, &tasks).await;
+    names.project = (ctx.is_terminal() && flags.format.is_none() && !flags.no_trunc).then(|| stack.to_owned());
+    ctx.list(&PROJECT_VIEW, &rows(tasks, &names, flags, ctx.now()), flags.format.as_deref(), flags.quiet)
 }
 
 /// Looks up the names. An object that no longer exists is shown by its ID.
-async fn resolve(ctx: &Context, tasks: &[Task]) -> ObjectNames {
+async fn resolve(ctx: &Context, flags: &PsFlags, tasks: &[Task]) -> ObjectNames {
     let mut names = ObjectNames::default();
+    if flags.quiet || flags.no_resolve {
+        return names;
+    }
     for task in tasks {
         if !task.service_id.is_empty() && !names.services.contains_key(&task.service_id) {
             let service = ctx.client.get::<Service>(&format!("/services/{}", escape(&task.service_id)), &[]).await;
@@ -112,7 +122,11 @@ fn rows(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -
         .iter()
         .map(|(name, task)| {
             let is_history = previous.replace(name) == Some(name);
-            let shown_name = if is_history && is_table { format!(" \\_ {name}") } else { name.clone() };
+            let shown_name = match &names.project {
+                Some(stack) => short_task_name(stack, task, name),
+                None if is_history && is_table => format!(" \\_ {name}"),
+                None => name.clone(),
+            };
             task_row(task, shown_name, names, flags, now)
         })
         .collect()
@@ -121,6 +135,11 @@ fn rows(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -
 fn task_row(task: &Task, name: String, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Row {
     let full = flags.no_trunc || flags.quiet;
     let image = task.spec.container_spec.as_ref().map(|c| c.image.as_str()).unwrap_or_default();
+    let image = match without_digest(image) {
+        _ if full => image.to_owned(),
+        tagged if names.project.is_some() => short_digests(tagged.rsplit('/').next().unwrap_or(tagged)),
+        tagged => tagged.to_owned(),
+    };
     let error = match task.status.err.as_str() {
         "" => String::new(),
         err if !full && err.chars().count() > MAX_ERROR_CHARS => {
@@ -139,7 +158,7 @@ fn task_row(task: &Task, name: String, names: &ObjectNames, flags: &PsFlags, now
     row! {
         "ID": if full { task.id.as_str() } else { short_id(&task.id) },
         "Name": name,
-        "Image": if full { image } else { without_digest(image) },
+        "Image": image,
         "Node": names.nodes.get(&task.node_id).unwrap_or(&task.node_id).as_str(),
         "DesiredState": capitalized(&task.desired_state),
         "CurrentState": format!("{} {}", capitalized(&task.status.state), ago(task.status.timestamp, now).to_lowercase()),
@@ -155,6 +174,12 @@ fn task_name(task: &Task, names: &ObjectNames) -> String {
         (0, service) => format!("{service}.{}", task.node_id),
         (slot, service) => format!("{service}.{slot}"),
     }
+}
+
+/// Omits the stack from a task's name, and the ID of its node, whose name has a column.
+fn short_task_name(stack: &str, task: &Task, name: &str) -> String {
+    let name = short_name(stack, name);
+    name.strip_suffix(&format!(".{}", task.node_id)).unwrap_or(name).to_owned()
 }
 
 /// Shortens `nginx:1@sha256:…` to `nginx:1`. A reference without a tag keeps its digest.
@@ -185,6 +210,7 @@ mod tests {
         let names = ObjectNames {
             services: [("s".to_owned(), "web".to_owned())].into(),
             nodes: [("n1".to_owned(), "host1".to_owned())].into(),
+            project: None,
         };
         let tasks = vec![
             task("d", 10, "", ("pending", "running"), "no suitable node (insufficient resources on 3 nodes)", 1),
@@ -209,6 +235,24 @@ bttttttttttt    \\_ web.2   nginx:1   host1     Shutdown        Failed 3 minutes
 dttttttttttt   web.10      nginx:1             Running         Pending 3 minutes ago   \"no suitable node (insufficien…\"   *:8080->80/tcp
 ";
         assert_eq!(listed(flags()), want);
+    }
+
+    #[test]
+    fn project_history_fits_80_columns() {
+        let node = "n".repeat(25);
+        let names = ObjectNames {
+            services: [("s".to_owned(), "shop_migrate".to_owned())].into(),
+            nodes: [(node.clone(), "host1".to_owned())].into(),
+            project: Some("shop".to_owned()),
+        };
+        let mut failed = task("a", 0, &node, ("failed", "shutdown"), "task: non-zero exit (1)", 1);
+        failed.spec.container_spec.as_mut().unwrap().image = "registry.example.org/team/shop:2@sha256:aa".into();
+        let rows = rows(vec![failed.clone(), failed], &names, &flags(), Duration::from_secs(1_767_229_200));
+        let screen = crate::format::screen::Screen { columns: Some(80), has_color: false };
+        let table = PROJECT_VIEW.render_for(screen, &rows, None, false).unwrap();
+        let row = "migrate  host1  shop:2  Failed 3 minutes ago  \"task: non-zero exit (1)\"";
+        let words = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
+        assert!(table.lines().skip(1).all(|line| line.len() <= 80 && words(line) == words(row)), "{table}");
     }
 
     #[test]
