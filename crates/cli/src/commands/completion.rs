@@ -1,7 +1,7 @@
 //! Completion scripts and man pages, generated from the command tree.
 
 use crate::error::CliError;
-use clap::Args;
+use clap::{Arg, ArgAction, Args};
 use clap_complete::Shell;
 use std::path::PathBuf;
 
@@ -21,13 +21,29 @@ pub(crate) struct ManArgs {
 }
 
 /// Prints a completion script.
-pub(crate) fn complete(args: &CompletionArgs, mut root: clap::Command) -> Result<(), CliError> {
+pub(crate) fn complete(args: &CompletionArgs, root: clap::Command) -> Result<(), CliError> {
     use std::io::Write as _;
-    let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut root, "swarmlite", &mut script);
-    let script = super::name_completion::extend_script(args.shell, &String::from_utf8_lossy(&script));
+    let script = script(args.shell, root);
     let written = std::io::stdout().lock().write_all(script.as_bytes());
     written.map_err(|e| CliError::text(format!("cannot write the completion script: {e}")))
+}
+
+fn script(shell: Shell, root: clap::Command) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut with_plain_switches(root), "swarmlite", &mut script);
+    super::name_completion::extend_script(shell, &String::from_utf8_lossy(&script))
+}
+
+/// Removes the optional `=false` from boolean flags. A script would otherwise complete the next word as their value.
+fn with_plain_switches(command: clap::Command) -> clap::Command {
+    let to_switch = |arg: Arg| {
+        let arg = arg.action(ArgAction::SetTrue).num_args(0).require_equals(false).value_name(None);
+        let arg = arg.default_value(None).default_missing_values([""; 0]).value_parser(clap::value_parser!(bool));
+        arg.hide_default_value(false).hide_possible_values(false)
+    };
+    command
+        .mut_args(|arg| if arg.is_require_equals_set() { to_switch(arg) } else { arg })
+        .mut_subcommands(with_plain_switches)
 }
 
 /// Writes a page for every command into an existing directory: `swarmlite.1`, `swarmlite-service-create.1`, …
@@ -39,6 +55,20 @@ pub(crate) fn man(args: &ManArgs, root: clap::Command) -> Result<(), CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_flags_with_a_separate_value_take_the_next_word() {
+        with_plain_switches(crate::app::command()).debug_assert();
+        let script = script(Shell::Fish, crate::app::command());
+        let takes_word = |flag: &str| {
+            script
+                .lines()
+                .find(|line| line.contains("subcommand run\"") && line.contains(flag))
+                .unwrap()
+                .contains("' -r")
+        };
+        assert_eq!([" -l rm ", " -l no-tty ", " -l user "].map(takes_word), [false, false, true]);
+    }
 
     #[test]
     fn every_command_has_a_man_page() {
