@@ -273,6 +273,8 @@ fn volume_is_listed_moved_and_removed() {
     expect("volume move nothing manager1", 1, &["nothing"]);
     expect("volume move rows nowhere", 1, &["nowhere"]);
     expect("volume backup rows", 1, &["backup setup"]);
+    let setup = format!("backup setup /backups --recovery-file {}/recovery.env", dev.dir.0.display());
+    expect(&setup, 1, &["only simulates a repository"]);
     expect("volume move --plan rows manager1", 2, &["TO COPY", "worker1 -> manager1"]);
     assert_eq!(listed(), "rows|worker1|db|\n");
 

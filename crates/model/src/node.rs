@@ -170,6 +170,11 @@ pub struct EngineDescription {
     pub id: String,
 }
 
+impl EngineDescription {
+    /// The version that the embedded engine reports.
+    pub const EMBEDDED_VERSION: &str = "embedded";
+}
+
 /// The status of a node, as determined by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeStatus {

@@ -287,7 +287,7 @@ impl Engine for EmbeddedEngine {
                 generic: options.generic,
                 engine: EngineDescription {
                     id: String::new(),
-                    version: "embedded".into(),
+                    version: model::EngineDescription::EMBEDDED_VERSION.into(),
                     labels: options.labels,
                     plugins: options.plugins.into_iter().chain(s.plugins.volume_drivers()).collect(),
                 },

@@ -142,6 +142,13 @@ async fn open_everywhere(
                     probes.push((node, probe));
                     continue;
                 }
+                (Ok(_) | Err(VolumeFailure { repository_damaged: true, .. }), Some(_))
+                    if is_simulated(state, &node) =>
+                {
+                    "its embedded engine only simulates a repository in its own memory, which no other node can share; \
+                     use Docker Engine, or a single node (`swarmlite dev up --managers 1 --workers 0`)"
+                        .to_owned()
+                }
                 (Ok(_) | Err(VolumeFailure { repository_damaged: true, .. }), Some((first, _))) => format!(
                     "it does not see the repository that node {} has at {}; all nodes must share it, so use S3, SFTP, \
                      or a network file system that is mounted at the same path on each",
@@ -154,6 +161,11 @@ async fn open_everywhere(
         }
     }
     Ok(probes)
+}
+
+fn is_simulated(state: &Snapshot, node: &NodeId) -> bool {
+    let description = state.node(node).and_then(|node| node.description.as_ref());
+    description.is_some_and(|own| own.engine.version == model::EngineDescription::EMBEDDED_VERSION)
 }
 
 async fn probe_all(api: &Api, nodes: &[NodeId], repository: &BackupRepository, create: bool) -> Vec<Probed> {
