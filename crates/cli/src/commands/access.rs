@@ -148,6 +148,34 @@ fn only_true(text: &str) -> Result<bool, &'static str> {
     }
 }
 
+/// Fails if the user's grant hides the stack, or, with `changes`, has a role that cannot change it. The daemon treats a
+/// hidden stack as missing, and names only the role that the first request needs.
+pub(super) async fn check_grant(ctx: &Context, stack: &str, changes: bool) -> Result<(), CliError> {
+    // Without an answer, the daemon's own response to the command stands.
+    let own: AccessGrant = ctx.client.get("/swarmlite/whoami", &[]).await.unwrap_or_default();
+    missing_grant_flags(&own, stack, changes).map_or(Ok(()), |flags| {
+        let user = &own.user;
+        Err(CliError::text(format!(
+            "permission denied: user {user} may not {} stack {stack}; ask an administrator to run `swarmlite access \
+             grant {user} {flags}`",
+            if changes { "change" } else { "see" }
+        )))
+    })
+}
+
+fn missing_grant_flags(own: &AccessGrant, stack: &str, changes: bool) -> Option<String> {
+    let is_read_only = match own.role.as_str() {
+        "view" | "plan" => true,
+        "deploy" => false,
+        _ => return None,
+    };
+    let has_stack =
+        own.stacks.iter().flat_map(|text| text.parse::<NamePattern>()).any(|pattern| pattern.matches(stack));
+    let role = (changes && is_read_only).then(|| "--role deploy".to_owned());
+    let flags = Vec::from_iter(role.into_iter().chain((!has_stack).then(|| format!("--stack {stack}"))));
+    (!flags.is_empty()).then(|| flags.join(" "))
+}
+
 /// Runs an `access` subcommand.
 pub(crate) async fn run(ctx: &Context, command: AccessCommand) -> Result<(), CliError> {
     match command {
@@ -317,6 +345,26 @@ impl RightFlags {
             logs: self.logs.is_some(),
             exec: self.exec.is_some(),
             ..AccessGrant::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_has_all_that_a_grant_lacks() {
+        for (role, stack, changes, expected) in [
+            ("deploy", "shop-pr-1", true, None),
+            ("view", "shop-pr-1", false, None),
+            ("admin", "blog", true, None),
+            ("view", "shop-pr-1", true, Some("--role deploy")),
+            ("deploy", "blog", true, Some("--stack blog")),
+            ("plan", "blog", true, Some("--role deploy --stack blog")),
+        ] {
+            let own = AccessGrant { role: role.into(), stacks: vec!["shop-*".into()], ..AccessGrant::default() };
+            assert_eq!(missing_grant_flags(&own, stack, changes).as_deref(), expected, "{role} {stack}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The daily commands of Docker Compose. Each is a form of a `stack` or `service` command, with Compose's defaults.
 
+use super::access::check_grant;
 use super::project_files::required_project_name;
 use super::service::stop::{self, Scope, StartFlags, StopFlags};
 
@@ -162,6 +163,7 @@ pub(crate) async fn run(ctx: &Context, args: ProjectRunArgs) -> Result<(), CliEr
 pub(crate) async fn restart(ctx: &Context, args: &ServicesArgs<RestartFlags>) -> Result<(), CliError> {
     let (project, quiet) = (DeployedProject::read(ctx).await?, args.flags.quiet);
     let (stack, mut services) = (&project.stack, project.select(&args.services)?);
+    check_grant(ctx, stack, true).await?;
     let report = status::request(ctx, Some(stack)).await?;
     // The restart would supersede that deployment, and get the blame for its failure.
     if report.stacks.iter().any(|own| RolloutState::parse(&own.outcome).is_some_and(RolloutState::is_active)) {
@@ -230,6 +232,7 @@ pub(crate) async fn start(ctx: &Context, args: &ServicesArgs<StartFlags>) -> Res
 /// Removes the stack, and waits until its tasks have stopped.
 pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError> {
     let stack = required_project_name(ctx, None).await?;
+    check_grant(ctx, &stack, true).await?;
     if !args.yes && ctx.has_user() {
         // The removal lists the volumes in a question of its own, even without a terminal.
         let (host, volumes) = (ctx.client.host(), if args.volumes { "" } else { " Its volumes are kept." });
@@ -260,7 +263,7 @@ impl DeployedProject {
         services.retain(|service| service.one_off_of.is_empty());
         services.sort_by_cached_key(|service| service.spec.name.clone());
         if services.is_empty() {
-            Err(status::not_deployed(ctx, &stack))
+            Err(status::not_deployed(ctx, &stack).await)
         } else {
             Ok(DeployedProject { stack, services })
         }

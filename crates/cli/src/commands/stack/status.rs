@@ -2,6 +2,7 @@
 
 use super::git;
 use crate::client::ClientError;
+use crate::commands::access::check_grant;
 use crate::commands::project_files::project_name;
 use crate::commands::tasks::without_digest;
 use crate::context::Context;
@@ -65,7 +66,7 @@ pub(crate) async fn request(ctx: &Context, stack: Option<&str>) -> Result<Status
         (Err(ClientError::Daemon { status: 404, .. }), _) => {
             Err(::deploy::compat::unsupported("this command", Some("use the `swarmlite service` commands")))
         }
-        (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(not_deployed(ctx, stack)),
+        (Ok(report), Some(stack)) if report.stacks.is_empty() => Err(not_deployed(ctx, stack).await),
         (result, _) => Ok(result?),
     }
 }
@@ -83,7 +84,11 @@ pub(super) fn hosts_without_certificate(report: &StatusReport) -> BTreeSet<&str>
     lacking.map(|own| own.host.as_str()).filter(|host| secure.contains(host)).collect_set()
 }
 
-pub(crate) fn not_deployed(ctx: &Context, stack: &str) -> CliError {
+/// Returns the error for a stack that the user cannot find.
+pub(crate) async fn not_deployed(ctx: &Context, stack: &str) -> CliError {
+    if let Err(hidden) = check_grant(ctx, stack, false).await {
+        return hidden;
+    }
     if ctx.project.name.is_some() {
         return CliError::text(format!(
             "stack {stack} is not deployed at {}: see `swarmlite stack ls`",
