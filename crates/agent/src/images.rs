@@ -15,7 +15,7 @@ use compact::Collect;
 use engine::EngineError;
 use images::{Downloader, ImageError};
 use loads::Loads;
-use model::{Digest, PUSHED_IMAGE_PREFIX, image_key};
+use model::{Digest, ImageReference, PUSHED_IMAGE_PREFIX, image_key};
 use parking_lot::Mutex;
 use records::{PRESSURE_GRACE_PERIOD, Records};
 use rpc::proto::dispatcher::CheckImagesRequest;
@@ -177,7 +177,9 @@ async fn pull_from_registry(context: &AgentContext, reference: &str, auth: Optio
         // image. Do not record that image, or cleanup could later remove a reference that the user created.
         Ok(Some(image)) if !images.records.lock().contains(&image.id) => None,
         // Pulling a digest always yields the same image, so there is no need to list the engine's other images.
-        Ok(Some(image)) if reference.contains('@') => Some(compact::map([(image.id, image.references)])),
+        Ok(Some(image)) if ImageReference::new(reference).is_pinned() => {
+            Some(compact::map([(image.id, image.references)]))
+        }
         Ok(_) => engine.images().await.ok(),
     };
     engine.pull(reference, auth).await?;

@@ -13,7 +13,7 @@ use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, PluginClaim};
 use crate::runner::{TaskDirective, park_if_orphaned};
 use crate::step::{ErrorOutcome, FailureCounts, RETRY};
 use engine::{EngineError, PluginSource, PluginState};
-use model::{PluginSpec, Task, TaskCause, TaskStatus, Timestamp};
+use model::{ImageReference, PluginSpec, Task, TaskCause, TaskStatus, Timestamp};
 use parking_lot::Mutex;
 use seams::RandExt as _;
 use std::collections::BTreeMap;
@@ -303,7 +303,7 @@ async fn upgrade(
     let engine = &context.engine;
     engine.plugin_disable(name).await?;
     let same = plugin.is_from(&source.remote);
-    if same && source.remote.contains('@') {
+    if same && ImageReference::new(&source.remote).is_pinned() {
         return Ok(());
     }
     match engine.plugin_upgrade(name, source).await {

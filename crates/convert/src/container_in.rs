@@ -3,8 +3,8 @@
 use super::mount::mount_in;
 use super::privileges::privileges_in;
 use super::secret::references_in;
-use docker_api::{Failure, GoDuration, is_ip_address, is_reference};
-use model::{ContainerSpec, DnsConfig, Healthcheck, HostAccess, Ulimit};
+use docker_api::{Failure, GoDuration, is_ip_address};
+use model::{ContainerSpec, DnsConfig, Healthcheck, HostAccess, ImageReference, Ulimit};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(super) fn container(c: docker_api::ContainerSpec) -> Result<ContainerSpec, F
     if c.image.is_empty() {
         return Err(Failure::invalid("ContainerSpec: image reference must be provided"));
     }
-    if !is_reference(&c.image) {
+    if !ImageReference::new(&c.image).is_valid() {
         return Err(Failure::invalid(format_args!("ContainerSpec: {:?} is not a valid repository/tag", c.image)));
     }
     let mounts = c.mounts.into_iter().map(mount_in).collect::<Result<Vec<_>, _>>()?;

@@ -4,8 +4,8 @@
 //! `daemon/cluster/convert`). Unlike Docker, this module rejects an invalid spec before it reaches a node. It also
 //! rejects settings that do not apply to plugins.
 
-use docker_api::{Failure, Filters, NetworkAttachmentConfig, is_reference};
-use model::{HostAccess, PluginPrivilege, PluginSpec, RegistryAuth, TaskSpec};
+use docker_api::{Failure, Filters, NetworkAttachmentConfig};
+use model::{HostAccess, ImageReference, PluginPrivilege, PluginSpec, RegistryAuth, TaskSpec};
 
 /// Returns the mode of a plugin service. The mode is always global, even if the client omits it.
 pub(super) fn mode(mode: docker_api::ServiceMode) -> Result<docker_api::ServiceMode, Failure> {
@@ -20,13 +20,14 @@ pub(super) fn plugin_in(p: docker_api::PluginSpec, auth: Option<RegistryAuth>) -
     if p == docker_api::PluginSpec::default() {
         return Err(Failure::invalid("Generic runtime has an empty payload"));
     }
-    if !is_reference(&p.remote) {
+    if !ImageReference::new(&p.remote).is_valid() {
         return Err(Failure::invalid(format_args!(
             "PluginSpec: error parsing remote reference {:?}: invalid reference format",
             p.remote
         )));
     }
-    if !p.name.is_empty() && (!is_reference(&p.name) || p.name.contains('@')) {
+    let name = ImageReference::new(&p.name);
+    if !p.name.is_empty() && (!name.is_valid() || name.is_pinned()) {
         return Err(Failure::invalid(format_args!(
             "PluginSpec: invalid plugin name {:?}: invalid reference format",
             p.name

@@ -10,7 +10,7 @@ use compact::Sort;
 use docker_api::{Service, ServiceSpec};
 use dockerfile::{BUILD_PLATFORM, context_for, final_platform, may_refer_to};
 use images::familiar_name;
-use model::Platform;
+use model::{ImageReference, Platform};
 use stack::{ImageBuild, Stack};
 use std::collections::BTreeMap;
 
@@ -90,7 +90,8 @@ impl PlannedImage {
 
 /// Returns an image name in its short form, or an error if it is not a name that an image can be pushed as.
 pub fn checked_name(name: &str) -> Result<String, CommandError> {
-    if !docker_api::is_reference(name) || name.contains('@') {
+    let reference = ImageReference::new(name);
+    if !reference.is_valid() || reference.is_pinned() {
         return Err(CommandError::text(format!(
             "invalid image name {name:?}: expected NAME[:TAG], with NAME in lowercase"
         )));
@@ -264,8 +265,9 @@ fn deployed_platforms(existing: &[&ServiceSpec], name: &str, successors: &[&Serv
     let mut platforms: Vec<Platform> = Vec::new();
     for service in existing {
         let task = &service.task_template;
-        let image = task.container_spec.as_ref().and_then(|container| container.image.split_once('@'));
-        if image.is_some_and(|(tag, _)| tag == name) || successors.iter().any(|other| other.name == service.name) {
+        let image = task.container_spec.as_ref().map(|container| ImageReference::new(&container.image));
+        let has_image = image.is_some_and(|image| image.is_pinned() && image.without_digest() == name);
+        if has_image || successors.iter().any(|other| other.name == service.name) {
             platforms.extend(task.placement.iter().flat_map(|placement| &placement.platforms).map(platform::from_api));
         }
     }

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::error::CommandError;
 use compact::Collect;
 use docker_api::{GoTime, Service, ServiceSpec};
-use model::familiar_name;
+use model::ImageReference;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The services of a stack as they are now, in the form of the record.
@@ -60,15 +60,14 @@ impl LiveStack {
             recorded.mode.clone_from(&live.mode);
         }
         // Clients differ in whether they pin a tag to a digest and to its platforms, and the daemon pins pushed images.
-        let is_pinned = recorded.task_template.container_spec.as_ref().is_some_and(|c| c.image.contains('@'));
+        let is_pinned =
+            recorded.task_template.container_spec.as_ref().is_some_and(|c| ImageReference::new(&c.image).is_pinned());
         for task in [&mut live.task_template, &mut recorded.task_template] {
             task.placement.get_or_insert_default().platforms.clear();
             if let Some(container) = &mut task.container_spec {
-                container.image = match container.image.split_once('@') {
-                    Some((_, digest)) if is_pinned => digest.to_owned(),
-                    Some((tag, _)) => familiar_name(tag),
-                    None => familiar_name(&container.image),
-                };
+                let reference = ImageReference::new(&container.image);
+                let digest = reference.digest().filter(|_| is_pinned);
+                container.image = digest.map_or_else(|| reference.short_tagged(), str::to_owned);
             }
         }
         is_equivalent(&live, &recorded)

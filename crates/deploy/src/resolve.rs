@@ -3,9 +3,9 @@
 use crate::context::Context;
 use compact::Collect;
 use docker_api::client::ClientError;
-use docker_api::{ImageLookupRequest, Platform, PushedImage, ResolvedImage, ServiceSpec};
+use docker_api::{ContainerSpec, ImageLookupRequest, Platform, PushedImage, ResolvedImage, ServiceSpec};
 use logins::{is_login, registry_of};
-use model::familiar_name;
+use model::{ImageReference, familiar_name};
 use serde::Deserialize;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,7 @@ pub async fn pin_image(
     auth: &[(&str, String)],
     spec: &mut ServiceSpec,
 ) -> Result<(), UnpinnedImage> {
-    let container = spec.task_template.container_spec.as_ref().filter(|container| !container.image.contains('@'));
+    let container = spec.task_template.container_spec.as_ref().filter(|container| !is_pinned(container));
     let Some(container) = container else { return Ok(()) };
     let found = look_up(ctx, registry_timeouts, auth, &container.image).await;
     let has_tried_stored_logins =
@@ -123,7 +123,7 @@ pub(crate) fn pin_to(
     spec: &mut ServiceSpec,
 ) -> Result<(), UnpinnedImage> {
     let task = &mut spec.task_template;
-    let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
+    let Some(container) = task.container_spec.as_mut().filter(|container| !is_pinned(container)) else {
         return Ok(());
     };
     if found.digest.is_empty() {
@@ -137,6 +137,16 @@ pub(crate) fn pin_to(
     let platforms = found.platforms.iter().cloned().map(|found| platform(found.os, found.architecture));
     task.placement.get_or_insert_default().platforms = platforms.collect();
     Ok(())
+}
+
+fn is_pinned(container: &ContainerSpec) -> bool {
+    ImageReference::new(&container.image).is_pinned()
+}
+
+/// Returns the digest of `image`, if the rest of it is exactly `tag`.
+pub(crate) fn digest_of_tag<'a>(image: &'a str, tag: &str) -> Option<&'a str> {
+    let reference = ImageReference::new(image);
+    reference.digest().filter(|_| reference.without_digest() == tag)
 }
 
 /// Returns whether the image was pushed to the swarm, so that resolving it needs no registry.
@@ -158,10 +168,10 @@ pub(crate) async fn pushed_tags(ctx: &dyn Context) -> Result<BTreeSet<String>, C
 pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
     let (task, existing) = (&mut spec.task_template, &existing.task_template);
     let (Some(container), Some(kept)) = (&mut task.container_spec, &existing.container_spec) else { return };
-    let is_pinned = kept.image.contains('@') && !container.image.contains('@');
+    let gains_digest = is_pinned(kept) && !is_pinned(container);
     container.image.clone_from(&kept.image);
     if let (Some(placement), Some(kept)) = (&mut task.placement, &existing.placement)
-        && is_pinned
+        && gains_digest
         && placement.platforms.is_empty()
     {
         placement.platforms.clone_from(&kept.platforms);
@@ -194,7 +204,7 @@ impl UnpinnedImage {
         }
         let image = &self.image;
         let kept = existing.task_template.container_spec.as_ref()?;
-        kept.image.strip_prefix(image.as_str()).filter(|version| version.starts_with('@'))?;
+        digest_of_tag(&kept.image, image)?;
         keep_image(spec, existing);
         let name = &spec.name;
         Some(match self.is_unauthorized {

@@ -6,6 +6,7 @@ use compact::Collect;
 use convert::validate::{fits_in_request, offline};
 use docker_api::client::{ClientError, decode, without_rpc_prefix};
 use docker_api::{Data, Hazard, SecretOrConfigSpec, StackChanges, ValidateResponse, ValidationError};
+use model::ImageReference;
 use stack::{Diagnostic, STACK_LABEL, Stack};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -137,7 +138,7 @@ pub(super) fn secrets_to_check(stack: &Stack, exists: impl Fn(&str) -> bool) -> 
 pub(super) fn built_images(stack: &Stack) -> Vec<String> {
     let built = stack.services.iter().filter(|service| service.build.is_some());
     let containers = built.filter_map(|service| service.spec.task_template.container_spec.as_ref());
-    let names = containers.filter_map(|container| container.image.split('@').next()).map(str::to_owned);
+    let names = containers.map(|container| ImageReference::new(&container.image).without_digest().to_owned());
     names.collect_set().into_iter().collect()
 }
 

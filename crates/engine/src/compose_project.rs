@@ -2,7 +2,7 @@
 
 use crate::{Engine, EngineError, ForeignSummary, ImageState};
 use compact::Collect;
-use model::{ComposeMember, ForeignContainer, ForeignImage, NetworkNeighbor, familiar_name};
+use model::{ComposeMember, ForeignContainer, ForeignImage, ImageReference, NetworkNeighbor};
 
 /// The networks that every engine has. Their containers do not find each other by name.
 const PREDEFINED_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
@@ -59,12 +59,12 @@ async fn look_up(engine: &dyn Engine, image: &mut ForeignImage) -> Result<(), En
 
 /// Returns the digests that the image has in the repository of `name`.
 fn digests(name: &str, image: &ImageState) -> Vec<String> {
-    let repository = |name: &str| {
-        let tagged = familiar_name(name.split_once('@').map_or(name, |(tagged, _)| tagged));
-        tagged.rsplit_once(':').map(|(repository, _)| repository.to_owned())
-    };
-    let pinned = image.references.iter().filter_map(|reference| reference.split_once('@'));
-    pinned.filter(|(other, _)| repository(other) == repository(name)).map(|(_, digest)| digest.to_owned()).collect()
+    let repository = ImageReference::new(name).short_name();
+    let references = image.references.iter().map(|reference| ImageReference::new(reference));
+    references
+        .filter(|other| other.short_name() == repository)
+        .filter_map(|other| Some(other.digest()?.to_owned()))
+        .collect()
 }
 
 /// Returns the containers among `running` that the project's containers reach on a network that tasks cannot join.

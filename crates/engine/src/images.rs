@@ -4,7 +4,7 @@ use crate::EngineError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::channel::mpsc::Receiver;
-use model::{Digest, ImageAccess};
+use model::{Digest, ImageAccess, ImageReference};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An image that the engine has.
@@ -20,10 +20,8 @@ impl ImageState {
     /// Returns a reference in one of the forms of [`ImageState::references`]. The containerd image store keeps the tag
     /// of `repository:tag@digest`, although only the digest selects the image.
     pub fn normalize_reference(reference: &str) -> String {
-        let Some((name, digest)) = reference.split_once('@') else { return reference.to_owned() };
-        // A colon before the last slash introduces the registry's port.
-        let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-        format!("{}@{digest}", tagged.map_or(name, |(repository, _)| repository))
+        let parsed = ImageReference::new(reference);
+        parsed.digest().map_or_else(|| reference.to_owned(), |digest| format!("{}@{digest}", parsed.name()))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::EngineError;
 use async_trait::async_trait;
-use model::PluginPrivilege;
+use model::{ImageReference, PluginPrivilege};
 use std::fmt;
 
 /// Size limit for a plugin's name or reference.
@@ -67,21 +67,8 @@ impl PluginState {
     /// Returns whether the plugin was pulled from `remote`. Compares normalized references, because the engine reports
     /// `a/net` as `docker.io/a/net:latest`.
     pub fn is_from(&self, remote: &str) -> bool {
-        normalize_reference(&self.remote) == normalize_reference(remote)
+        ImageReference::new(&self.remote).is_equivalent_to(&ImageReference::new(remote))
     }
-}
-
-/// Adds the default registry and tag to a reference. A digest overrides the tag, as in Docker's
-/// `distribution/reference` package.
-fn normalize_reference(reference: &str) -> String {
-    let (name, digest) = reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
-    let is_registry = |d: &str| d.contains(['.', ':']) || d == "localhost" || d.bytes().any(|b| b.is_ascii_uppercase());
-    let (registry, path) = name.split_once('/').filter(|(d, _)| is_registry(d)).unwrap_or(("docker.io", name));
-    let registry = if registry == "index.docker.io" { "docker.io" } else { registry };
-    let library = if registry == "docker.io" && !path.contains('/') { "library/" } else { "" };
-    let (path, tag) = path.split_once(':').unwrap_or((path, "latest"));
-    let suffix = digest.map_or_else(|| format!(":{tag}"), |digest| format!("@{digest}"));
-    format!("{registry}/{library}{path}{suffix}")
 }
 
 /// Validates a plugin name or reference, which becomes part of a URL path.

@@ -4,6 +4,7 @@
 
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, URL_SAFE};
 use base64::{Engine as _, alphabet};
+use model::ImageReference;
 use seams::Disk;
 use serde::Deserialize;
 use serde_json::json;
@@ -197,12 +198,7 @@ async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Val
 
 /// Returns the registry of an image, as the key under which its login is stored.
 pub fn registry_of(image: &str) -> String {
-    match image.split_once('/') {
-        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => {
-            if host == "docker.io" || host == "index.docker.io" { DOCKER_HUB.to_owned() } else { host.to_owned() }
-        }
-        _ => DOCKER_HUB.to_owned(),
-    }
+    ImageReference::new(image).registry().unwrap_or(DOCKER_HUB).to_owned()
 }
 
 /// Encodes URL-safe base64, which `X-Registry-Auth` uses.
@@ -241,6 +237,7 @@ mod tests {
             ("docker.io/library/nginx", DOCKER_HUB),
             ("registry.example/a/b:1", "registry.example"),
             ("localhost:5000/a", "localhost:5000"),
+            ("Host/a", "Host"),
         ] {
             assert_eq!(registry_of(image), expected);
         }

@@ -43,7 +43,8 @@ pub(crate) fn changes(swarm: &DockerSwarm, service: &Service) -> Vec<String> {
             ));
         }
         // A digest identifies the content. A tag may have moved on the node since the container was created.
-        let is_tag = !reference.contains('@') && !model::image_key(reference).starts_with("sha256:");
+        let is_tag =
+            !model::ImageReference::new(reference).is_pinned() && !model::image_key(reference).starts_with("sha256:");
         let Some(node) = swarm.inventories.get(&task.node_id).filter(|_| is_tag && !fields.contains(&"Image".into()))
         else {
             continue;

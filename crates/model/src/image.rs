@@ -1,7 +1,7 @@
-//! Records of images that were pushed to the swarm, and normalization of image references for comparison.
+//! Records of images that were pushed to the swarm, and the keys by which images are compared.
 
 use crate::text::checked_text;
-use crate::{ContainerSpec, Feature, Meta, Node, Platform, Timestamp};
+use crate::{ContainerSpec, Feature, ImageReference, Meta, Node, Platform, Timestamp};
 use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -121,10 +121,9 @@ impl ContainerSpec {
 
     /// If the container uses a pushed image, returns the image's ID and its name on a node's engine.
     pub fn pushed_image(&self) -> Option<(Digest, String)> {
-        let (name, id) = self.image.split_once('@').filter(|_| self.is_image_pushed)?;
-        let id: Digest = id.parse().ok()?;
-        let short_name = name.rsplit('/').next()?.split(':').next()?;
-        let engine_name = format!("{PUSHED_IMAGE_PREFIX}{short_name}:{}", id.hex());
+        let reference = ImageReference::new(&self.image);
+        let id: Digest = reference.digest().filter(|_| self.is_image_pushed)?.parse().ok()?;
+        let engine_name = format!("{PUSHED_IMAGE_PREFIX}{}:{}", reference.base_name(), id.hex());
         Some((id, engine_name))
     }
 }
@@ -149,25 +148,13 @@ pub fn check_platforms(image: &str, platforms: &[Platform], nodes: &[&Node]) -> 
 /// Returns a key that is the same for all spellings of an image reference. If the reference has a digest or image ID,
 /// that is the key. Otherwise the key is the name and tag in Docker's short form.
 pub fn image_key(reference: &str) -> String {
-    if let Some((_, digest)) = reference.split_once('@') {
-        return digest.to_owned();
+    let parsed = ImageReference::new(reference);
+    match (parsed.digest(), parsed.tag()) {
+        (Some(digest), _) => digest.to_owned(),
+        (None, Some(hex)) if reference.starts_with(PUSHED_IMAGE_PREFIX) => format!("sha256:{hex}"),
+        (None, None) if parsed.is_image_id() => format!("sha256:{reference}"),
+        _ => parsed.short_tagged(),
     }
-    if let Some((_, hex)) = reference.strip_prefix(PUSHED_IMAGE_PREFIX).and_then(|name| name.split_once(':')) {
-        return format!("sha256:{hex}");
-    }
-    if reference.len() == 64 && reference.bytes().all(|b| b.is_ascii_hexdigit()) {
-        return format!("sha256:{reference}");
-    }
-    familiar_name(reference)
-}
-
-/// Returns a reference as the Docker CLI shows it: without the default registry, and with a tag unless it has a digest.
-pub fn familiar_name(reference: &str) -> String {
-    let name = ["docker.io/", "index.docker.io/"].iter().find_map(|hub| reference.strip_prefix(hub));
-    let name = name.unwrap_or(reference);
-    let name = name.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(name);
-    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    if has_tag { name.to_owned() } else { format!("{name}:latest") }
 }
 
 #[cfg(test)]
@@ -188,19 +175,6 @@ mod tests {
             (id.as_str(), id.as_str()),
         ] {
             assert_eq!(image_key(reference), key);
-        }
-    }
-
-    #[test]
-    fn familiar_name_matches_docker() {
-        for (image, expected) in [
-            ("docker.io/nginx:1", "nginx:1"),
-            ("docker.io/library/nginx", "nginx:latest"),
-            ("library/a/b:1", "library/a/b:1"),
-            ("localhost:5000/a/b", "localhost:5000/a/b:latest"),
-            ("a/b@sha256:0", "a/b@sha256:0"),
-        ] {
-            assert_eq!(familiar_name(image), expected);
         }
     }
 

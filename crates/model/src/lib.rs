@@ -52,6 +52,7 @@ mod id;
 mod identity_claim;
 mod image;
 mod image_lookup;
+mod image_reference;
 mod listeners;
 mod local_data;
 mod logs;
@@ -148,10 +149,9 @@ pub use id::{
     AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId, VolumeOperationId,
 };
 pub use identity_claim::{CloneRule, DaemonRun, IdentityClaim};
-pub use image::{
-    Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, familiar_name, image_key,
-};
+pub use image::{Digest, Image, InvalidDigest, PUSHED_IMAGE_PREFIX, UnsupportedPlatform, check_platforms, image_key};
 pub use image_lookup::{ImageAccess, ImageQuery, RegistryAnswer, is_rate_limit};
+pub use image_reference::{ImageReference, familiar_name};
 pub use listeners::{Listeners, most_common_route_port};
 pub use local_data::{
     AnonymousMount, AnonymousVolumes, CopyOrigin, DataSource, LeftData, Parked, PathLocation, ServiceData, TaskData,

@@ -2,8 +2,8 @@
 //! so such differences do not restart tasks. The stored spec stays as the user sent it.
 
 use crate::{
-    AppArmor, ContainerSpec, Healthcheck, Mount, PortConfig, Privileges, ResourceRequirements, RestartPolicy, Runtime,
-    Seccomp, Signal, TaskSpec, limits,
+    AppArmor, ContainerSpec, Healthcheck, ImageReference, Mount, PortConfig, Privileges, ResourceRequirements,
+    RestartPolicy, Runtime, Seccomp, Signal, TaskSpec, limits,
 };
 use compact::{Collect, Sort};
 use std::time::Duration;
@@ -39,7 +39,8 @@ impl TaskSpec {
         // whole spec.
         self == other
             || self.force_update == other.force_update
-                && normalize_image(self.image_reference()) == normalize_image(other.image_reference())
+                && ImageReference::new(self.image_reference()).normalized()
+                    == ImageReference::new(other.image_reference()).normalized()
                 && self.normalized() == other.normalized()
     }
 
@@ -79,7 +80,7 @@ fn resources(mut r: ResourceRequirements) -> ResourceRequirements {
 /// Normalizes a container spec. An unset stop signal, init setting or health check is assumed to have the engine's
 /// default. The image may override that default, but managers cannot inspect images.
 fn normalize_container(mut c: ContainerSpec) -> ContainerSpec {
-    c.image = normalize_image(&c.image);
+    c.image = ImageReference::new(&c.image).normalized();
     let signal = if c.stop_signal.is_empty() { "TERM".into() } else { c.stop_signal.to_ascii_uppercase() };
     c.stop_signal = Signal::parse(&signal).map_or(signal, |s| s.as_str().to_owned());
     c.stop_grace_period.get_or_insert(limits::STOP_GRACE_PERIOD_DEFAULT);
@@ -160,21 +161,6 @@ fn mount(mut m: Mount) -> Mount {
         m.tmpfs_options.clear();
     }
     m
-}
-
-/// Normalizes an image reference: strips the Docker Hub prefix, adds the default `latest` tag, and drops the tag if
-/// there is a digest.
-fn normalize_image(reference: &str) -> String {
-    let (name, digest) = reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
-    let hub = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/")).unwrap_or(name);
-    let name = hub.strip_prefix("library/").unwrap_or(hub);
-    let tag = name.rfind(':').filter(|at| !name[*at..].contains('/'));
-    let untagged = tag.map_or(name, |at| &name[..at]);
-    match digest {
-        Some(digest) => format!("{untagged}@{digest}"),
-        None if tag.is_some() => name.to_owned(),
-        None => format!("{untagged}:latest"),
-    }
 }
 
 #[cfg(test)]
@@ -284,18 +270,5 @@ mod tests {
         assert!(!first.is_equivalent_to(&last), "the last duplicate wins");
         let forced = TaskSpec { force_update: 1, ..task(|_| {}) };
         assert!(!forced.is_equivalent_to(&task(|_| {})));
-    }
-
-    #[test]
-    fn equivalent_image_references_normalize_equally() {
-        for (a, b) in [
-            ("nginx", "nginx:latest"),
-            ("nginx:1", "docker.io/library/nginx:1"),
-            ("index.docker.io/a/b", "a/b:latest"),
-            ("localhost:5000/a", "localhost:5000/a:latest"),
-            ("nginx:1@sha256:00", "nginx@sha256:00"),
-        ] {
-            assert_eq!(normalize_image(a), normalize_image(b), "{a} {b}");
-        }
     }
 }

@@ -1,8 +1,8 @@
 //! The runtime of a task: a container or an engine plugin.
 
 use crate::{
-    ContainerSpec, DependencyFile, DependencyId, DependencyRef, LogDriver, NetworkId, NetworkRequest, NetworkTarget,
-    PayloadId, Placement, RegistryAuth, ResourceRequirements, RestartPolicy, TaskSpec, limits,
+    ContainerSpec, DependencyFile, DependencyId, DependencyRef, ImageReference, LogDriver, NetworkId, NetworkRequest,
+    NetworkTarget, PayloadId, Placement, RegistryAuth, ResourceRequirements, RestartPolicy, TaskSpec, limits,
 };
 use serde::{Deserialize, Serialize, Serializer};
 use std::time::Duration;
@@ -81,12 +81,7 @@ impl PluginSpec {
     /// Returns the plugin's name in the engine: without the `docker.io/library/` prefix, and with an explicit tag.
     pub fn local_name(&self) -> String {
         let name = if self.name.is_empty() { &self.remote } else { &self.name };
-        let name = name.split('@').next().unwrap_or(name);
-        let hub = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/"));
-        let name = hub.unwrap_or(name);
-        let name = name.strip_prefix("library/").unwrap_or(name);
-        let last = name.rsplit('/').next().unwrap_or(name);
-        if last.contains(':') { name.to_owned() } else { format!("{name}:latest") }
+        ImageReference::new(name).short_tagged()
     }
 }
 

@@ -7,7 +7,7 @@ use compact::Sort;
 use engine::{Engine, EngineError};
 use futures::future::{Either, select, try_join_all};
 use images::{Downloader, ImageError, Manifest, UnpackedSizes};
-use model::{Digest, PUSHED_IMAGE_PREFIX};
+use model::{Digest, ImageReference, PUSHED_IMAGE_PREFIX};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -146,10 +146,11 @@ async fn check_space(engine: &dyn Engine, bytes: u64) -> Result<(), ImageError> 
 /// Returns the number of consecutive layers that the engine already has, starting at the image's base layer.
 async fn reusable_layers(engine: &dyn Engine, manifest: &Manifest, name: &str) -> Result<usize, EngineError> {
     let references = engine.images().await?.into_values().flatten();
-    let mut candidates: Vec<String> =
-        references.filter(|other| other.starts_with(PUSHED_IMAGE_PREFIX) && !other.contains('@')).collect();
+    let mut candidates: Vec<String> = references
+        .filter(|other| other.starts_with(PUSHED_IMAGE_PREFIX) && !ImageReference::new(other).is_pinned())
+        .collect();
     // Earlier versions of the same image are the most likely to share layers, so they come first.
-    candidates.sort_compact_by_key(|other| other.split(':').next() != name.split(':').next());
+    candidates.sort_compact_by_key(|other| ImageReference::new(other).name() != ImageReference::new(name).name());
     candidates.truncate(MAX_CANDIDATES);
     // If the image was built on this node, Docker's classic image store already has it, with the digest of its config
     // as the image ID.

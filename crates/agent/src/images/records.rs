@@ -3,7 +3,7 @@
 
 use compact::Collect;
 use engine::ImageState;
-use model::{PUSHED_IMAGE_PREFIX, image_key};
+use model::{ImageReference, PUSHED_IMAGE_PREFIX, image_key};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,7 +39,7 @@ struct Record {
 impl Record {
     /// Returns the references without their tags and digests.
     fn repositories(&self) -> impl Iterator<Item = &str> {
-        self.references.iter().filter_map(|name| Some(name.split_once('@').or_else(|| name.rsplit_once(':'))?.0))
+        self.references.iter().map(|reference| ImageReference::new(reference).name())
     }
 
     fn keys(&self, id: &str) -> impl Iterator<Item = String> {
@@ -68,7 +68,7 @@ impl Records {
     /// Records that pulling `reference` resulted in `image`. `before` has the references that the image had before the
     /// pull, and is `None` if the engine did not have the image. Returns whether the records must be saved.
     pub(super) fn add(&mut self, reference: &str, image: &ImageState, before: Option<&BTreeSet<String>>) -> bool {
-        let tag = image_key(reference.split('@').next().unwrap_or(reference));
+        let tag = image_key(ImageReference::new(reference).without_digest());
         let mut changed = false;
         // The tag may have moved here from an older image.
         for (_, other) in self.0.iter_mut().filter(|(id, _)| **id != image.id) {

@@ -15,7 +15,7 @@ use docker_api::{DeploymentRequest, Failure, Hazard, StackChanges, ValidateRespo
 use features::access::{Denial, Purpose, Scope};
 use features::audit::Subject;
 use features::existing_data::{Deployment, Refusal};
-use model::{AccessRole, DependencyId, STACK_LABEL};
+use model::{AccessRole, DependencyId, ImageReference, STACK_LABEL};
 use rollouts::ProbePlan;
 use seams::RandExt as _;
 use std::cell::RefCell;
@@ -214,12 +214,13 @@ fn without_hidden(mut changes: StackChanges, state: &Snapshot, view: &Snapshot, 
     changes.removed_configs.retain(|name| view.named(Kind::Config, name).is_some());
     changes.removed_networks.retain(|name| view.named(Kind::Network, name).is_some());
     for container in changes.services.iter_mut().filter_map(|spec| spec.task_template.container_spec.as_mut()) {
-        if let Some(at) = container.image.find('@')
+        let reference = ImageReference::new(&container.image);
+        if reference.is_pinned()
             && role == AccessRole::Plan
             && image::find(state, &container.image).is_some()
             && image::find(view, &container.image).is_none()
         {
-            container.image.truncate(at);
+            container.image = reference.without_digest().to_owned();
         }
     }
     changes

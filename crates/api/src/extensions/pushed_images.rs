@@ -11,7 +11,7 @@ use compact::Sort;
 use control::change::image::{self, ImageRejection};
 use docker_api::{DigestList, Failure, ImageCommitRequest, PushedImage};
 use images::{Hold, ImageError, PushStage};
-use model::{Digest, Image, Meta, Platform, Timestamp, image_key};
+use model::{Digest, Image, ImageReference, Meta, Platform, Timestamp, image_key};
 use seams::RandExt as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -102,7 +102,8 @@ pub(crate) async fn commit(api: &Api, mut request: Request) -> Result<Reply, Fai
     let sent: ImageCommitRequest = request.json().await?;
     let tag = image_key(&sent.name);
     api.name_requested_object(&tag, &BTreeMap::new());
-    if !docker_api::is_reference(&sent.name) || sent.name.contains('@') || tag.starts_with("sha256:") {
+    let name = ImageReference::new(&sent.name);
+    if !name.is_valid() || name.is_pinned() || tag.starts_with("sha256:") {
         return Err(Failure::bad_request("invalid image name: expected NAME or NAME:TAG, without a digest"));
     }
     let digest: Digest = sent.manifest.parse().map_err(Failure::bad_request)?;
@@ -206,7 +207,7 @@ async fn find(api: &Api, name: &str) -> Result<Option<(Digest, Vec<Platform>)>, 
             Ok(image::find(&state, name).map(|image| (image.id.clone(), image.platforms().cloned().collect())))
         }
         Err(NotManager::NoSwarm) => Ok(None),
-        Err(_) if !docker_api::is_reference(name) => Ok(None),
+        Err(_) if !ImageReference::new(name).is_valid() => Ok(None),
         Err(_) => api.deps().swarm.find_pushed_image(name).await.map_err(|reason| {
             let advice = "try again, or send the request to a manager";
             Failure::new(

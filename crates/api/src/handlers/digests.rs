@@ -5,6 +5,7 @@ use crate::Api;
 use crate::transport::request::{ApiVersion, Request};
 use docker_api::ServiceSpec;
 use http::{HeaderName, HeaderValue};
+use model::ImageReference;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) -> Option<Vec<String>> {
     let version = request.path.version?;
     let container = spec.task_template.container_spec.as_mut()?;
-    if version >= CLIENTS_PIN_SINCE || container.image.contains('@') || !docker_api::is_reference(&container.image) {
+    let reference = ImageReference::new(&container.image);
+    if version >= CLIENTS_PIN_SINCE || reference.is_pinned() || !reference.is_valid() {
         return None;
     }
     // This manager's own state may lack a recent push. Without the current state, the tag stays unpinned.
@@ -30,10 +32,11 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
         // The image was pushed to the managers, not to a registry. `convert::service_spec` pins it later.
         return None;
     }
-    let lookup = resolve_digest(api, &container.image, request.headers.get(REGISTRY_AUTH_HEADER));
+    let tagged = reference.with_default_tag();
+    let lookup = resolve_digest(api, &tagged, request.headers.get(REGISTRY_AUTH_HEADER));
     match tokio::time::timeout(REGISTRY_TIMEOUT, lookup).await.ok().flatten() {
         Some(digest) => {
-            container.image = format!("{}@{digest}", with_tag(&container.image));
+            container.image = format!("{tagged}@{digest}");
             None
         }
         None => Some(vec![warning(&container.image)]),
@@ -43,35 +46,13 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
 /// Asks the local engine to look up an image's digest in its registry.
 async fn resolve_digest(api: &Api, image: &str, auth: Option<&HeaderValue>) -> Option<String> {
     let headers = auth.map(|auth| (HeaderName::from_static(REGISTRY_AUTH_HEADER), auth.clone())).into_iter().collect();
-    let found = api.fetch_engine_json(&format!("/distribution/{}/json", with_tag(image)), &headers).await.ok()?;
+    let found = api.fetch_engine_json(&format!("/distribution/{image}/json"), &headers).await.ok()?;
     let digest = found.get("Descriptor")?.get("digest").and_then(Value::as_str)?;
-    docker_api::is_reference(&format!("x@{digest}")).then(|| digest.to_owned())
-}
-
-fn with_tag(image: &str) -> String {
-    let has_tag = image.rsplit_once(':').is_some_and(|(_, tag)| !tag.contains('/'));
-    if has_tag { image.to_owned() } else { format!("{image}:latest") }
+    ImageReference::new(&format!("x@{digest}")).is_valid().then(|| digest.to_owned())
 }
 
 fn warning(image: &str) -> String {
     format!(
         "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::with_tag;
-
-    #[test]
-    fn missing_tag_defaults_to_latest() {
-        for (image, tagged) in [
-            ("nginx", "nginx:latest"),
-            ("nginx:1", "nginx:1"),
-            ("localhost:5000/nginx", "localhost:5000/nginx:latest"),
-            ("localhost:5000/nginx:1", "localhost:5000/nginx:1"),
-        ] {
-            assert_eq!(with_tag(image), tagged);
-        }
-    }
 }

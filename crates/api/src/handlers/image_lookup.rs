@@ -24,7 +24,10 @@ use features::backed_up_images;
 use futures::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue};
 use known::KnownImages;
-use model::{Digest, ImageAccess, ImageQuery, NodeId, NodeState, RegistryAnswer, RegistryAuth, STACK_LABEL, Service};
+use model::{
+    Digest, ImageAccess, ImageQuery, ImageReference, NodeId, NodeState, RegistryAnswer, RegistryAuth, STACK_LABEL,
+    Service,
+};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -92,12 +95,12 @@ pub(crate) async fn resolve_deployed(api: &Api, name: &str, auth: Option<&Regist
     let view = api.local_view(features::access::Purpose::Listing).await.ok()?;
     let repository = image_name(name);
     let is_from_repository = |used: &model::ContainerSpec| {
-        (used.registry_auth.is_some() || used.image.contains('@') && !used.is_image_pushed)
+        (used.registry_auth.is_some() || ImageReference::new(&used.image).is_pinned() && !used.is_image_pushed)
             && image_name(&used.image) == repository
     };
     let services = view.services().filter(|service| service.spec.task.container().is_some_and(is_from_repository));
     let mut services: Vec<&Service> = services.map(|service| &**service).collect();
-    if services.is_empty() || !docker_api::is_reference(name) {
+    if services.is_empty() || !ImageReference::new(name).is_valid() {
         return None;
     }
     // Only a few logins are tried, and older ones may have expired.
@@ -108,7 +111,9 @@ pub(crate) async fn resolve_deployed(api: &Api, name: &str, auth: Option<&Regist
 /// Returns whether a client got the digest in `image` through another service's login, so that the tasks of `service`
 /// cannot pull it.
 pub(crate) async fn needs_other_login(api: &Api, view: &Snapshot, service: &Service, image: &str) -> bool {
-    let (Some((tag, digest)), Some(own)) = (image.split_once('@'), service.spec.task.container()) else { return false };
+    let reference = ImageReference::new(image);
+    let (Some(digest), Some(own)) = (reference.digest(), service.spec.task.container()) else { return false };
+    let tag = reference.without_digest();
     let has_other_login = view.services().filter_map(|other| other.spec.task.container()).any(|other| {
         other.registry_auth.is_some()
             && other.registry_auth != own.registry_auth
@@ -144,11 +149,11 @@ impl Lookup<'_> {
         let (mut results, mut lookups) = (Vec::new(), Vec::new());
         let mut pinned: BTreeMap<usize, &Digest> = BTreeMap::new();
         for (at, (name, auth)) in wanted.iter().enumerate() {
-            if !docker_api::is_reference(name) {
+            if !ImageReference::new(name).is_valid() {
                 results.push(unresolved(name, "invalid reference format"));
                 continue;
             }
-            let record = name.contains('@').then(|| image::find(&state, name)).flatten();
+            let record = ImageReference::new(name).is_pinned().then(|| image::find(&state, name)).flatten();
             pinned.extend(record.map(|record| (at, &record.id)));
             results.push(match image::find(self.view, name) {
                 Some(pushed) => resolved(name, &pushed.id, pushed.platforms()),

@@ -11,7 +11,7 @@ use convert::lookup;
 use convert::registry_auth::keeps_repository;
 use docker_api::{Failure, Platform, ServiceUpdateResponse};
 use features::access::Purpose;
-use model::{RegistryAuth, Service};
+use model::{ImageReference, RegistryAuth, Service};
 use store::Transaction;
 
 const LOGIN_REJECTED: &str = "the registry rejected the login";
@@ -119,8 +119,9 @@ async fn keep_digest(
     let service = lookup::service(&view, id).ok()?;
     let spec = &service.spec;
     let current = spec.task.container().filter(|now| !now.is_image_pushed && now.image != container.image)?;
-    let (tag, digest) = current.image.split_once('@').unwrap_or((&current.image, ""));
-    let is_same_tag = container.image.split('@').next() == Some(tag);
+    let (running, requested) = (ImageReference::new(&current.image), ImageReference::new(&container.image));
+    let (tag, digest) = (running.without_digest(), running.digest().unwrap_or_default());
+    let is_same_tag = requested.without_digest() == tag;
     if !is_same_tag || task.force_update != spec.task.force_update || image::find(&view, tag).is_some() {
         return None;
     }

@@ -13,6 +13,7 @@ use clap::Args;
 use compact::Sort;
 use deploy::project::short_name;
 use docker_api::{Node, Service, Task};
+use model::ImageReference;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -184,10 +185,8 @@ fn short_task_name(stack: &str, task: &Task, name: &str) -> String {
 
 /// Shortens `nginx:1@sha256:…` to `nginx:1`. A reference without a tag keeps its digest.
 pub(crate) fn without_digest(image: &str) -> &str {
-    match image.split_once('@') {
-        Some((name, _)) if name.rsplit('/').next().is_some_and(|last| last.contains(':')) => name,
-        _ => image,
-    }
+    let reference = ImageReference::new(image);
+    if reference.tag().is_some() { reference.without_digest() } else { image }
 }
 
 #[cfg(test)]

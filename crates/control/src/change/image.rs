@@ -3,8 +3,8 @@
 
 use crate::images::needed_with_tasks;
 use model::{
-    ContainerSpec, Feature, Image, Node, Platform, TaskSpec, Timestamp, UnsupportedPlatform, UpgradeRequired,
-    check_platforms, image_key,
+    ContainerSpec, Feature, Image, ImageReference, Node, Platform, TaskSpec, Timestamp, UnsupportedPlatform,
+    UpgradeRequired, check_platforms, image_key,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub enum ImageRejection {
 /// Returns the pushed image that a reference names by its tag or digest.
 pub fn find<'a>(state: &'a Snapshot, reference: &str) -> Option<&'a Arc<Image>> {
     let key = image_key(reference);
-    if reference.contains('@') {
+    if ImageReference::new(reference).is_pinned() {
         return state.image(&key.parse().ok()?);
     }
     // Two images can have the same tag if concurrent pushes both created it. The later push wins.
@@ -61,7 +61,7 @@ pub fn find<'a>(state: &'a Snapshot, reference: &str) -> Option<&'a Arc<Image>> 
 pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
     let Some(image) = find(state, &container.image) else { return };
     container.is_image_pushed = true;
-    if !container.image.contains('@') {
+    if !ImageReference::new(&container.image).is_pinned() {
         container.image = format!("{}@{}", image_key(&container.image), image.id);
     }
 }
@@ -70,7 +70,8 @@ pub fn pin(state: &Snapshot, container: &mut ContainerSpec) {
 /// image with the same tag was pushed. An unrelated update, such as scaling, must not switch the service to that pushed
 /// image. A forced update does switch to the pushed image.
 pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: &TaskSpec) {
-    let is_same_tag = !requested_image.contains('@') && current.container().is_some_and(|c| c.image == requested_image);
+    let is_same_tag = !ImageReference::new(requested_image).is_pinned()
+        && current.container().is_some_and(|c| c.image == requested_image);
     if is_same_tag
         && task.force_update == current.force_update
         && let Some(container) = Arc::make_mut(task).container_mut()
@@ -104,7 +105,7 @@ pub(super) fn check_runnable(
     let Some(image) = id.as_ref().and_then(|id| state.image(id)) else { return Ok(()) };
     let nodes = task.placement.clone().unwrap_or_default().eligible(state.nodes().map(|node| &**node));
     let platforms: Vec<Platform> = image.platforms().cloned().collect();
-    check_platforms(task.image_reference().split('@').next().unwrap_or_default(), &platforms, &nodes)
+    check_platforms(ImageReference::new(task.image_reference()).without_digest(), &platforms, &nodes)
 }
 
 /// Records a pushed image. Any other image that has one of its tags loses that tag. Also removes untagged images that

@@ -2,7 +2,7 @@
 
 use crate::planning::{dirty::is_past_pull, slot};
 use crate::setup_service::has_finished;
-use model::{Feature, RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
+use model::{Feature, ImageReference, RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
 use std::sync::Arc;
 use store::{Snapshot, Transaction};
 
@@ -23,12 +23,13 @@ pub fn renew(
     auth: &RegistryAuth,
     now: Timestamp,
 ) -> Result<Transaction, WouldRestartTask> {
+    let repository = ImageReference::new(service.spec.task.image_reference()).name();
     let mut new = service.clone();
     let stable = new.progress.canary.as_mut().map(|canary| &mut canary.stable);
     let before_wait = new.progress.waits.as_mut().and_then(|wait| wait.before.as_mut()).map(|before| &mut before.spec);
     for spec in [Some(&mut new.spec), new.previous_spec.as_mut(), stable, before_wait].into_iter().flatten() {
         // Another repository may be on another registry, which must not receive these credentials.
-        if repository(spec.task.image_reference()) == repository(service.spec.task.image_reference()) {
+        if ImageReference::new(spec.task.image_reference()).name() == repository {
             Arc::make_mut(&mut spec.task).set_registry_auth(Some(auth.clone()));
         }
     }
@@ -40,12 +41,6 @@ pub fn renew(
         tx.update(new);
     }
     Ok(tx)
-}
-
-/// Returns an image reference without its tag and digest.
-fn repository(image: &str) -> &str {
-    let name = image.split_once('@').map_or(image, |(name, _)| name);
-    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
 }
 
 /// Returns true if the orchestrator could replace a task because its credentials differ from `auth`.

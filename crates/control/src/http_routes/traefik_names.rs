@@ -4,14 +4,14 @@
 //! that defines a middleware also controls the requests of every router that uses it.
 
 use super::traefik_labels::{Label, items};
-use model::{ComposeMember, ServiceSpec};
+use model::{ComposeMember, ImageReference, ServiceSpec};
 use routes::RouteSettings;
 use std::collections::BTreeMap;
 
 /// Returns whether the service's image is named `traefik`.
 pub fn runs_traefik(spec: &ServiceSpec) -> bool {
     let Some(container) = spec.task.container() else { return false };
-    container.image.rsplit('/').next().unwrap_or_default().split([':', '@']).next() == Some("traefik")
+    ImageReference::new(&container.image).base_name() == "traefik"
 }
 
 /// A kind of object and a lowercase name. Each kind has its own names.

@@ -1,5 +1,6 @@
 //! Finds the images that a Dockerfile may refer to, and the platform of its result.
 
+use model::ImageReference;
 use std::collections::BTreeMap;
 
 /// The result of [`final_platform`] for a stage that has the builder's platform.
@@ -13,7 +14,7 @@ fn instructions(dockerfile: &str) -> String {
 /// Returns whether a build may use the image `name`. Any part of a reference can come from a variable, so this looks
 /// only for the last component of the repository, in all places where an image can be named.
 pub(super) fn may_refer_to(dockerfile: &str, flags: &[String], name: &str) -> bool {
-    let component = name.rsplit('/').next().and_then(|last| last.split(':').next()).unwrap_or(name);
+    let component = ImageReference::new(name).base_name();
     let dockerfile = instructions(dockerfile);
     let can_name_image =
         |line: &&str| matches!(line.split_whitespace().next(), Some("from" | "arg")) || line.contains("from=");

@@ -12,7 +12,7 @@ use compact::Collect;
 use docker_api::client::filters_query;
 use docker_api::{ImageLookup, ResolvedImage, Secret, Service, ServiceSpec};
 use logins::{is_login, registry_of};
-use model::familiar_name;
+use model::{ImageReference, familiar_name};
 use serde_json::Value;
 use stack::{IMAGE_LABEL, PullPolicy, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub(super) fn image_of(spec: &ServiceSpec) -> &str {
 
 /// Returns the familiar name of an image, without its digest.
 fn tag_of(image: &str) -> String {
-    familiar_name(image.split_once('@').map_or(image, |(tag, _)| tag))
+    ImageReference::new(image).short_tagged()
 }
 
 impl KnownImages {
@@ -80,7 +80,7 @@ impl Deployment<'_> {
     fn name_to_look_up(&self, service: &StackService) -> Option<String> {
         let (spec, image) = (&service.spec, image_of(&service.spec));
         let kept = self.known.kept.get(&spec.name).map(image_of);
-        if service.pull_policy == PullPolicy::Never && (kept.is_some() || image.contains('@')) {
+        if service.pull_policy == PullPolicy::Never && (kept.is_some() || ImageReference::new(image).is_pinned()) {
             return None;
         }
         // A kept image needs no resolution, but the nodes may need a newer login for it.
@@ -90,7 +90,7 @@ impl Deployment<'_> {
 
     fn needs_lookup(&self, spec: &ServiceSpec) -> bool {
         let image = image_of(spec);
-        if !image.contains('@') {
+        if !ImageReference::new(image).is_pinned() {
             return self.should_resolve(spec, image);
         }
         // A digest needs no resolution, but its image may be gone or private.
@@ -130,9 +130,7 @@ impl Deployment<'_> {
 
     /// Returns a service that runs a digest of this tag, with that digest.
     fn pinned(&self, tag: &str) -> Option<(&ServiceSpec, &str)> {
-        self.existing
-            .values()
-            .find_map(|old| Some((&old.spec, image_of(&old.spec).strip_prefix(tag)?.strip_prefix('@')?)))
+        self.existing.values().find_map(|old| Some((&old.spec, resolve::digest_of_tag(image_of(&old.spec), tag)?)))
     }
 
     /// Fails if an image is gone, or if a service would stay on an old digest although its tag may have moved.
@@ -170,7 +168,7 @@ impl Deployment<'_> {
         let existing = self.existing.get(&spec.name).map(|existing| &existing.spec);
         let same = existing.filter(|existing| existing.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));
         // `service update --image` does not change the label, and a rollback must replace such an image.
-        same.filter(|existing| !self.is_rollback() || image_of(existing).split('@').next() == Some(image))
+        same.filter(|existing| !self.is_rollback() || ImageReference::new(image_of(existing)).without_digest() == image)
     }
 
     fn should_resolve(&self, spec: &ServiceSpec, image: &str) -> bool {
@@ -223,7 +221,7 @@ impl Deployment<'_> {
         let is_updating = existing.update_status.as_ref().is_some_and(|status| status.state == "updating");
         if self.options.resolve_image != ResolveImage::Always
             || is_updating
-            || image.contains('@')
+            || ImageReference::new(image).is_pinned()
             || old?.image != *image
         {
             return Some(false);

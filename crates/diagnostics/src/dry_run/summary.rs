@@ -3,7 +3,7 @@
 
 use super::describe;
 use compact::Collect;
-use model::{ConfigId, ConfigTarget, ContainerSpec, FileTarget, Service};
+use model::{ConfigId, ConfigTarget, ContainerSpec, FileTarget, ImageReference, Service};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::{Object, Snapshot, Transaction};
@@ -77,16 +77,16 @@ fn service(old: &Service, new: &Service) -> Vec<String> {
 }
 
 fn tag(image: &str) -> &str {
-    image.split_once('@').map_or(image, |(name, _)| name)
+    ImageReference::new(image).without_digest()
 }
 
 fn image_change(old: &str, new: &str) -> Option<String> {
-    let (from, to) = (tag(old), tag(new));
-    let split = |name| str::rsplit_once(name, ':').filter(|(_, tag): &(&str, &str)| !tag.contains('/'));
-    Some(match (split(from), split(to)) {
+    let (before, after) = (ImageReference::new(old), ImageReference::new(new));
+    let (from, to) = (before.without_digest(), after.without_digest());
+    Some(match (before.tag(), after.tag()) {
         _ if old == new => return None,
         _ if from == to => format!("new build of image {to}"),
-        (Some((repository, from)), Some((same, to))) if repository == same => format!("image {from} → {to}"),
+        (Some(from), Some(to)) if before.name() == after.name() => format!("image {from} → {to}"),
         _ => format!("image {from} → {to}"),
     })
 }

@@ -5,14 +5,13 @@ mod access;
 mod mounts;
 
 use super::networks::endpoint_settings;
-use super::pull::ImageReference;
 use crate::{EngineError, NewContainer};
 use bollard::ClientVersion;
 use bollard::models::{
     ContainerCreateBody, HealthConfig, HostConfig, HostConfigLogConfig, NetworkingConfig, PortBinding, PortMap,
     ResourcesUlimits, RestartPolicy, RestartPolicyNameEnum,
 };
-use model::{Healthcheck, Mount, MountKind, PortConfig};
+use model::{Healthcheck, ImageReference, Mount, MountKind, PortConfig};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -48,7 +47,7 @@ pub(super) fn create_body(
         entrypoint: non_empty_list(&spec.command),
         cmd: non_empty_list(&spec.args),
         healthcheck: spec.healthcheck.as_ref().map(|check| health_config(check, version)),
-        image: Some(ImageReference::parse(&spec.image).full),
+        image: Some(ImageReference::new(&spec.image).with_default_tag()),
         working_dir: non_empty(&spec.dir),
         labels: Some(labels.into_iter().collect()),
         stop_signal: non_empty(&spec.stop_signal),

@@ -10,7 +10,7 @@
 //!
 //! To avoid untagging an image that is in use, `image_remove` first checks that no container uses it.
 
-use super::pull::{ImageReference, PULL_TIMEOUT, check_reference};
+use super::pull::{PULL_TIMEOUT, check_reference};
 use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::{DiskSpace, EngineError, ImageState, Images};
@@ -22,7 +22,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::Receiver;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use model::ImageAccess;
+use model::{ImageAccess, ImageReference};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -108,7 +108,8 @@ impl Images for DockerEngine {
 
     async fn image_access(&self, reference: &str, known: &[model::Digest]) -> Result<ImageAccess, EngineError> {
         let registry = self.look_up_with_node_login(reference, known).await?;
-        let is_missing = reference.contains('@') && self.inspect_image(reference, "").await == Ok(None);
+        let is_missing =
+            ImageReference::new(reference).is_pinned() && self.inspect_image(reference, "").await == Ok(None);
         Ok(ImageAccess { registry, is_missing })
     }
 
@@ -122,7 +123,7 @@ impl Images for DockerEngine {
     }
 
     async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, EngineError> {
-        let image = self.inspect_image(&ImageReference::parse(reference).full, "").await?;
+        let image = self.inspect_image(&ImageReference::new(reference).with_default_tag(), "").await?;
         let image = image.ok_or_else(|| EngineError::NotFound(format!("No such image: {reference}")))?;
         Ok(image["Config"]["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()).collect())
     }
@@ -161,7 +162,8 @@ impl Images for DockerEngine {
         }
         // Remove tags before digests. In the containerd image store, removing `repository@digest` also removes all of
         // the image's tags in that repository.
-        let (digests, tags): (Vec<_>, Vec<_>) = image.references.iter().partition(|name| name.contains('@'));
+        let (digests, tags): (Vec<_>, Vec<_>) =
+            image.references.iter().partition(|name| ImageReference::new(name).is_pinned());
         let id = image.references.is_empty().then_some(&image.id);
         for name in tags.into_iter().chain(digests).chain(id) {
             check_reference(name)?;

@@ -18,6 +18,7 @@ use crate::EngineError;
 use bollard::errors::Error as Bollard;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures::StreamExt as _;
+use model::ImageReference;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,29 +83,6 @@ fn is_fresh(ended: Instant) -> bool {
     ended.elapsed() < RESULT_TTL
 }
 
-/// A parsed image reference.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct ImageReference {
-    /// The complete reference, with `:latest` appended if it has neither a tag nor a digest.
-    pub(super) full: String,
-    /// Whether the reference has a digest, and therefore names immutable content.
-    by_digest: bool,
-    /// Whether the reference is a local image ID, which no registry has.
-    local_id: bool,
-}
-
-impl ImageReference {
-    pub(super) fn parse(image: &str) -> ImageReference {
-        let hex = |s: &str| s.len() == 64 && s.bytes().all(|b| b.is_ascii_hexdigit());
-        let local_id = hex(image.strip_prefix("sha256:").unwrap_or(image));
-        let by_digest = image.contains('@');
-        let last = image.rsplit('/').next().unwrap_or(image);
-        let named_only = !local_id && !by_digest && !last.contains(':');
-        let full = if named_only { format!("{image}:latest") } else { image.to_owned() };
-        ImageReference { full, by_digest, local_id }
-    }
-}
-
 // === impl DockerEngine ===
 
 impl DockerEngine {
@@ -112,11 +90,11 @@ impl DockerEngine {
         if image.is_empty() {
             return Err(EngineError::Rejected("invalid reference format: no image was given".into()));
         }
-        let reference = ImageReference::parse(image);
-        if self.can_skip_pull(&reference).await? {
+        let image = &ImageReference::new(image).with_default_tag();
+        if self.can_skip_pull(image).await? {
             return Ok(());
         }
-        let (pulls, waiting_since) = (self.pulls.lock_for(&reference.full), Instant::now());
+        let (pulls, waiting_since) = (self.pulls.lock_for(image), Instant::now());
         let mut last = tokio::time::timeout(PULL_TIMEOUT, pulls.lock())
             .await
             .map_err(|_| EngineError::Timeout { call: "pull an image", after: PULL_TIMEOUT })?;
@@ -124,13 +102,13 @@ impl DockerEngine {
         if last.confirmed.is_some_and(|at| at > waiting_since) {
             return Ok(());
         }
-        let local = self.local_image(&reference.full).await?;
+        let local = self.local_image(image).await?;
         let present = local != LocalImage::Missing;
         if present && last.ended.is_some_and(is_fresh) {
             last.confirmed = Some(Instant::now());
             return Ok(());
         }
-        let pulled = self.pull_with_fallbacks(&reference, registry_auth, local).await;
+        let pulled = self.pull_with_fallbacks(image, registry_auth, local).await;
         if let Err(e) = &pulled
             && e.is_unavailable()
         {
@@ -145,17 +123,18 @@ impl DockerEngine {
                 tracing::warn!(image, "pull failed, using the local image: {e}");
                 Ok(())
             }
-            Err(e) => Err(EngineError::NotFound(format!("No such image: {} (pull failed: {e})", reference.full))),
+            Err(e) => Err(EngineError::NotFound(format!("No such image: {image} (pull failed: {e})"))),
         }
     }
 
-    async fn can_skip_pull(&self, reference: &ImageReference) -> Result<bool, EngineError> {
-        if reference.local_id {
+    async fn can_skip_pull(&self, image: &str) -> Result<bool, EngineError> {
+        let reference = ImageReference::new(image);
+        if reference.is_image_id() {
             // There is nothing to pull. If the image is missing, creating the container fails.
             return Ok(true);
         }
-        let may_skip = reference.by_digest || self.prefer_offline_images;
-        Ok(may_skip && self.local_image(&reference.full).await? == LocalImage::Complete)
+        let may_skip = reference.is_pinned() || self.prefer_offline_images;
+        Ok(may_skip && self.local_image(image).await? == LocalImage::Complete)
     }
 
     /// Returns how much of the image the engine has. Uses a raw request, because bollard cannot parse Docker's response
@@ -184,18 +163,17 @@ impl DockerEngine {
     /// if every attempt is rejected.
     async fn pull_with_fallbacks(
         &self,
-        reference: &ImageReference,
+        image: &str,
         registry_auth: Option<&str>,
         local: LocalImage,
     ) -> Result<(), EngineError> {
-        let Some(rejection) = self.pull_once(reference, registry_auth, local).await? else { return Ok(()) };
-        let image = reference.full.as_str();
+        let Some(rejection) = self.pull_once(image, registry_auth, local).await? else { return Ok(()) };
         let own = self.node_login(image).await.filter(|own| Some(own.as_str()) != registry_auth);
         let anonymous = registry_auth.map(|_| None);
         for auth in own.as_deref().map(Some).into_iter().chain(anonymous) {
             let login = if auth.is_some() { "with this node's login" } else { "without a login" };
             tracing::info!(image, "the registry rejected the pull; retrying {login}: {rejection}");
-            if self.pull_once(reference, auth, local).await?.is_none() {
+            if self.pull_once(image, auth, local).await?.is_none() {
                 return Ok(());
             }
         }
@@ -217,7 +195,7 @@ impl DockerEngine {
     /// Returns `None` if the pull succeeded, and the rejection if it may succeed with another login.
     async fn pull_once(
         &self,
-        reference: &ImageReference,
+        image: &str,
         registry_auth: Option<&str>,
         local: LocalImage,
     ) -> Result<Option<EngineError>, EngineError> {
@@ -232,7 +210,7 @@ impl DockerEngine {
                 request
             });
         }
-        let options = CreateImageOptionsBuilder::new().from_image(&reference.full).build();
+        let options = CreateImageOptionsBuilder::new().from_image(image).build();
         let mut progress = std::pin::pin!(client.create_image(Some(options), None, None).peekable());
         if local == LocalImage::Complete
             && tokio::time::timeout(MANIFEST_TIMEOUT, progress.as_mut().peek()).await.is_err()
@@ -283,26 +261,6 @@ pub(super) fn sensitive_header(auth: &str) -> Result<http::HeaderValue, EngineEr
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn reference_parses_tag_digest_and_image_id() {
-        let digest = format!("web@sha256:{}", "a".repeat(64));
-        let id = format!("sha256:{}", "b".repeat(64));
-        for (image, full, by_digest, local_id) in [
-            ("web", "web:latest", false, false),
-            ("web:1", "web:1", false, false),
-            ("host:5000/web", "host:5000/web:latest", false, false),
-            ("host:5000/a/web:2", "host:5000/a/web:2", false, false),
-            (digest.as_str(), digest.as_str(), true, false),
-            (id.as_str(), id.as_str(), false, true),
-        ] {
-            assert_eq!(
-                ImageReference::parse(image),
-                ImageReference { full: full.into(), by_digest, local_id },
-                "{image}"
-            );
-        }
-    }
 
     #[test]
     fn invalid_credentials_are_rejected_without_leaking() {

@@ -17,6 +17,7 @@
 //! A container with a health check becomes healthy [`HEALTH_DELAY`] after it starts. By default a container prints two
 //! lines at startup and one at exit. The registry, path and digest of a reference are ignored.
 
+use model::ImageReference;
 use std::time::Duration;
 
 /// Time from start to the first result of a health check.
@@ -56,7 +57,7 @@ pub struct Behavior {
 impl Behavior {
     /// Returns the behavior of containers of this image.
     pub fn for_image(image: &str) -> Behavior {
-        let image = image.split('@').next().unwrap_or(image);
+        let image = ImageReference::new(image).without_digest();
         let image = image.rsplit('/').next().unwrap_or(image);
         let mut parts = image.split(':');
         let (name, first, second) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default(), parts.next());

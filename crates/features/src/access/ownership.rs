@@ -7,8 +7,8 @@
 use super::denial::Denial;
 use compact::Collect;
 use model::{
-    Dependency, DependencyKind, Grant, GrantedName, NamePattern, STACK_LABEL, ServiceName, StackCopy, Task, VolumeName,
-    familiar_name,
+    Dependency, DependencyKind, Grant, GrantedName, ImageReference, NamePattern, STACK_LABEL, ServiceName, StackCopy,
+    Task, VolumeName,
 };
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,8 +41,7 @@ pub(super) fn stack_in(labels: &BTreeMap<String, String>) -> &str {
 
 /// Returns an image reference in Docker's short form, without its tag and digest.
 pub fn image_name(reference: &str) -> String {
-    let tagged = familiar_name(reference.split('@').next().unwrap_or_default());
-    tagged.rsplit_once(':').map_or(tagged.as_str(), |(name, _)| name).to_owned()
+    ImageReference::new(reference).short_name().to_owned()
 }
 
 pub(super) fn granted_name(kind: DependencyKind) -> GrantedName {

@@ -15,8 +15,8 @@ use control::volume_moves::group::locate;
 use control::volume_moves::require_reachable;
 use control::{STACK_RECORD_PREFIX, needed_with_tasks};
 use model::{
-    Dependency, Image, NodeId, OperationKind, OperationPhase, OperationTrigger, StackCopy, Timestamp, VolumeName,
-    VolumeOperation,
+    Dependency, Image, ImageReference, NodeId, OperationKind, OperationPhase, OperationTrigger, StackCopy, Timestamp,
+    VolumeName, VolumeOperation,
 };
 use seams::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
@@ -180,7 +180,8 @@ fn remove_images(pass: &Pass<'_>) -> Option<Transaction> {
     }
     let needed = needed_with_tasks(snapshot, snapshot.tasks().filter(|task| task.is_active()));
     let references = snapshot.services().flat_map(|service| service.specs()).map(|spec| spec.task.image_reference());
-    let named: BTreeSet<&str> = references.filter_map(|reference| reference.split('@').next()).collect_set();
+    let named: BTreeSet<&str> =
+        references.map(|reference| ImageReference::new(reference).without_digest()).collect_set();
     let mut transaction = Transaction::new(pass.inputs.now);
     for image in images {
         let mut tags = image.tags.clone();

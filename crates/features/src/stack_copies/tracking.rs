@@ -2,7 +2,7 @@
 
 use super::pass::Pass;
 use control::change::stack_copy::is_in_stack;
-use model::{StackCopy, Task, VolumeName};
+use model::{ImageReference, StackCopy, Task, VolumeName};
 use std::sync::Arc;
 
 /// The maximum number of nodes in a record. The removal searches the others only if they are reachable at the time.
@@ -44,5 +44,5 @@ pub(super) fn own_tasks<'a>(pass: &Pass<'a>, volume: &VolumeName) -> Vec<&'a Arc
 
 /// Returns true if the tag has one of the copy's image names.
 pub(super) fn is_own_tag(copy: &StackCopy, tag: &str) -> bool {
-    tag.rsplit_once(':').is_some_and(|(name, _)| copy.images.contains(name))
+    copy.images.contains(ImageReference::new(tag).name())
 }

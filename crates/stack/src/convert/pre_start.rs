@@ -8,8 +8,9 @@ use super::{
 use compact::{Collect, Sort};
 use docker_api::{
     ContainerSpec, EndpointSpec, GlobalService, HealthConfig, Privileges, ReplicatedJob, ResourceRequirements,
-    RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, is_reference,
+    RestartPolicy, ServiceMode, ServiceSpec, TaskSpec,
 };
+use model::ImageReference;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum length of a service's name.
@@ -101,7 +102,7 @@ fn job(scope: StackScope<'_>, service: &ServiceSpec, field: &Field<'_>, definiti
     let (mut step, mut task) = (field.section(), service.task_template.clone());
     let base = task.container_spec.take().unwrap_or_default();
     let image = step.text("image");
-    if !image.is_empty() && !is_reference(&image) {
+    if !image.is_empty() && !ImageReference::new(&image).is_valid() {
         field.error(format_args!("invalid image reference `{image}`: expected NAME, NAME:TAG or HOST/NAME:TAG"));
     }
     let mut container = ContainerSpec {

@@ -8,7 +8,8 @@ use super::unsupported;
 use super::{Definitions, IMAGE_LABEL, StackScope, StackService, container, networks, ports, secret_env};
 use crate::file_source::Variables;
 use compact::Collect;
-use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec, is_reference};
+use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec};
+use model::ImageReference;
 use std::collections::BTreeMap;
 
 pub(super) fn service(
@@ -72,7 +73,7 @@ pub(super) fn service(
         provider.error("a swarm cannot run Compose provider plugins: use an `image`, or put the service into a profile that you do not deploy");
     } else if container.image.is_empty() {
         field.error("a service requires an `image` or a `build` section");
-    } else if !is_reference(&container.image) {
+    } else if !ImageReference::new(&container.image).is_valid() {
         field.error(format_args!(
             "invalid image reference `{}`: expected NAME, NAME:TAG or HOST/NAME:TAG, with NAME in lowercase; \
              check for an empty variable",

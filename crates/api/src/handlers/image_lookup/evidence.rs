@@ -2,7 +2,7 @@
 
 use control::alert_kind::one_line;
 use docker_api::{ResolvedImage, is_registry_denial};
-use model::{Digest, ImageAccess, Platform, RegistryAnswer, is_rate_limit};
+use model::{Digest, ImageAccess, ImageReference, Platform, RegistryAnswer, is_rate_limit};
 
 /// The answers so far about an image that has no record in the swarm.
 pub(super) struct Evidence {
@@ -129,7 +129,7 @@ impl Evidence {
             is_denied,
             is_login_accepted: self.has_sent_login && is_found(&self.first),
             needs_login: is_private && !is_all(self.nodes_with_login),
-            is_gone: self.name.contains('@') && is_unavailable && is_all(self.nodes_without_image),
+            is_gone: ImageReference::new(&self.name).is_pinned() && is_unavailable && is_all(self.nodes_without_image),
             ..result
         }
     }

@@ -4,7 +4,7 @@
 //! platforms, and those of a deployed digest are in the placement of its service.
 
 use features::access::image_name;
-use model::{Digest, Platform, RegistryAnswer, Service};
+use model::{Digest, ImageReference, Platform, RegistryAnswer, Service};
 use std::collections::BTreeMap;
 use store::Snapshot;
 
@@ -15,16 +15,19 @@ impl KnownImages {
     /// Finds the images of `services` that are in the same repository as `name`.
     pub(super) fn of(view: &Snapshot, services: &[&Service], name: &str) -> KnownImages {
         let (repository, mut known) = (image_name(name), BTreeMap::<Digest, Vec<Platform>>::new());
+        let is_pinned = ImageReference::new(name).is_pinned();
         let suits_all_nodes = |platform: &Platform| {
             view.nodes().filter_map(|node| node.description.as_ref()).all(|node| platform.allows(&node.platform))
         };
         for task in services.iter().flat_map(|service| service.specs()).map(|spec| &spec.task) {
             let pulled = task.container().filter(|used| !used.is_image_pushed && image_name(&used.image) == repository);
-            let Some(digest) = pulled.and_then(|used| used.image.split_once('@')?.1.parse().ok()) else { continue };
+            let Some(digest) = pulled.and_then(|used| ImageReference::new(&used.image).digest()?.parse().ok()) else {
+                continue;
+            };
             // A single platform may come from the `platform` key of a Compose file, and not from the image. It is used
             // only if no service has another list, and if it excludes no node.
             match task.placement.as_ref().map_or(&[][..], |placement| &placement.platforms) {
-                [only] if known.contains_key(&digest) || !(name.contains('@') || suits_all_nodes(only)) => {}
+                [only] if known.contains_key(&digest) || !(is_pinned || suits_all_nodes(only)) => {}
                 [] if known.get(&digest).is_some_and(|other| other.len() > 1) => {}
                 platforms => _ = known.insert(digest, platforms.to_vec()),
             }

@@ -2,9 +2,9 @@
 //! because a locally built image has no digest.
 
 use crate::Api;
-use docker_api::{ResolvedImage, is_earlier_build, is_reference};
+use docker_api::{ResolvedImage, is_earlier_build};
 use http::HeaderMap;
-use model::{Service, familiar_name};
+use model::{ImageReference, Service, familiar_name};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -22,7 +22,8 @@ pub(super) async fn detect(api: &Api, services: &[&Service], images: &mut [Resol
         let users = services.iter().filter(|service| familiar_name(service.spec.task.image_reference()) == tag);
         users.map(|service| service.id.to_string()).collect()
     };
-    let tags = images.iter_mut().filter(|i| i.digest.is_empty() && !i.name.contains('@') && is_reference(&i.name));
+    let is_tag = |name: ImageReference<'_>| name.is_valid() && !name.is_pinned();
+    let tags = images.iter_mut().filter(|image| image.digest.is_empty() && is_tag(ImageReference::new(&image.name)));
     let used: Vec<(Vec<String>, &mut ResolvedImage)> =
         tags.map(|image| (users(image), image)).filter(|(users, _)| !users.is_empty()).collect();
     if used.is_empty() {

@@ -12,6 +12,7 @@ use docker_api::{
     ContainerSpec, DnsConfig, EndpointSpec, GlobalService, Limit, Placement, ReplicatedJob, ReplicatedService,
     ResourceRequirements, Resources, ServiceMode, ServiceSpec, TaskSpec,
 };
+use model::ImageReference;
 use std::path::Path;
 
 /// The error for `--max-concurrent` in any mode other than replicated job.
@@ -126,21 +127,18 @@ pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) -> Result<(), 
 /// Adds the tag `latest` to an image without tag or digest, as Docker does. Invalid references are rejected here, so
 /// that they do not fail later on every node.
 pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
-    let name = image.split('@').next().unwrap_or_default();
-    let last = name.rsplit('/').next().unwrap_or_default();
-    let repository =
-        if last.contains(':') { &name[..name.len() - last.len() + last.find(':').unwrap_or(last.len())] } else { name };
-    let path = repository.split_once('/').filter(|(host, _)| host.contains(['.', ':']) || *host == "localhost");
-    let has_uppercase = path.map_or(repository, |(_, path)| path).contains(|c: char| c.is_ascii_uppercase());
-    if has_uppercase && docker_api::is_reference(&image.to_ascii_lowercase()) {
+    let (reference, lowercase) = (ImageReference::new(image), image.to_ascii_lowercase());
+    // `Team/app` names the registry `Team`, but is more likely a mistake.
+    let (repository, in_lowercase) = (reference.name(), ImageReference::new(&lowercase));
+    if in_lowercase.is_valid() && !repository.ends_with(in_lowercase.path()) {
         return Err(CliError::text(format!(
             "invalid reference format: repository name ({repository}) must be lowercase"
         )));
     }
-    if !docker_api::is_reference(image) {
+    if !reference.is_valid() {
         return Err(CliError::text(format!("invalid reference format: {image:?} is not an image reference")));
     }
-    Ok(if image.contains('@') || last.contains(':') { image.to_owned() } else { format!("{image}:latest") })
+    Ok(reference.with_default_tag())
 }
 
 /// Builds the mode and task count of a new service.

@@ -94,8 +94,7 @@ impl Deployment<'_> {
         for (service, image) in tagged(stack).filter(|_| self.options.policy.follows_compose) {
             let name = &service.spec.name;
             let (Some(old), Some(found)) = (self.existing.get(name), self.known.found.get(&image)) else { continue };
-            let running = image_of(&old.spec);
-            let digest = running.strip_prefix(&image).and_then(|rest| rest.strip_prefix('@'));
+            let digest = resolve::digest_of_tag(image_of(&old.spec), &image);
             let has_moved = !found.digest.is_empty() && digest.is_some_and(|digest| digest != found.digest);
             let follows_tag = service.pull_policy == PullPolicy::Unset
                 && self.should_resolve(&service.spec, image_of(&service.spec))

@@ -8,6 +8,7 @@ use crate::error::CommandError;
 use crate::record::{DeploymentRecord, VersionKind};
 use crate::resolve;
 use docker_api::{ResolvedImage, ServiceSpec};
+use model::ImageReference;
 use stack::{PullPolicy, Stack, StackService};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +20,7 @@ fn is_same_period(period: Duration, [first, second]: [Duration; 2]) -> bool {
 
 /// Returns the services whose images have a tag and no digest, each with that tag.
 pub(super) fn tagged(stack: &Stack) -> impl Iterator<Item = (&StackService, String)> {
-    let services = stack.services.iter().filter(|service| !image_of(&service.spec).contains('@'));
+    let services = stack.services.iter().filter(|service| !ImageReference::new(image_of(&service.spec)).is_pinned());
     services.map(|service| (service, tag_of(image_of(&service.spec))))
 }
 
@@ -86,9 +87,8 @@ impl Deployment<'_> {
             };
             let Some(copy) = self.inspect_on_manager(&tag).await else { continue };
             let references = copy["RepoDigests"].as_array().into_iter().flatten().filter_map(|name| name.as_str());
-            let repository = tag.rsplit_once(':').map_or("", |(repository, _)| repository);
-            let digests =
-                Vec::from_iter(references.filter_map(|name| name.strip_prefix(repository)?.strip_prefix('@')));
+            let repository = ImageReference::new(&tag).name();
+            let digests = Vec::from_iter(references.filter_map(|name| resolve::digest_of_tag(name, repository)));
             if !digests.contains(&found.digest.as_str()) {
                 let digest = digests.first().copied().unwrap_or_default().to_owned();
                 let mut kept = with_tag(&service.spec, &tag);

@@ -25,7 +25,7 @@ use compact::Collect;
 use docker_api::client::ClientError;
 use docker_api::{ProjectContainer, ProjectImage, ResolvedImage, ServiceSpec};
 use labels::TAKEOVER_IMAGE;
-use model::familiar_name;
+use model::{ImageReference, familiar_name};
 use stack::{PullPolicy, Stack, StackService};
 use std::collections::BTreeMap;
 
@@ -58,8 +58,9 @@ fn decide(case: &Case<'_>) -> Verdict {
 }
 
 fn same_digest(case: &Case<'_>) -> Option<Verdict> {
-    let digest = case.planned.split_once('@').map_or(case.found.digest.as_str(), |(_, digest)| digest);
-    let is_same_pin = case.planned.contains('@') && case.planned == familiar_name(&case.ran.name);
+    let planned = ImageReference::new(case.planned);
+    let digest = planned.digest().unwrap_or(&case.found.digest);
+    let is_same_pin = planned.is_pinned() && case.planned == familiar_name(&case.ran.name);
     (is_same_pin || case.ran.digests.iter().any(|ran| ran == digest)).then_some(Verdict::Deploy)
 }
 

@@ -13,7 +13,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use identity::https::WebClient;
 use ipnet::IpNet;
-use model::Digest;
+use model::{Digest, ImageReference};
 use seams::Env;
 use serde_json::Value;
 use std::net::IpAddr;
@@ -50,15 +50,9 @@ struct Manifest {
 impl Manifest {
     fn of(image: &str) -> Option<Manifest> {
         check_reference(image).ok()?;
-        let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
-        let name = model::familiar_name(name);
-        let (name, tag) = name.rsplit_once(':')?;
-        let (registry, repository) = match name.split_once('/') {
-            Some((host, path)) if logins::registry_of(name) == host => (Some(host.to_owned()), path.to_owned()),
-            Some(_) => (None, name.to_owned()),
-            None => (None, format!("library/{name}")),
-        };
-        Some(Manifest { registry, repository, version: digest.unwrap_or(tag).to_owned() })
+        let reference = ImageReference::new(image);
+        let registry = reference.registry().map(str::to_owned);
+        Some(Manifest { registry, repository: reference.repository(), version: reference.version().to_owned() })
     }
 
     /// Returns the URLs of the registry, in the order in which the engine tries them.

@@ -13,8 +13,8 @@
 use super::{Decision, NAMES_MAX};
 use control::volume_location::node_name;
 use model::{
-    ContainerSpec, DataFindings, Feature, ForeignContainer, ForeignMount, FoundData, Mount, MountKind, NodeId, Service,
-    TaskSpec, familiar_name,
+    ContainerSpec, DataFindings, Feature, ForeignContainer, ForeignMount, FoundData, ImageReference, Mount, MountKind,
+    NodeId, Service, TaskSpec,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -252,7 +252,7 @@ impl<'a> Decision<'a> {
             let is_renamed = |own: &&&Service| {
                 own.spec.task.container().is_some_and(|spec| {
                     let case = Comparison { spec, container, found: &self.findings[node] };
-                    let tag = |image: &str| familiar_name(image.split('@').next().unwrap_or_default());
+                    let tag = |image: &str| ImageReference::new(image).short_tagged();
                     tag(&spec.image) == tag(&container.image.name) && case.writes_data()
                 }) && !own.spec.mode.is_job()
                     && self.predecessors(own).is_empty()
