@@ -176,6 +176,32 @@ async fn update_keeps_the_digest_of_a_private_tag_that_no_login_resolves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unchanged_tag_keeps_its_digest_with_any_client() {
+    // Each row has the client's API version, the stored login, the name that it sends, and whether the digest stays.
+    for (version, login, name, is_kept) in [
+        ("1.47", "", "dead.test/web:latest", true),
+        ("1.29", "", "dead.test/web", true),
+        ("1.29", LOGIN, "r.test/web", true),
+        // The registry responds, so the client has removed the digest on purpose.
+        ("1.47", "", "public:latest", false),
+    ] {
+        let (world, _) = manager().await;
+        let pinned = format!("{}@{DIGEST}", model::familiar_name(name));
+        create(&world, "web", &pinned, login).await;
+        let mut spec = support::minimal("web", 1);
+        spec["TaskTemplate"]["ContainerSpec"]["Image"] = json!(name);
+        let index = world.version_of("/services/web").await;
+        let reply = world.post(&format!("/v{version}/services/web/update?version={index}"), &spec).await.ok(200).json();
+        let stored = world.get("/services/web").await.ok(200).json();
+        let expected = if is_kept { pinned.as_str() } else { name };
+        assert_eq!(stored["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"], expected, "{version} {name}");
+        let warnings = reply["Warnings"].to_string();
+        assert_eq!(warnings.contains("keeps its current digest"), name.contains("dead"), "{warnings}");
+        assert!(!warnings.contains("docker login"), "{warnings}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn dead_registries_take_a_bounded_time() {
     let (world, _) = manager().await;
     for (registries, seconds, expected) in [(1, 11, 1), (200, 21, 0)] {

@@ -2,6 +2,7 @@
 //! clients.
 
 use crate::Api;
+use crate::handlers::image_lookup;
 use crate::transport::request::{ApiVersion, Request};
 use docker_api::ServiceSpec;
 use http::{HeaderName, HeaderValue};
@@ -34,7 +35,13 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
     }
     let tagged = reference.with_default_tag();
     let lookup = resolve_digest(api, &tagged, request.headers.get(REGISTRY_AUTH_HEADER));
-    match tokio::time::timeout(REGISTRY_TIMEOUT, lookup).await.ok().flatten() {
+    let mut digest = tokio::time::timeout(REGISTRY_TIMEOUT, lookup).await.ok().flatten();
+    // Newer clients get the swarm's logins in `GET /distribution/{name}/json`.
+    if digest.is_none() && matches!(convert::registry_auth::parse(request.header(REGISTRY_AUTH_HEADER)), Ok(None)) {
+        let found = image_lookup::resolve_deployed(api, &tagged, None).await;
+        digest = found.map(|found| found.digest).filter(|digest| !digest.is_empty());
+    }
+    match digest {
         Some(digest) => {
             container.image = format!("{tagged}@{digest}");
             None

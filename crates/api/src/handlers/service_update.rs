@@ -15,6 +15,7 @@ use model::{ImageReference, RegistryAuth, Service};
 use store::Transaction;
 
 const LOGIN_REJECTED: &str = "the registry rejected the login";
+const LOG_IN: &str = "run `docker login`, and try again with --with-registry-auth";
 
 /// `POST /services/{id}/update`
 pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
@@ -98,9 +99,9 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     Ok(json(&ServiceUpdateResponse { warnings }))
 }
 
-/// Keeps the current version of a private image if the service's logins cannot resolve its tag, and returns a warning.
-/// The client has then removed the digest, or got one through another service's login. Either would replace every task
-/// with one that cannot pull its image.
+/// Keeps the current version of an image if the service cannot resolve its unchanged tag, and returns a warning. The
+/// client has then removed the digest, or got one through another service's login. Either would replace every task with
+/// one that may be unable to pull its image.
 async fn keep_digest(
     api: &Api,
     id: &str,
@@ -120,16 +121,15 @@ async fn keep_digest(
     let spec = &service.spec;
     let current = spec.task.container().filter(|now| !now.is_image_pushed && now.image != container.image)?;
     let (running, requested) = (ImageReference::new(&current.image), ImageReference::new(&container.image));
-    let (tag, digest) = (running.without_digest(), running.digest().unwrap_or_default());
-    let is_same_tag = requested.without_digest() == tag;
+    let tag = running.without_digest();
+    let is_same_tag = requested.short_tagged() == running.short_tagged();
     if !is_same_tag || task.force_update != spec.task.force_update || image::find(&view, tag).is_some() {
         return None;
     }
-    let reason = if container.image == tag {
-        current.registry_auth.as_ref()?;
-        lookup_failure(api, tag, digest, auth).await?
+    let (reason, remedy) = if !requested.is_pinned() {
+        lookup_failure(api, tag, running.digest()?, auth).await?
     } else if auth.is_none() && image_lookup::needs_other_login(api, &view, service, &container.image).await {
-        LOGIN_REJECTED.to_owned()
+        (LOGIN_REJECTED.to_owned(), LOG_IN)
     } else {
         return None;
     };
@@ -141,18 +141,28 @@ async fn keep_digest(
     }
     Some(format!(
         "service {} keeps its current digest, because image {tag} could not be checked for a newer version ({reason}); \
-         run `docker login`, and try again with --with-registry-auth",
+         {remedy}",
         spec.name
     ))
 }
 
-/// Returns why the client could not resolve a tag. If it could have, it has removed `digest` on purpose.
-async fn lookup_failure(api: &Api, tag: &str, digest: &str, auth: Option<&RegistryAuth>) -> Option<String> {
+/// Returns why the client could not resolve a tag, and the remedy. If it could have, it has removed `digest` on
+/// purpose.
+async fn lookup_failure(
+    api: &Api,
+    tag: &str,
+    digest: &str,
+    auth: Option<&RegistryAuth>,
+) -> Option<(String, &'static str)> {
     let found = image_lookup::resolve_deployed(api, tag, auth).await?;
     if !found.digest.is_empty() && (auth.is_none() || found.is_login_accepted || found.digest != digest) {
         return None;
     }
-    Some(if found.error.is_empty() { LOGIN_REJECTED.to_owned() } else { found.error })
+    Some(match (found.error.is_empty(), found.needs_login) {
+        (true, _) => (LOGIN_REJECTED.to_owned(), LOG_IN),
+        (false, true) => (found.error, LOG_IN),
+        (false, false) => (found.error, "try again when the registry serves that tag"),
+    })
 }
 
 /// `POST /swarmlite/services/{id}/registry-auth?version=N`
