@@ -129,6 +129,25 @@ async fn note_needs_data_and_a_change_to_other_services_only() {
 }
 
 #[tokio::test]
+async fn plan_with_a_wrong_tag_predicts_no_convergence() {
+    let file = "services: {web: {image: 'app:9'}, worker: {image: 'app:9'}}";
+    let task = |state: &str| json!([{"Spec": {"ContainerSpec": {"Image": "app:9"}}, "Status": {"State": state}}]);
+    for (state, converges) in [("rejected", false), ("running", true)] {
+        let found = json!([{"Name": "app:9", "Error": "manifest unknown: manifest unknown", "NotFound": true}]);
+        let daemon = FakeDaemon::start()
+            .on("GET /swarmlite/stacks/shop/state", Reply::json(json!({})))
+            .on(LOOKUP, Reply::json(found))
+            .on("GET /tasks", Reply::json(task(state)))
+            .on("POST /swarmlite/validate", Reply::json(json!({})))
+            .on("POST /swarmlite/plan", Reply::json(json!({"Changes": true, "Ends": "settled"})));
+        let run = finish_with_input(daemon.command(&["deploy", "--plan", "-c", "-", "shop"]), file.as_bytes()).await;
+        assert_eq!((run.code, run.stderr.matches("the registry has no image app:9").count()), (Some(2), 1), "{run:?}");
+        assert_eq!(run.stdout.contains("would converge"), converges, "{run:?}");
+        assert_eq!(run.stdout.contains("may be unable to get app:9"), !converges, "{run:?}");
+    }
+}
+
+#[tokio::test]
 async fn login_in_the_environment_is_sent() {
     let daemon = daemon(&Value::Null, NEW);
     let mut command = daemon.command(&["deploy", "--detach", "--with-registry-auth", "-c", "-", "shop"]);

@@ -556,6 +556,7 @@ impl<'a> Deployment<'a> {
             resolved.push(self.resolve_service(&service.spec, &new).await?);
         }
         self.repeat_steps(&mut resolved);
+        self.drop_repeated_notes(&mut resolved);
         let services = stack.services.iter().zip(&resolved).map(|(service, resolved)| resolved.pinned(&service.spec));
         let deployed = DeployedSpecs { networks: stack.networks.clone(), services: services.collect() };
         let order = ports::order(&deployed.services, &self.existing);

@@ -108,6 +108,7 @@ pub(crate) async fn look_up(
             ResolvedImage {
                 error: message.replace(char::is_control, " "),
                 is_denied,
+                is_not_found: status == 404 && !is_denied,
                 needs_login: is_denied || model::is_rate_limit(status, &message),
                 ..unresolved
             }

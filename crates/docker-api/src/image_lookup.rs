@@ -34,6 +34,8 @@ bodies! {
         "Error" error: String, "omit";
         /// Whether the image is unresolved because the registry denied access.
         "Denied" is_denied: bool, "omit";
+        /// Whether the image is unresolved because the registry does not have it.
+        "NotFound" is_not_found: bool, "omit";
         /// Whether the login of the request resolved the image.
         "LoginAccepted" is_login_accepted: bool, "omit";
         /// Whether the first lookup was denied or exceeded a rate limit, and some ready node is not known to have a

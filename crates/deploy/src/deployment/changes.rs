@@ -173,6 +173,7 @@ impl<'a> Deployment<'a> {
             copy_plan = CopyPlan { change: copy.record_change(), is_needed_first };
         }
         let mut report = backend.plan(self.ctx, &set, copy_plan).await?;
+        self.qualify_outcome(&set.changes, &mut report).await;
         report.notes.extend(notes.into_iter().chain(self.copy.iter().map(|copy| copy.describe())));
         Ok(report)
     }

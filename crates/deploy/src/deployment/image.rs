@@ -3,6 +3,7 @@
 pub(super) mod moved_tags;
 mod pull_policy;
 mod takeover;
+mod unresolved;
 
 use super::{Deployment, ResolveImage};
 use crate::error::CommandError;
@@ -154,12 +155,14 @@ impl Deployment<'_> {
         let remedy = match (image.is_denied, image.needs_login) {
             (true, _) => "Run `docker login`",
             (false, true) => "Run `docker login` for a higher rate limit, try again later",
+            (false, false) if image.is_not_found => "Name another tag",
             (false, false) => "Try again later",
         };
+        let reason = if image.is_not_found { "the registry has no such tag" } else { &image.error };
         Err(CommandError::text(format!(
-            "cannot tell whether image {} has a new version: {}\n{remedy}, or keep the running version of each tag with \
-             `--resolve-image changed`.\nNothing was changed.",
-            image.name, image.error
+            "cannot tell whether image {} has a new version: {reason}\n{remedy}, or keep the running version of each \
+             tag with `--resolve-image changed`.\nNothing was changed.",
+            image.name
         )))
     }
 
@@ -201,7 +204,7 @@ impl Deployment<'_> {
         };
         let ResolvedImage { name, error, .. } = found;
         if self.options.policy.requires_digests {
-            return Some(format!("Note: image {name} is not pinned to a digest, so each node uses its own: {error}"));
+            return Some(unresolved::note(found, self.options.sends_logins));
         }
         let running = same.or(self.pinned(name).map(|(spec, _)| spec));
         if let Some(kept) = running.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {

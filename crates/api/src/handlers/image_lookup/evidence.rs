@@ -127,6 +127,7 @@ impl Evidence {
         };
         ResolvedImage {
             is_denied,
+            is_not_found: is_not_found(&self.best),
             is_login_accepted: self.has_sent_login && is_found(&self.first),
             needs_login: is_private && !is_all(self.nodes_with_login),
             is_gone: ImageReference::new(&self.name).is_pinned() && is_unavailable && is_all(self.nodes_without_image),
@@ -155,10 +156,10 @@ mod tests {
             (404, vec![(Some(200), true), (None, true)], "resolved login"),
             (401, vec![(Some(200), true)], "resolved login"),
             (401, vec![(Some(401), true), (None, true)], "denied login gone"),
-            (401, vec![(Some(404), true), (None, true)], "gone"),
+            (401, vec![(Some(404), true), (None, true)], "absent gone"),
             (401, vec![(Some(500), true), (None, true)], "denied login"),
-            (404, vec![(None, true), (None, false)], ""),
-            (404, vec![(None, true)], ""),
+            (404, vec![(None, true), (None, false)], "absent"),
+            (404, vec![(None, true)], "absent"),
             (429, vec![(Some(200), true), (Some(200), true)], "resolved"),
             (429, vec![(Some(200), true), (None, true)], "resolved login"),
             (429, vec![(None, true), (None, true)], "login"),
@@ -171,8 +172,8 @@ mod tests {
             }
             let result = evidence.conclude(2);
             assert_eq!(
-                [!result.digest.is_empty(), result.is_denied, result.needs_login, result.is_gone],
-                ["resolved", "denied", "login", "gone"].map(|word| expected.contains(word)),
+                [!result.digest.is_empty(), result.is_denied, result.is_not_found, result.needs_login, result.is_gone],
+                ["resolved", "denied", "absent", "login", "gone"].map(|word| expected.contains(word)),
                 "{first} {nodes:?}"
             );
         }
