@@ -94,7 +94,8 @@ async fn rejected_login_falls_back_to_the_nodes_and_then_to_none() {
         let host = engine_accepting(valid.map(str::to_owned)).await;
         let options = DockerOptions { host, docker_config: Some(path.clone()), ..DockerOptions::default() };
         let pulled = DockerEngine::new(&options).unwrap().pull(image, service_login).await;
-        outcomes.push(pulled.map_err(|error| error.to_string().contains("token has expired")));
+        let has_reason_and_remedy = |text: String| text.contains("token has expired") && text.contains("docker login");
+        outcomes.push(pulled.map_err(|error| has_reason_and_remedy(error.to_string())));
     }
     std::fs::remove_file(&path).unwrap();
     assert_eq!(outcomes, [Ok(()), Ok(()), Ok(()), Err(true), Err(true)]);

@@ -177,7 +177,9 @@ impl DockerEngine {
                 return Ok(());
             }
         }
-        Err(rejection)
+        Err(EngineError::Rejected(format!(
+            "{rejection}; if the image needs a login, run `docker login` and deploy with --with-registry-auth"
+        )))
     }
 
     /// Reads the node's login for the image's registry. The login is not cached, so a new `docker login` needs no
