@@ -105,12 +105,12 @@ fn reason(
         }
         Filter::Platform => {
             let platforms = request.placement.map_or(&[][..], |p| &p.platforms);
-            let supported: Vec<String> = match image.filter(|image| !image.has_platform_of(node)) {
-                Some(image) => image.platforms().map(platform).collect(),
-                None => platforms.iter().map(platform).collect(),
+            let supported = match image.filter(|image| !image.has_platform_of(node)) {
+                Some(image) => platform_list(image.platforms()),
+                None => platform_list(platforms),
             };
             let has = node.description.as_ref().map_or_else(|| "unknown".into(), |d| platform(&d.platform));
-            format!("platform is {has}, but the image supports only {}", supported.join(", "))
+            format!("platform is {has}, but the image supports only {supported}")
         }
         Filter::HostPaths => {
             let missing = request.paths.iter().filter(|path| !path.presence.admits(node));
@@ -194,6 +194,18 @@ pub fn unmet(constraint: &Constraint, node: &Node) -> String {
     }
 }
 
+/// Lists the platforms of an image. A registry also lists each attestation, with the operating system `unknown`, and
+/// repeats a platform for each of its variants.
+fn platform_list<'a>(platforms: impl IntoIterator<Item = &'a Platform>) -> String {
+    let mut names = Vec::new();
+    for name in platforms.into_iter().filter(|listed| listed.os != "unknown").map(platform) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    if names.is_empty() { "an unknown platform".to_owned() } else { names.join(", ") }
+}
+
 fn platform(platform: &Platform) -> String {
     match (platform.os.as_str(), platform.architecture.as_str()) {
         ("", "") => "any".into(),
@@ -228,6 +240,14 @@ fn decimal(thousandths: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn platform_list_omits_attestations_and_repeats() {
+        let listed = [("linux", "arm64"), ("unknown", "unknown"), ("windows", "amd64"), ("windows", "amd64")];
+        let listed = listed.map(|(os, architecture)| Platform { os: os.into(), architecture: architecture.into() });
+        assert_eq!(platform_list(&listed), "linux/arm64, windows/amd64");
+        assert_eq!(platform_list(&listed[1..2]), "an unknown platform");
+    }
 
     #[test]
     fn amounts_are_formatted_with_units() {
