@@ -129,6 +129,30 @@ async fn note_needs_data_and_a_change_to_other_services_only() {
 }
 
 #[tokio::test]
+async fn service_keeps_its_image_without_a_build() {
+    let [running, pushed] = ["1", "2"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+    let with_push = |services: Value, tags: &[&str]| {
+        FakeDaemon::start()
+            .on("GET /swarmlite/stacks/shop/state", Reply::json(json!({"Services": services})))
+            .on("GET /swarmlite/images", Reply::json(json!([{"RepoTags": tags}])))
+            .on(LOOKUP, Reply::json(json!([{"Name": "shop-db:latest", "Digest": pushed}])))
+            .on("POST /swarmlite/commit", Reply::json(json!({})))
+    };
+    let file = "services: {db: {build: ., user: new, pre_start: [{command: migrate}]}}";
+    let container = json!({"Image": format!("shop-db:latest@{running}")});
+    let existing = json!([{"ID": "db", "Spec": {"Name": "shop_db", "TaskTemplate": {"ContainerSpec": container}}}]);
+    for (services, digest) in [(existing, &running), (json!([]), &pushed)] {
+        let (_, commit) = deploy(&with_push(services, &["shop-db:latest"]), "deploy --build=false", file).await;
+        let specs = commit["Services"].as_array().unwrap();
+        let images = Vec::from_iter(specs.iter().map(|spec| &spec["TaskTemplate"]["ContainerSpec"]["Image"]));
+        assert_eq!(images, [&json!(format!("shop-db:latest@{digest}")); 2]);
+    }
+    let daemon = with_push(json!([]), &[]);
+    let run = finish_with_input(daemon.command(&["deploy", "--build=false", "-c", "-", "shop"]), file.as_bytes()).await;
+    assert!(run.code == Some(1) && run.stderr.contains("the swarm has no image shop-db:latest"), "{run:?}");
+}
+
+#[tokio::test]
 async fn plan_with_a_wrong_tag_predicts_no_convergence() {
     let file = "services: {web: {image: 'app:9'}, worker: {image: 'app:9'}}";
     let task = |state: &str| json!([{"Spec": {"ContainerSpec": {"Image": "app:9"}}, "Status": {"State": state}}]);

@@ -62,6 +62,7 @@ impl Deployment<'_> {
         }
         let built = stack.services.iter().filter(|s| s.build.is_some()).map(|s| image_of(&s.spec)).collect_set();
         let pushed = self.apply_pull_policies(stack).await?;
+        self.keep_unbuilt_images(stack).await?;
         let pulled = stack.services.iter().filter(|service| !built.contains(image_of(&service.spec)));
         let mut names = pulled.filter_map(|service| self.name_to_look_up(service)).collect_set();
         names.retain(|name| !self.known.found.contains_key(name));
@@ -76,6 +77,25 @@ impl Deployment<'_> {
         self.check_release()?;
         self.prefer_copies_of_manager(stack, &pushed).await;
         self.find_moved_tags(stack).await
+    }
+
+    /// Keeps the images of the services that only a build gives one. The latest push may be a release that has failed,
+    /// so only a new service gets that. Services that name the same image, such as `pre_start` steps, follow.
+    async fn keep_unbuilt_images(&mut self, stack: &Stack) -> Result<(), CommandError> {
+        for StackService { spec, .. } in stack.services.iter().filter(|service| service.is_unbuilt) {
+            let tag = tag_of(image_of(spec));
+            if let Some(current) = self.existing.get(&spec.name) {
+                let users = pull_policy::tagged(stack).filter(|(_, other)| *other == tag);
+                self.known.kept.extend(users.map(|(user, _)| (user.spec.name.clone(), current.spec.clone())));
+            } else if !resolve::pushed_tags(self.ctx).await?.contains(&tag) {
+                return Err(CommandError::text(format!(
+                    "cannot create service {} without a build, because the swarm has no image {tag}: deploy with \
+                     --build, or send the image with `swarmlite image push`\nNothing was changed.",
+                    spec.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn name_to_look_up(&self, service: &StackService) -> Option<String> {

@@ -25,7 +25,7 @@ const IGNORED_KEYS: &[(&str, &str)] = &[
 /// Which services' `build` sections are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BuildMode {
-    /// Build no images. Every service needs an `image`.
+    /// Build no images. In the dialect of `stack deploy`, every service then needs an `image`.
     Never,
     /// Build only for services without an `image`.
     IfNoImage,

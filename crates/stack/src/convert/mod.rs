@@ -109,6 +109,8 @@ pub struct StackService {
     pub is_implied_job: bool,
     /// How to build its image, if the image is to be built.
     pub build: Option<ImageBuild>,
+    /// Whether it has no `image`, and its `build` section is ignored. The swarm must already have its image.
+    pub is_unbuilt: bool,
     /// When its image is pulled.
     pub pull_policy: PullPolicy,
 }

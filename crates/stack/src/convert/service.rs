@@ -49,14 +49,18 @@ pub(super) fn service(
     if is_compose && name.contains('.') {
         container.labels.insert(model::ComposeMember::SERVICE_LABEL.to_owned(), name.to_owned());
     }
+    let has_image = !container.image.is_empty();
     let build = service.take("build").and_then(|field| {
-        let has_image = !container.image.is_empty();
         if !has_image {
             container.image = build::default_image_name(scope.name, name);
         }
         match (builds, has_image) {
-            (BuildMode::Never, false) => field.error("the service has no `image`: deploy with --build to build it"),
-            (BuildMode::Never | BuildMode::IfNoImage, true) => field.note("is ignored unless you deploy with --build"),
+            (BuildMode::Never, false) if !is_compose => {
+                field.error("the service has no `image`: deploy with --build to build it")
+            }
+            (BuildMode::Never, _) | (BuildMode::IfNoImage, true) => {
+                field.note("is ignored unless you deploy with --build")
+            }
             _ => return Some(build::build(scope, &field, &platform, build_secrets, variables)),
         }
         None
@@ -142,7 +146,7 @@ pub(super) fn service(
         field.error(error);
     }
     spec.store_host_ips();
-    StackService { spec, build, pull_policy, ..dependent }
+    StackService { spec, is_unbuilt: !has_image && build.is_none(), build, pull_policy, ..dependent }
 }
 
 /// Converts `privileged`, `devices` and `shm_size` to Swarmlite labels, because Docker's service spec has no fields for
