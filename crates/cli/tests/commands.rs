@@ -417,6 +417,23 @@ async fn update_sends_the_version_it_read() {
 }
 
 #[tokio::test]
+async fn promotion_of_a_down_node_fails_unless_it_already_votes() {
+    for (role, manager, code) in [
+        ("worker", Value::Null, 1),
+        ("manager", Value::Null, 1),
+        ("manager", json!({"Reachability": "unreachable"}), 0),
+    ] {
+        let mut down = node(NODE, "host1", manager);
+        (down["Spec"]["Role"], down["Status"]["State"]) = (json!(role), json!("down"));
+        let daemon = FakeDaemon::start()
+            .on(&format!("GET /nodes/{NODE}"), Reply::json(down))
+            .on(&format!("POST /nodes/{NODE}/update"), Reply::raw(200, "text/plain", ""));
+        let run = daemon.run(&["node", "promote", NODE]).await;
+        assert_eq!((run.code, run.stderr.contains("only when it returns")), (Some(code), code == 1), "{run:?}");
+    }
+}
+
+#[tokio::test]
 async fn repeated_promotion_waits_until_the_node_votes() {
     let info = |spare: u64| Reply::json(json!({"Swarm": {"ManagersMayFail": spare}}));
     let daemon = FakeDaemon::start()

@@ -19,6 +19,12 @@ pub(super) async fn confirm(ctx: &Context, node: &Node) -> Result<(), CliError> 
     let (name, is_promotion) = (&node.description.hostname, node.spec.role == "manager");
     if is_promotion && matches!(node.status.state.as_str(), "down" | "disconnected") {
         let state = &node.status.state;
+        if node.manager_status.is_none() {
+            return Err(CliError::text(format!(
+                "the promotion of node {name} is not complete: the node is {state}, and becomes a manager only when it \
+                 returns; start it and repeat the command, or cancel the promotion with `swarmlite node demote {name}`"
+            )));
+        }
         ctx.note(format_args!("Warning: node {name} is {state}, and cannot replace another manager until it returns."));
         return Ok(());
     }
