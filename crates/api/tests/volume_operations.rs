@@ -490,3 +490,18 @@ async fn update_of_the_backup_secret_is_validated() {
     update("backup", "RESTIC_PASSWORD=new").await.ok(200);
     update("other", "RESTIC_PASSWORD").await.ok(200);
 }
+
+#[tokio::test(start_paused = true)]
+async fn original_is_not_listed_if_its_node_lacks_it() {
+    let world = swarm().await;
+    let mut volume = Volume::clone(world.store.local().volumes().next().expect("a volume"));
+    volume.copies.push(copy(2, &[]));
+    volume.copies.iter_mut().for_each(|copy| copy.origin = model::CopyOrigin::Volume);
+    volume.replaced[0].origin = model::CopyOrigin::Volume;
+    update(&world, volume).await;
+    // The nodes answer that they have no volume. Only host9, which was removed, cannot be asked.
+    let listed = world.get("/swarmlite/volumes?size=1").await.ok(200).json();
+    let originals = listed[0]["Originals"].as_array().expect("a list");
+    assert_eq!(Vec::from_iter(originals.iter().map(|copy| &copy["Node"]["Hostname"])), ["host9"]);
+    assert_eq!(listed[0]["Copies"].as_array().map(Vec::len), Some(1));
+}

@@ -8,8 +8,8 @@ use convert::CopySizes;
 use docker_api::GoDuration;
 use engine::staging::FreeSpace;
 use model::{
-    Feature, Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName, VolumeOperation,
-    VolumeOperationId, VolumeRequest, VolumeResponse, VolumeUsage,
+    CopyOrigin, DataQuery, Feature, Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName,
+    VolumeOperation, VolumeOperationId, VolumeRequest, VolumeResponse, VolumeUsage,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,6 +82,31 @@ pub(super) async fn sizes(api: &Api, state: &Snapshot, volumes: &[&Arc<Volume>])
         sizes.extend(usage.into_iter().map(|(name, usage)| ((node.clone(), name), usage.bytes)));
     }
     sizes
+}
+
+/// Returns the originals that their nodes no longer have, each with its node. The records can be outdated, because the
+/// owner of an original deletes it without the swarm, and a restored state predates later removals.
+pub(super) async fn deleted_originals(
+    api: &Api,
+    state: &Snapshot,
+    volumes: &[&Arc<Volume>],
+) -> Vec<(NodeId, VolumeName)> {
+    let mut by_node: BTreeMap<NodeId, DataQuery> = BTreeMap::new();
+    for volume in volumes {
+        let own = volume.copies.iter().filter(|copy| copy.is_original() && copy.origin == CopyOrigin::Volume);
+        let renamed = volume.replaced.iter().filter(|copy| copy.origin == CopyOrigin::Volume);
+        for (node, name) in own.map(|copy| (&copy.node, &volume.id)).chain(renamed.map(|copy| (&copy.node, &copy.name)))
+        {
+            by_node.entry(node.clone()).or_default().volumes.insert(name.clone());
+        }
+    }
+    let calls = by_node.into_iter().map(|(node, query)| async move {
+        let answer = call(api, state, &node, VolumeRequest::FindData(query.clone()), SIZE_TIMEOUT).await;
+        let Ok(VolumeResponse::Data(found)) = answer else { return None };
+        let deleted = query.volumes.into_iter().filter(|name| !found.volumes.contains_key(name));
+        Some(Vec::from_iter(deleted.map(|name| (node.clone(), name))))
+    });
+    collect_within(SIZE_TIMEOUT, calls.collect()).await.concat()
 }
 
 /// Sets `DoneBytes` in each operation that is copying data. The same operation may be passed in several times.

@@ -8,6 +8,7 @@ use control::backup_settings;
 use convert::lookup;
 use docker_api::{Failure, SwarmVolume};
 use features::access::Purpose;
+use futures::future::join;
 use model::{NodeId, Volume, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,12 +68,19 @@ async fn describe(
     volumes: &[&Arc<Volume>],
     recent_max: usize,
 ) -> Result<Vec<SwarmVolume>, Failure> {
-    let sizes = match request.query.parsed_bool("size")? {
-        Some(true) => node_queries::sizes(api, state, volumes).await,
-        _ => convert::CopySizes::new(),
+    let (sizes, deleted) = match request.query.parsed_bool("size")? {
+        Some(true) => {
+            join(node_queries::sizes(api, state, volumes), node_queries::deleted_originals(api, state, volumes)).await
+        }
+        _ => Default::default(),
     };
     let now = api.now();
     let mut shown: Vec<_> = volumes.iter().map(|v| convert::swarm_volume(state, v, &sizes, recent_max, now)).collect();
+    for (node, name) in &deleted {
+        for volume in &mut shown {
+            volume.originals.retain(|copy| copy.node.id != node.as_str() || copy.name != name.as_str());
+        }
+    }
     let operations = shown.iter_mut().filter_map(|volume| volume.operation.as_mut()).collect();
     node_queries::add_progress(api, state, operations).await;
     Ok(shown)
