@@ -277,6 +277,21 @@ fn quorum_is_at_risk_only_after_a_failure() {
 }
 
 #[test]
+fn quorum_stays_at_risk_until_the_removed_manager_is_replaced() {
+    for last in [3, 1] {
+        let (mut world, mut tracker) = (world(3), AlertTracker::default());
+        let mut run = |voters: usize, reachable: usize| {
+            let first = |count: usize| world.node_ids().into_iter().take(count).collect();
+            let managers = RaftGroup { voters: first(voters), reachable: first(reachable), ..Default::default() };
+            let sent = messages_of(&mut tracker, &AlertInputs { managers, ..Default::default() }, &mut world, 120);
+            sent.iter().flat_map(|text| text.split(' ')).filter(|name| name.contains("quorum")).collect::<String>()
+        };
+        let sent = [run(2, 2), run(3, 2), run(2, 2), run(last, last)];
+        assert_eq!(sent, ["", "+quorum-at-risk", "", "-quorum-at-risk"]);
+    }
+}
+
+#[test]
 fn errors_of_settings_never_quote_the_url() {
     for label in LABELS {
         let error = AlertSettings::from_labels(&[(label.into(), "https://a/TOKEN".into())].into()).unwrap_err();

@@ -100,7 +100,7 @@ fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration, now: Timestamp) ->
 fn quorum(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration) -> Option<Condition> {
     let lost: Vec<&str> = managers.voters.difference(&managers.reachable).map(|id| node_name(snapshot, id)).collect();
     let (kind, effect) = match managers.fault_tolerance() {
-        _ if lost.is_empty() => return None,
+        _ if lost.is_empty() => return unreplaced_manager(snapshot, managers, delay),
         None => (AlertKind::QuorumLost, "the swarm has no quorum"),
         Some(0) => (AlertKind::QuorumAtRisk, "the swarm loses quorum if one more manager fails"),
         Some(_) => return None,
@@ -108,6 +108,17 @@ fn quorum(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration) -> Option<
     let (reachable, voters) = (managers.reachable.len(), managers.voters.len());
     let summary = format!("{reachable} of {voters} managers respond, so {effect}; unreachable: {}", lost.join(", "));
     Some(Condition { is_critical: true, ..Condition::new(kind.key(""), summary, delay) })
+}
+
+/// Keeps `quorum-at-risk` firing if the removal of the failed manager has left two, which tolerate no failure either. A
+/// swarm that has two managers by choice, or on its way to three, raises no alert.
+fn unreplaced_manager(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration) -> Option<Condition> {
+    let key = AlertKind::QuorumAtRisk.key("");
+    let is_firing =
+        snapshot.cluster()?.alerts.alerts.iter().any(|alert| alert.key == key && alert.resolved_at.is_none());
+    let summary = "only 2 managers remain, so the swarm loses quorum if one more manager fails";
+    (is_firing && managers.voters.len() == 2)
+        .then(|| Condition { is_critical: true, ..Condition::new(key, summary.to_owned(), delay) })
 }
 
 fn capacity(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {

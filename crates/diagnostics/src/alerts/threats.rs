@@ -71,7 +71,7 @@ pub fn status_line(snapshot: &Snapshot, condition: &Condition, now: Timestamp) -
     }
     let remedy = match kind {
         Some(Kind::NodeDown) => "start it, or see `swarmlite doctor` to replace it".to_owned(),
-        Some(Kind::QuorumLost | Kind::QuorumAtRisk) => "bring back or replace each of them".to_owned(),
+        Some(Kind::QuorumLost | Kind::QuorumAtRisk) => "bring back or replace each missing manager".to_owned(),
         Some(Kind::DiskFull) => "free some space there (see `docker system df`)".to_owned(),
         Some(Kind::WebhookFailing) => "once that is fixed, run `swarmlite alert test`".to_owned(),
         Some(Kind::RepositoryCheckFailing) => "to try again, run `swarmlite backup check`".to_owned(),

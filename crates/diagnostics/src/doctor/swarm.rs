@@ -151,7 +151,7 @@ fn remedy(kind: Option<AlertKind>, subject: &str) -> String {
              see \"Replace a failed manager\" in the manual."
         ),
         Some(Kind::QuorumLost | Kind::QuorumAtRisk) => {
-            "Bring the unreachable managers back, or demote them and promote other nodes.".to_owned()
+            "Bring the missing managers back, or demote them and promote other nodes.".to_owned()
         }
         Some(Kind::NodeFailing) => {
             format!(
