@@ -574,6 +574,28 @@ fn settings_that_cause_concurrent_writers_get_a_warning() {
     assert_eq!(warnings(&world, &reader), "");
 }
 
+#[test]
+fn automatic_restore_of_a_dump_is_rejected_unless_it_is_stored() {
+    let (mut world, db, _) = database();
+    world.change_service(&db, |spec| _ = spec.labels.insert("swarmlite.backup.command".into(), "dump".into()));
+    let mut spec = world.service(&db).spec.clone();
+    spec.labels.insert(OnNodeLoss::LABEL.into(), "restore".into());
+    let update = |world: &World| {
+        let service = world.service(&db);
+        let request =
+            change::service::ServiceUpdate { version: service.meta.version, spec: spec.clone(), rollback: false };
+        change::service::update(&world.snapshot(), &service, request, world.now).err()
+    };
+    let rejection = Some(Rejection::RestoresDump(spec.name.clone()));
+    assert_eq!(update(&world), rejection);
+    assert_eq!(change::service::create(&world.snapshot(), db.clone(), spec.clone(), world.now).err(), rejection);
+    assert!(!warnings(&world, &db).contains(volumes::UNLOADED_DUMP));
+    world.change_cluster(|cluster| _ = cluster.spec.labels.insert(OnNodeLoss::POLICY_LABEL.into(), "restore".into()));
+    assert!(warnings(&world, &db).contains(volumes::UNLOADED_DUMP));
+    world.edit_service(&db, |service| service.spec = spec.clone());
+    assert_eq!(update(&world), None);
+}
+
 // Promise: volume-warnings
 #[test]
 fn plans_name_the_volume_and_its_node() {

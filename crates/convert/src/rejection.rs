@@ -53,6 +53,11 @@ fn to_docker_error(reason: Rejection) -> Failure {
         Rejection::OneOff(name) => Failure::invalid(format_args!(
             "service {name} is a one-off command and cannot be changed; end it with `swarmlite service rm {name}`"
         )),
+        Rejection::RestoresDump(name) => Failure::invalid(format_args!(
+            "service {name} cannot have both {}=restore and a backup command, because {}",
+            model::OnNodeLoss::LABEL,
+            control::volumes::UNLOADED_DUMP
+        )),
         Rejection::Canary(reason) => Failure::invalid(reason),
         Rejection::SecretVariable { service, reason } => {
             Failure::invalid(format_args!("invalid secret variable of service {service}: {reason}"))

@@ -41,6 +41,8 @@ pub enum Rejection {
         /// The problem and its remedy.
         reason: String,
     },
+    /// A service asks for automatic restores of backups that only a user can load.
+    RestoresDump(ServiceName),
     /// A service's canary settings are invalid, or do not suit the service or the update.
     Canary(crate::canary::CanaryError),
     /// A service cannot receive a secret's data as an environment variable.

@@ -2,6 +2,7 @@
 
 use super::{PortTaken, Rejection, allow_from, host_ip, image, names, network, secret_env, stack_copy, stop};
 use crate::autoscale;
+use crate::backup_settings::ServiceBackup;
 use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
 use crate::orchestrator::update::roll_back_to;
@@ -10,9 +11,9 @@ use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depe
 use compact::Collect;
 use model::limits::GOSSIP_PORT;
 use model::{
-    Cluster, ContainerSpec, DependencyRef, Feature, HostAccess, JobRun, Meta, PortConfig, Protocol, PublishMode,
-    Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec, Timestamp,
-    UpdateState,
+    Cluster, ContainerSpec, DependencyRef, Feature, HostAccess, JobRun, Meta, OnNodeLoss, PortConfig, Protocol,
+    PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec,
+    Timestamp, UpdateState,
 };
 use seams::Rand;
 use std::collections::BTreeSet;
@@ -56,10 +57,19 @@ pub fn free_name(state: &Snapshot, rng: &dyn Rand) -> ServiceName {
 /// Fails if the name is taken, or if the spec references missing objects, conflicts with another service or violates a
 /// policy.
 pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Result<Transaction, Rejection> {
+    if restores_dump(&spec) {
+        return Err(Rejection::RestoresDump(spec.name));
+    }
     let (mut tx, mut service) = build(state, id, spec, now)?;
     stop::follow_stack(state, &mut service, now);
     tx.create(service);
     Ok(tx)
+}
+
+/// Returns true if the spec has both the node-loss policy `restore` and the backup method `command`.
+fn restores_dump(spec: &ServiceSpec) -> bool {
+    OnNodeLoss::from_labels(Some(spec), None) == Some(OnNodeLoss::Restore)
+        && ServiceBackup::of(spec).is_some_and(|backup| backup.command.is_some())
 }
 
 /// Validates a new service. Returns a transaction that holds only the commit-time checks, together with the service.
@@ -169,6 +179,10 @@ fn build_update(
         (true, Some(previous)) => previous.clone(),
         (true, None) => return Err(Rejection::NoPreviousSpec(service.id.clone())),
     };
+    // Earlier releases accepted such a spec. Its service must still be able to scale, update and roll back.
+    if restores_dump(&spec) && !service.previous_spec.iter().chain([&service.spec]).any(restores_dump) {
+        return Err(Rejection::RestoresDump(spec.name));
+    }
     service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
     let asks_for_zero = !rollback && spec.replicas() == Some(0) && is_deliberate_count(service, version, 0);

@@ -15,7 +15,7 @@ pub(crate) mod local_data;
 mod record;
 mod report;
 
-pub use report::{service_warnings, swarm_warnings};
+pub use report::{UNLOADED_DUMP, service_warnings, swarm_warnings};
 
 pub(crate) use affinity::ties_in_plan;
 pub(crate) use assignment::{describe_data, release_waiting_tasks};

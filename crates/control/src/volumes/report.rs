@@ -24,6 +24,10 @@ const LINES_MAX: usize = 10;
 /// The maximum number of slots whose volumes are checked for warnings when a service changes.
 pub(super) const SLOTS_CHECKED_MAX: u64 = 1000;
 
+/// The reason why automatic restores do not suit the backup method `command`, and the remedy.
+pub const UNLOADED_DUMP: &str = "a restore does not load the command's dump, and starts the task on files that were \
+    copied while in use and can be corrupt; use the backup method freeze or stop, or the node-loss policy wait";
+
 /// Warnings about the swarm as a whole, for `info`.
 pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -216,8 +220,27 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         ))
     }));
     warnings.extend(backup_warnings(snapshot, service));
+    warnings.extend(dump_warning(snapshot, service));
     warnings.extend(socket_warning(snapshot, service));
     warnings
+}
+
+/// A warning if a volume with a backup command is restored automatically. A new service cannot have both labels, but
+/// the policy can be the swarm's, and the command can be that of another service.
+fn dump_warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
+    let restores = |user: &Service| on_node_loss(snapshot, user) == OnNodeLoss::Restore;
+    let has_command = |user: &Service| ServiceBackup::of(&user.spec).is_some_and(|backup| backup.command.is_some());
+    let mut pinned =
+        service.local_mounts(1).filter(|mount| restores(service) && mount.is_pinned_in(&service.spec.mode));
+    let mount = pinned.find(|mount| {
+        let id = ObjectId::from(&mount.name);
+        let users = || snapshot.services_referencing(&id).map(AsRef::as_ref).chain([service]);
+        users().all(restores) && users().any(has_command)
+    })?;
+    Some(format!(
+        "volume {} has a backup command and is restored automatically if its node is lost, but {UNLOADED_DUMP}",
+        mount.name
+    ))
 }
 
 /// A warning if a service that newly mounts the Docker socket may not see all containers of its stack there.
