@@ -12,7 +12,7 @@ use crate::verdict::judge;
 use compact::Collect;
 use control::change::service;
 use control::change::stack_copy::is_in_stack;
-use control::change::stop::services_of;
+use control::change::stop::{is_stack_stopped, services_of};
 use control::stack_record;
 use control::traffic_ports::{entrances, is_exposed};
 use model::{
@@ -180,7 +180,15 @@ fn take_over(
     let is_unproven = previous.is_unproven && previous.record_version == record.data_version;
     let assessor = Assessor::new(before, previous, now);
     let changed = || previous.services.iter().filter(|(_, change)| **change != ServiceChange::Unchanged);
+    // A stopped service passes its assessment without having run.
+    let is_untried = match outcome.state {
+        Some(RolloutState::Succeeded) => {
+            changed().filter_map(|(name, _)| before.service_named(name)).any(|service| service.is_stopped())
+        }
+        _ => active.is_some() && is_stack_stopped(before, stack),
+    };
     let works = is_unproven
+        && !is_untried
         && !request.answers.faults().any(|(id, _)| previous.answered.contains(id))
         && changed().filter_map(|(name, _)| before.service_named(name)).all(|s| assessor.assess(s).phase.works());
     match active {
@@ -194,7 +202,7 @@ fn take_over(
             outcome.has_worked = true;
         }
         Some(_) => outcome.state = Some(RolloutState::Superseded),
-        None => {}
+        None => outcome.has_worked |= works && outcome.state == Some(RolloutState::Succeeded),
     }
     // A failed version that stayed in use becomes the restore point, even if one of its services is broken.
     let is_in_use = |service: &Service| {
@@ -204,7 +212,7 @@ fn take_over(
         || active.is_none() && changed().filter_map(|(name, _)| before.service_named(name)).any(|s| is_in_use(s));
     let retired = previous.retired.iter().filter(|(name, _)| active.is_some() && !request.services.contains_key(*name));
     rollout.retired.extend(retired.map(|(name, id)| (name.clone(), id.clone())));
-    if !is_unproven || works || has_stayed() {
+    if !is_unproven || works || !is_untried && has_stayed() {
         return;
     }
     // A rollback must not undo a later change by another command.

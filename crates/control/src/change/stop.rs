@@ -55,12 +55,15 @@ pub fn start(services: &[&Service], order: StartOrder, now: Timestamp) -> Transa
     tx
 }
 
+/// Returns true if the stack has services, and all of them are stopped.
+pub fn is_stack_stopped(state: &Snapshot, stack: &str) -> bool {
+    services_of(state, stack).next().is_some() && services_of(state, stack).all(Service::is_stopped)
+}
+
 /// Stops a new service if all other services of its stack are stopped.
 pub(super) fn follow_stack(state: &Snapshot, service: &mut Service, now: Timestamp) {
     let Some(stack) = service.spec.labels.get(STACK_LABEL) else { return };
-    if services_of(state, stack).next().is_some_and(Service::is_stopped)
-        && services_of(state, stack).all(Service::is_stopped)
-    {
+    if is_stack_stopped(state, stack) {
         let mut stop = new_stop(service, now);
         let pages = services_of(state, stack).filter_map(|other| Some(&other.progress.stop.as_ref()?.page));
         stop.page = pages.max().filter(|_| service.spec.has_routes()).cloned().unwrap_or_default();

@@ -128,6 +128,7 @@ impl Script {
             ["compose", name, rest @ ..] => self.compose(name, rest),
             ["deploy" | "rollback", rest @ ..] => self.deploy(DeploymentPolicy::DEPLOY, rest),
             ["stack", "deploy", rest @ ..] => self.deploy(DeploymentPolicy::STACK_DEPLOY, rest),
+            ["stack", verb @ ("stop" | "start")] => self.stop_or_start(verb),
             ["expect", "outcome"] => self.expect_outcome(),
             ["phases"] => self.phases(),
             ["health", name] => self.health(name),

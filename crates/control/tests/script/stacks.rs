@@ -10,7 +10,7 @@ use std::time::Duration;
 use store::{Draft, Kind, Transaction};
 use swarmlite_control::change::secret::{self, SecretUpdate};
 use swarmlite_control::change::service::{self, ServiceUpdate};
-use swarmlite_control::change::stop::services_of;
+use swarmlite_control::change::stop::{self, services_of};
 use swarmlite_control::{STACK_RECORD_PREFIX, stack_record};
 
 const STACK: &str = "shop";
@@ -163,6 +163,18 @@ impl Script {
         self.world.apply(&draft.merged(now)).unwrap();
         self.stack.versions.push(file);
         self.stack.deployed_at = now;
+        Ok(String::new())
+    }
+
+    /// `stack stop` and `stack start`
+    pub(super) fn stop_or_start(&mut self, verb: &str) -> Result<String, String> {
+        let (state, now) = (self.world.snapshot(), self.world.now);
+        let services = Vec::from_iter(services_of(&state, STACK));
+        let step = match verb {
+            "stop" => stop::stop(&state, &services, None, now).unwrap(),
+            _ => stop::start(&services, StartOrder::AfterDependencies, now),
+        };
+        self.world.apply(&step).unwrap();
         Ok(String::new())
     }
 
