@@ -295,6 +295,8 @@ fn mark_services(
     for stored in services_of(after, request.stack) {
         let (name, mut service) = (&stored.spec.name, stored.clone());
         service.progress.rollout = None;
+        // The outcome of this deployment replaces the alert about an earlier rollback, also for an unchanged service.
+        service.progress.rollback_reason.take_if(|_| !request.is_partial);
         if request.policy.checks_routes && before.service(&service.id).is_none() {
             addresses::reuse(removed, after, &mut service, tx);
         }
