@@ -88,3 +88,18 @@ fn offline_validation_rejects_only_what_every_swarm_would() {
         assert!(found.len() == 1 && found[0].message.contains("overlaps"), "{subnet}: {found:?}");
     }
 }
+
+#[tokio::test]
+async fn stack_that_exceeds_its_network_is_rejected_by_deploy() {
+    let world = crate::networks::with_networks().await;
+    let mut web = minimal("shop_web", 6);
+    (web["Labels"], web["TaskTemplate"]["Networks"]) =
+        (json!({"com.docker.stack.namespace": "shop"}), json!([{"Target": "small"}]));
+    let network = json!({"Name": "small", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.77.0.0/29"}]}});
+    for (path, is_deploy, list) in [("/swarmlite/validate", true, "Errors"), ("/swarmlite/plan", false, "Warnings")] {
+        let deployment = json!({"Stack": "shop", "SafeDefaults": is_deploy});
+        let changes = json!({"Networks": [network], "Services": [web], "Deployment": deployment});
+        let reply = world.post(path, &changes).await.ok(200).json();
+        assert!(reply[list].to_string().contains("need 7 addresses, but it has 5"), "{reply}");
+    }
+}

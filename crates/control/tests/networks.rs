@@ -6,6 +6,7 @@ use model::*;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use swarmlite_control::allocator::demand;
 
 /// Creates a network with this subnet.
 fn network(world: &mut World, name: &str, subnet: &str) -> NetworkId {
@@ -101,6 +102,33 @@ fn task_is_pending_until_an_address_is_free() {
     world.remove_service(&web);
     world.run();
     assert_eq!((world.running(&late).len(), vips(&world, &late).len()), (1, 1));
+}
+
+#[test]
+fn shortage_is_reported_exactly_if_a_task_would_lack_an_address() {
+    for (mode, per_node, placeable) in [
+        (Mode::Replicated { replicas: 2 }, 0, 2),
+        (Mode::Replicated { replicas: 3 }, 0, 3),
+        (Mode::Replicated { replicas: 99 }, 1, 2),
+        (Mode::Global, 0, 2),
+    ] {
+        let mut world = World::with_nodes(2);
+        let small = network(&mut world, "small", "10.0.5.0/29");
+        world.create_service("other", 1, on(&[&small]));
+        world.run();
+        let (before, mut task) = (world.snapshot(), on(&[&small]));
+        task.placement.get_or_insert_default().max_replicas = per_node;
+        let web = world.create_service_with("web", 0, task, |spec| spec.mode = mode.clone());
+        let (after, service) = (world.snapshot(), world.service(&web));
+        let found = demand::shortages(&before, &after, [&service].into_iter());
+        world.run();
+        assert_eq!((world.running(&web).len(), found.is_empty()), (2, placeable == 2), "{mode:?}");
+        for text in found.iter().map(ToString::to_string) {
+            assert!(text.contains("need 6 addresses, but it has 5") && text.contains("0.0.0.0/28"), "{text}");
+        }
+        // A change that adds nothing to a shortage may be a step toward its repair.
+        assert_eq!(demand::shortages(&after, &after, [&service].into_iter()), []);
+    }
 }
 
 #[test]

@@ -65,7 +65,7 @@ pub struct AppliedChanges {
     pub version: Option<u64>,
     /// The warnings that the resulting state does not show.
     pub warnings: Vec<String>,
-    /// The warnings about a rollback, and those that the API adds about existing data. Plans show them too.
+    /// The warnings about a rollback or addresses, and those of the API about existing data. Plans show them too.
     pub data_warnings: Vec<String>,
     /// Notes about the objects that a rollback does not restore, and about adopted data.
     pub notes: Vec<String>,
@@ -272,6 +272,7 @@ impl<'a> DryRun<'a> {
         for name in removed_networks {
             self.check("network", name.clone(), |run| run.remove_network(&name));
         }
+        deployment.iter().for_each(|deployment| self.check_addresses(deployment));
         let recorded = deployment.as_ref().and_then(|deployment| Some((deployment, self.record(deployment)?)));
         recorded.iter().for_each(|(deployment, version)| self.amend_record(deployment, *version));
         let requested_steps = self.store.steps().len();

@@ -1,7 +1,7 @@
 //! Pure functions that find a free subnet in an address pool, or a free address in a subnet. The caller specifies the
 //! subnets and addresses that are in use.
 
-use compact::Sort;
+use compact::{Collect, Sort};
 use ipnet::IpNet;
 use model::Subnet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -73,6 +73,13 @@ pub(crate) fn next_free(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(
 pub(crate) fn random_address(subnet: &Subnet, random: u64) -> Option<IpAddr> {
     let (first, last) = assignable(subnet)?;
     Some(address(first + u128::from(random) % (last - first + 1), &subnet.subnet))
+}
+
+/// Returns the number of addresses that [`next_free`] can return.
+pub(crate) fn capacity(subnet: &Subnet) -> u128 {
+    let Some((first, last)) = assignable(subnet) else { return 0 };
+    let excluded = subnet.reserved.iter().chain([&subnet.gateway]).map(|address| bits(*address));
+    last - first + 1 - excluded.filter(|bits| (first..=last).contains(bits)).collect_set().len() as u128
 }
 
 /// Returns the first and last assignable address as integers. This excludes the network address and the IPv4 broadcast

@@ -3,6 +3,7 @@
 use super::DryRun;
 use crate::rejection::propose_failure;
 use compact::Collect;
+use control::allocator::demand;
 use control::change::stop::services_of;
 use control::traffic_ports::serving_tasks;
 use control::{STACK_RECORD_PREFIX, stack_record};
@@ -63,6 +64,19 @@ impl DryRun<'_> {
                  an earlier version with --to"
             );
             self.check(kind, name, |_| Err(Failure::bad_request(message).into()));
+        }
+    }
+
+    /// Reports the networks that are too small for the stack. Docker accepts such a stack, so `stack deploy` only
+    /// warns, as does a rollback.
+    pub(super) fn check_addresses(&mut self, request: &DeploymentRequest) {
+        let state = self.store.snapshot();
+        for shortage in demand::shortages(self.store.base(), &state, services_of(&state, &request.stack)) {
+            if request.policy.refuses_hazards && request.restores.is_none() {
+                self.check("network", shortage.network.to_string(), |_| Err(Failure::bad_request(&shortage).into()));
+            } else {
+                self.data_warnings.push(format!("network {}: {shortage}", shortage.network));
+            }
         }
     }
 
