@@ -131,6 +131,25 @@ fn select_challenge<'a>(
     authorization.challenge(kind)
 }
 
+/// HTTP-01 needs port 80, which may be closed, so orders switch between HTTP-01 and TLS-ALPN-01 after each failure.
+fn is_turn_of_tls(order: &CertificateOrder) -> bool {
+    order.failures % 2 == 1
+}
+
+fn uses_tls(open: &OpenOrder) -> bool {
+    open.answers.keys().any(|key| key.ends_with(ca::ACME_PORT_SUFFIX))
+}
+
+/// Returns the start of the message for a failure of the open order. TLS-ALPN-01 can never pass a proxy that terminates
+/// TLS, so its error must not hide that of the attempt before it.
+fn earlier_cause(order: &CertificateOrder) -> String {
+    // A postponement has replaced the earlier error, or already includes it.
+    if is_turn_of_tls(order) && order.postponements == 0 && order.open.as_ref().is_some_and(uses_tls) {
+        return format!("{}; TLS-ALPN-01 also failed: ", order.error);
+    }
+    String::new()
+}
+
 /// Parses a certificate ID of the form `KEY_ID.SERIAL` (RFC 9773).
 pub(crate) fn parse_identifier(id: &str) -> Option<CertificateIdentifier<'_>> {
     let (key_id, serial) = id.split_once('.')?;
@@ -144,12 +163,12 @@ impl OrderDriver<'_> {
     pub(crate) async fn drive(&self, host: &str) {
         let retry_after = RetryAfter::default();
         let mut result = self.order(host, false, &retry_after).await;
-        let mut context = String::new();
+        let mut context = self.stored_order(host).as_ref().map(earlier_cause).unwrap_or_default();
         // DNS-01 is only the fallback, for two reasons. The DNS provider may not manage this host's zone. Also, DNS-01
         // can make the host unreachable: a wildcard DNS record does not match the host while the challenge record
         // `_acme-challenge.HOST` exists (RFC 4592, 2.2.2).
         if let Err(OrderError::Unreachable(reason)) = &result {
-            context = format!("{reason}; DNS-01 also failed: ");
+            context = format!("{context}{reason}; DNS-01 also failed: ");
             result = self.order(host, true, &retry_after).await;
         }
         let failure = match result {
@@ -221,7 +240,7 @@ impl OrderDriver<'_> {
     async fn order(&self, host: &str, is_fallback: bool, retry_after: &RetryAfter) -> Result<(), OrderError> {
         let policy = self.policy()?;
         let account = self.account(&policy, retry_after).await?;
-        let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
+        let known = self.stored_order(host);
         let needs_dns = is_fallback || host.starts_with("*.");
         let (mut order, open) = match known.unwrap_or_default().open.filter(|_| !is_fallback) {
             Some(open) => match account.order(open.url.clone()).await {
@@ -278,6 +297,10 @@ impl OrderDriver<'_> {
             OrderError::Other(format!("the ACME server sent an invalid certificate: {}", error.reason()))
         })?;
         Ok(pem)
+    }
+
+    fn stored_order(&self, host: &str) -> Option<CertificateOrder> {
+        self.store.local().cluster()?.acme.orders.get(host).cloned()
     }
 
     pub(crate) fn policy(&self) -> Result<AcmePolicy, OrderError> {
@@ -360,9 +383,7 @@ impl OrderDriver<'_> {
             location = Some(client.locate(domain).await.map_err(OrderError::Dns)?);
         }
         let mut order = self.new_order(account, directory, host, retry_after).await?;
-        // HTTP-01 needs port 80, which may be closed. Switch between HTTP-01 and TLS-ALPN-01 after each failure.
-        let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
-        let prefer_tls = known.is_some_and(|order| order.failures % 2 == 1);
+        let prefer_tls = self.stored_order(host).as_ref().is_some_and(is_turn_of_tls);
         let (mut answers, mut dns_record) = (BTreeMap::new(), None);
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -433,7 +454,7 @@ impl OrderDriver<'_> {
 
     /// Tells the server that the challenges are ready for validation.
     async fn start_challenges(&self, order: &mut Order, open: &OpenOrder) -> Result<(), OrderError> {
-        let prefer_tls = open.answers.keys().any(|key| key.ends_with(ca::ACME_PORT_SUFFIX));
+        let prefer_tls = uses_tls(open);
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
@@ -503,6 +524,20 @@ impl OrderDriver<'_> {
 mod tests {
     use super::*;
     use serde_json::{Value, from_value, json};
+
+    #[test]
+    fn failure_of_tls_alpn_keeps_the_error_of_http() {
+        let (mut order, mut errors) = (CertificateOrder::default(), Vec::new());
+        for attempt in 1..=4 {
+            let key = if is_turn_of_tls(&order) { format!("a.org{}", ca::ACME_PORT_SUFFIX) } else { "token".into() };
+            let answers = [(key, String::new())].into();
+            order.open = Some(OpenOrder { url: String::new(), key_pem: String::new(), answers, dns_record: None });
+            order =
+                record_failure(&order, format!("{}e{attempt}", earlier_cause(&order)), true, None, None, Timestamp(0));
+            errors.push(order.error.clone());
+        }
+        assert_eq!(errors, ["e1", "e1; TLS-ALPN-01 also failed: e2", "e3", "e3; TLS-ALPN-01 also failed: e4"]);
+    }
 
     // Promise: certificate-failed
     #[test]
