@@ -613,6 +613,27 @@ fn plans_name_the_volume_and_its_node() {
 }
 
 #[test]
+fn plan_warns_about_the_last_step_that_stores_a_service() {
+    for is_compose in [false, true] {
+        let (mut world, now) = (world(), Timestamp(1));
+        let (mut draft, mut last) = (store::Draft::new(world.snapshot()), Transaction::new(now));
+        for name in ["shop_a", "shop_b"] {
+            let mut spec = ServiceSpec { task: Arc::new(mounting(&["rows"])), ..testing::service(name).spec };
+            spec.labels.insert(STACK_LABEL.into(), "shop".into());
+            let step = change::service::create(&draft.snapshot(), world.id().parse().unwrap(), spec, now);
+            draft.apply(step.unwrap()).unwrap();
+        }
+        for mut service in draft.snapshot().services().map(|service| Service::clone(service)) {
+            service.progress.data.is_compose = is_compose;
+            last.update(service);
+        }
+        draft.apply(last).unwrap();
+        let plan = simulate(&world.snapshot(), draft.steps(), world.now, &DryRunOptions::default()).unwrap();
+        assert_eq!(plan.warnings.len(), if is_compose { 0 } else { 2 }, "{:?}", plan.warnings);
+    }
+}
+
+#[test]
 fn plans_name_the_volume_that_a_task_already_waits_for() {
     let (mut world, db, a) = database();
     world.node_down(&a);

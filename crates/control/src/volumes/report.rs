@@ -423,11 +423,14 @@ pub fn dry_run_notes<'a>(
         }
     }
     let mut warnings = bounded(abandoned, "task would start without its data", "tasks would start without their data");
-    for change in transactions.iter().flat_map(|transaction| &transaction.changes) {
+    let stored = transactions.iter().flat_map(|transaction| &transaction.changes).filter_map(|change| match change {
+        Change::Put(Object::Service(service)) => Some(&service.id),
+        _ => None,
+    });
+    // A deployment stores a service in several steps. Its own warnings are about the result, so these must be too.
+    for service in stored.collect_set().into_iter().filter_map(|id| changed.service(id)) {
         // A rebalance changes the service too, but not its settings.
-        if let Change::Put(Object::Service(service)) = change
-            && base.service(&service.id).is_none_or(|before| before.spec != service.spec)
-        {
+        if base.service(&service.id).is_none_or(|before| before.spec != service.spec) {
             warnings.extend(settings_warnings(changed, service));
         }
     }
