@@ -4,6 +4,7 @@
 use crate::common::World;
 use model::*;
 use store::{Kind, Transaction};
+use swarmlite_control::http_routes::route_warnings::RouteWarnings;
 use swarmlite_control::{authenticators, route_settings, routing};
 
 const ADDRESS: &str = "traefik.http.middlewares.sso.forwardauth.address";
@@ -117,7 +118,7 @@ fn both_services_are_warned_of_an_overriding_router() {
         let guard =
             router("guard", is_active, &[("rule", "Host(`a.org`) && Path(`/x`)"), ("tls", "true"), (option, value)]);
         for id in [site, guard] {
-            let warnings = routing::warnings(&world.snapshot(), &id);
+            let warnings = RouteWarnings::new(&world.snapshot()).of(&id);
             let is_match = |text: &String| text.contains("route site of service site") && text.contains(expected);
             assert!(warnings.iter().any(is_match), "{expected}: {warnings:?}");
         }
@@ -211,5 +212,19 @@ fn service_that_loses_a_duplicate_route_is_warned() {
     let ids = [("old", "a.org=80"), ("new", "a.org=8000"), ("api", "a.org/api=80")]
         .map(|(name, route)| deploy(&mut world, name, "a", |spec| spec.routes = vec![route.parse().unwrap()]));
     let expected = "requests for route a.org go to service old, which has the same route: remove it from one of them";
-    assert_eq!(ids.map(|id| routing::warnings(&world.snapshot(), &id)), [vec![], vec![expected], vec![]]);
+    assert_eq!(ids.map(|id| RouteWarnings::new(&world.snapshot()).of(&id)), [vec![], vec![expected], vec![]]);
+}
+
+#[test]
+fn second_project_with_the_same_route_is_told_to_set_its_name() {
+    let mut world = world();
+    let ids = ["shop_web", "shop_admin", "fix_web"].map(|name| {
+        world.pass(std::time::Duration::from_secs(1));
+        let id = deploy(&mut world, name, "a", |spec| spec.routes = vec!["a.org=80".parse().unwrap()]);
+        world.edit_service(&id, |service| service.progress.data.is_compose = true);
+        id
+    });
+    let state = world.snapshot();
+    let warnings = RouteWarnings::new(&state);
+    assert_eq!(ids.map(|id| warnings.of(&id).concat().contains("set `name: shop`")), [false, false, true]);
 }

@@ -10,12 +10,14 @@ use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
 use compact::Collect;
 use control::change::stop::services_of;
+use control::http_routes::route_warnings::RouteWarnings;
 use convert::rollout::{progress, removed_routes, revision};
 use convert::validate::AppliedChanges;
 use diagnostics::dry_run::{describe_objects, summarize};
 use docker_api::{CommitResponse, DeploymentRequest, Failure, StackChanges};
 use features::access::Purpose;
 use model::{AccessRole, PackedAuditEntry};
+use std::cell::LazyCell;
 use store::{Change, Check, Kind, Object, ProposeError, Snapshot, Transaction};
 
 /// `POST /swarmlite/commit`
@@ -182,12 +184,13 @@ async fn describe(
                 format!("service {} is removed with its anonymous volumes, which no rollback restores", old.spec.name)
             },
         ));
+        let routes = LazyCell::new(|| RouteWarnings::new(&after));
         for service in services_of(&after, &stack) {
             let second_writer = diagnostics::alerts::second_writer::condition(&after, service);
             warnings.extend(second_writer.map(|condition| condition.message(&after, now)));
             let old = before.service(&service.id);
             if !restores_data && old.is_none_or(|old| old.spec_version != service.spec_version) {
-                warnings.extend(warnings_about(&after, &service.id));
+                warnings.extend(warnings_about(&after, &routes, &service.id));
                 warnings.extend(old.into_iter().flat_map(|_| data_warnings(&before, &after, service)));
             }
         }

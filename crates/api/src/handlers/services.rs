@@ -4,6 +4,7 @@ use crate::transport::reply::{Reply, empty, json, json_bytes, json_with};
 use crate::transport::request::{ApiVersion, Request};
 use crate::{Api, handlers::digests, handlers::versions, state::json_cache};
 use control::change;
+use control::http_routes::route_warnings::RouteWarnings;
 use convert::lookup;
 use docker_api::{Failure, Filters, ServiceCreateResponse, ServiceStatus};
 use features::access::Purpose;
@@ -101,11 +102,11 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
 /// Adds the warnings about a service's routes, published ports, volumes and network options, so that the user sees them
 /// immediately.
 pub(crate) async fn add_warnings(api: &Api, state: Snapshot, id: &ServiceId, warnings: &mut Option<Vec<String>>) {
-    let mut found = warnings_about(&state, id);
+    let mut found = warnings_about(&state, &RouteWarnings::new(&state), id);
     // A warning can name another stack. Most changes have none, so the view is built only now.
     if !found.is_empty() && api.grant().is_some() {
         let view = api.view(state, Purpose::Diagnosis).await;
-        found = view.map(|view| warnings_about(&view, id)).unwrap_or_default();
+        found = view.map(|view| warnings_about(&view, &RouteWarnings::new(&view), id)).unwrap_or_default();
     }
     if !found.is_empty() {
         warnings.get_or_insert_default().extend(found);
@@ -118,8 +119,8 @@ pub(crate) fn data_warnings(before: &Snapshot, after: &Snapshot, service: &Servi
     control::anonymous_volumes::warning(after, service).into_iter().chain(of_binds).collect()
 }
 
-pub(crate) fn warnings_about(state: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let mut found = control::routing::warnings(state, id);
+pub(crate) fn warnings_about(state: &Snapshot, routes: &RouteWarnings<'_>, id: &ServiceId) -> Vec<String> {
+    let mut found = routes.of(id);
     let foreign_ports = control::foreign_ports::ForeignPorts::new(state);
     found.extend(state.service(id).into_iter().flat_map(|s| foreign_ports.warnings(s)));
     let stopped = state.service(id).filter(|service| service.is_stopped()).map(|service| &service.spec.name);

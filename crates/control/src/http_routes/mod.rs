@@ -3,6 +3,7 @@
 pub mod authenticators;
 pub mod forward_auth;
 pub mod route_settings;
+pub mod route_warnings;
 pub mod routing;
 pub mod traefik_labels;
 pub mod traefik_names;

@@ -3,15 +3,10 @@
 
 use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
-use crate::plural::pluralize;
 use crate::traffic_ports::{http_port, is_port_label};
 use compact::{Collect, Sort};
-use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec, StackCopy};
-use routes::{
-    Host, Labels, Override, ParsedLabels, Resolution, Resolutions, RouteConflict, RouteInput, RouteSettings,
-    RouteTable, ServiceInput,
-};
-use std::collections::BTreeSet;
+use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceSpec, StackCopy};
+use routes::{Host, ParsedLabels, Resolution, Resolutions, RouteInput, RouteSettings, ServiceInput};
 use std::sync::Arc;
 use store::{Kind, Snapshot};
 
@@ -19,8 +14,6 @@ use store::{Kind, Snapshot};
 const HTTP: u16 = 80;
 /// The ports that serve routes, unless the daemons are configured with others.
 pub const WEB_PORTS: [u16; 2] = [HTTP, 443];
-/// The maximum number of overridden routes that are listed in the warnings for one service.
-const OVERRIDES_MAX: usize = 10;
 
 /// Returns the services that take part in routing, and the input for their routes in the same order. The oldest service
 /// comes first and wins any conflict. Both are empty if no node serves routes.
@@ -104,111 +97,6 @@ pub fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> 
     services.into_iter().zip(readings).collect()
 }
 
-/// Returns a warning for each override that involves a route of the service `id`. In an override, one route rejects or
-/// redirects requests that are meant for another route. This differs from Traefik, which might serve these requests.
-pub fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let (services, input) = route_input(snapshot);
-    let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
-    if input.file.is_empty() && input.services.iter().all(|own| own.traefik.is_empty() && own.inactive.is_empty()) {
-        return Vec::new();
-    }
-    let (table, _) = RouteTable::new(routes::read(&input));
-    let describe = |Override { route, by, is_redirect }: Override<'_>| {
-        let (own, other) = (&services.get(route.0)?.spec.name, &services.get(by.0)?.spec.name);
-        let (loser, winner) =
-            (format!("route {} of service {own}", route.1.name), format!("route {} of service {other}", by.1.name));
-        Some(match (is_redirect, by.1.is_active) {
-            (true, _) => format!(
-                "requests for {loser} that also match {winner} are redirected to HTTPS, so that they cannot bypass \
-                 its access restrictions: to serve them on port 80, give the first route the same restrictions"
-            ),
-            (false, true) => format!(
-                "some requests for {loser} are rejected, because {winner} takes precedence and rejects every request: \
-                 `swarmlite service why {other}` names the label to correct"
-            ),
-            (false, false) => format!(
-                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive (the proxy \
-                 cannot reach its tasks): see `swarmlite service why {other}`, or give that service the label \
-                 traefik.enable=false"
-            ),
-        })
-    };
-    let all: BTreeSet<String> = table.overrides(at).into_iter().filter_map(describe).collect_set();
-    let more = all.len().checked_sub(OVERRIDES_MAX).filter(|more| *more > 0);
-    all.into_iter()
-        .take(OVERRIDES_MAX)
-        .chain(more.map(|more| format!("{} not shown", pluralize(more, "more route conflict", "more route conflicts"))))
-        .collect()
-}
-
-/// Returns a warning for each route of the service `id` whose requests go to another service with the same route.
-fn duplicate_warnings(all: &[(&Arc<Service>, ParsedLabels)], id: &ServiceId) -> Vec<String> {
-    let Some(at) = all.iter().position(|(service, _)| service.id == *id) else { return Vec::new() };
-    let (_, conflicts) = RouteTable::new(all.iter().map(|(_, parsed)| parsed.clone()));
-    let lost = conflicts.into_iter().filter(|conflict| conflict.service == at && !conflict.is_shared);
-    let describe = |conflict: RouteConflict| {
-        let (route, other) = (conflict.route, &all.get(conflict.by_service)?.0.spec.name);
-        Some(format!(
-            "requests for route {route} go to service {other}, which has the same route: remove it from one of them"
-        ))
-    };
-    lost.filter_map(describe).take(OVERRIDES_MAX).collect()
-}
-
-/// Returns warnings, one sentence each, about a service's routing problems. They cover invalid and ignored labels,
-/// conflicts with other routes, and published ports that take traffic away from the proxy.
-pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let all = parsed_labels(snapshot);
-    let duplicates = duplicate_warnings(&all, id);
-    let (own, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|(service, _)| service.id == *id);
-    let (table, _) = RouteTable::new(own.iter().map(|(_, parsed)| parsed.clone()));
-    let bypassed = table.bypassed_routers().into_iter().map(|(native, router)| {
-        format!(
-            "requests for {} skip the middlewares of Traefik router {}, because the label swarmlite.route takes \
-             precedence: to apply them, remove that route from the label",
-            native.name, router.name
-        )
-    });
-    let errors = own.into_iter().flat_map(|(_, parsed)| parsed.errors).map(|error| error.expose());
-    let ports = others.iter().find(|(_, parsed)| !parsed.routes.is_empty()).into_iter().flat_map(|(other, _)| {
-        let taken =
-            WEB_PORTS.into_iter().filter(|port| snapshot.service(id).is_some_and(|service| publishes(service, *port)));
-        taken.map(|port| {
-            let name = &other.spec.name;
-            format!(
-                "the service receives all requests on port {port}, including those for the routes of other services, \
-                 such as {name}; to avoid this, publish another port"
-            )
-        })
-    });
-    // Warn if another service publishes port 80 or 443. Skip this for routes from Traefik labels: the other service is
-    // then normally Traefik itself, which serves those routes.
-    let has_own_routes = snapshot.service(id).is_some_and(|service| !service.spec.routes.is_empty());
-    let hidden = WEB_PORTS.into_iter().filter(|_| has_own_routes).filter_map(|port| {
-        let name = &snapshot.services().find(|other| other.id != *id && publishes(other, port))?.spec.name;
-        Some(format!(
-            "requests on port {port} do not reach the service's routes, because service {name} publishes that port"
-        ))
-    });
-    errors
-        .chain(ignored_options(snapshot, id))
-        .chain(override_warnings(snapshot, id))
-        .chain(duplicates)
-        .chain(bypassed)
-        .chain(ports)
-        .chain(hidden)
-        .collect()
-}
-
-/// Returns a warning for each of the service's Traefik options that has no effect in the built-in proxy.
-fn ignored_options(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
-    let Some((policy, service)) = policy.zip(snapshot.service(id)) else { return Vec::new() };
-    let no_file = Labels::new();
-    let file = if service.spec.has_traefik_routes { &policy.routes.traefik.file } else { &no_file };
-    routes::ignored_options(&spec_input(&service.spec, &policy.routes).traefik, file)
-}
-
 /// Returns true if the service publishes this TCP port. The service then receives all traffic on the port, bypassing
 /// the routes.
 pub fn publishes(service: &Service, port: u16) -> bool {
@@ -278,9 +166,8 @@ pub fn spec_input(spec: &ServiceSpec, policy: &RoutePolicy) -> ServiceInput {
 
 #[cfg(test)]
 mod tests {
-    use super::{reserved_host, spec_input, warnings};
-    use model::{EndpointMode, EndpointSpec, PortConfig, PublishMode, ReservedHost, RoutePolicy, Timestamp, testing};
-    use store::{Store, Transaction};
+    use super::{reserved_host, spec_input};
+    use model::{EndpointMode, EndpointSpec, PortConfig, PublishMode, ReservedHost, RoutePolicy, testing};
 
     #[test]
     fn host_mode_port_sets_route_target() {
@@ -289,26 +176,6 @@ mod tests {
         let ports = vec![PortConfig { target_port: 3000, mode: PublishMode::Host, ..testing::port(8080) }];
         web.spec.endpoint = Some(EndpointSpec { mode: EndpointMode::Vip, ports });
         assert_eq!(spec_input(&web.spec, &RoutePolicy::default()).port, Some(3000));
-    }
-
-    #[test]
-    fn publishing_a_route_port_warns() {
-        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
-        let (mut cluster, mut web, mut alone) =
-            (testing::cluster(), testing::service("web"), testing::service("alone"));
-        cluster.spec.policy.route_nodes = Some(Vec::new());
-        web.spec.routes = vec!["a.org".parse().unwrap()];
-        alone.endpoint.ports = vec![testing::port(443), testing::port(8080)];
-        let ids = [web.id.clone(), alone.id.clone()];
-        tx.create(cluster);
-        tx.create(web);
-        tx.create(alone);
-        store.apply(1, &tx).unwrap();
-        let warning = "the service receives all requests on port 443, including those for the routes of other \
-                       services, such as web; to avoid this, publish another port";
-        let hidden =
-            "requests on port 443 do not reach the service's routes, because service alone publishes that port";
-        assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [[hidden], [warning]]);
     }
 
     // Promise: route-reserved

@@ -3,6 +3,7 @@
 use crate::certificate_health::describe_order;
 use compact::Collect;
 use control::forward_auth::AuthenticatorResolver;
+use control::http_routes::route_warnings::Overrides;
 use control::routing;
 use model::{Service, ServiceSpec, Timestamp};
 use routes::{Resolution, RouteSettings, RouteTable};
@@ -79,7 +80,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
             ));
         }
     }
-    lines.extend(routing::override_warnings(snapshot, &service.id));
+    lines.extend(Overrides::new(snapshot).of(&service.id));
     let (table, taken) = RouteTable::new(all_parsed);
     for route in &parsed.tcp_routes {
         for host in route.rule.hosts().into_iter().filter(|host| table.has_https_route(&host.to_string())) {
