@@ -116,6 +116,8 @@ async fn committed_change_succeeds_although_the_manager_is_demoted() {
     crate::volume_operations::set_repository(&world).await;
     let post = async |path: &str, body: serde_json::Value, status: u16| {
         *store.demoted.lock() = Some(world.swarm.clone());
+        // A manager that is stopping no longer applies the commit.
+        *store.stale.lock() = Some(world.store.local());
         let reply = world.post(path, &body).await.ok(status).json();
         assert!(std::mem::replace(&mut *world.swarm.store.lock(), Ok(store.clone())).is_err(), "{path}");
         reply

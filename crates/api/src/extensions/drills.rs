@@ -10,10 +10,11 @@ use http::StatusCode;
 
 /// `POST /swarmlite/volumes/{id}/verify`
 pub(crate) async fn start(api: &Api, name: &str) -> Result<Reply, Failure> {
-    let store = api.store()?;
-    api.change(|state, now| Ok(features::drills::request(state, lookup::volume(state, name)?, now).map_err(failure)?))
+    let state = api
+        .change_and_read(|state, now| {
+            Ok(features::drills::request(state, lookup::volume(state, name)?, now).map_err(failure)?)
+        })
         .await?;
-    let state = store.local();
     Ok(json_with(StatusCode::ACCEPTED, &convert::drill_summary(&state, lookup::volume(&state, name)?, api.now())))
 }
 

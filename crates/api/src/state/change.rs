@@ -13,7 +13,7 @@ use model::{AccessRole, Timestamp};
 use seams::Backoff;
 use std::future::ready;
 use std::time::Duration;
-use store::{Check, Conflict, Kind, ProposeError, Snapshot, StoreClient, Transaction};
+use store::{Check, Conflict, Draft, Kind, ProposeError, Snapshot, StoreClient, Transaction};
 
 /// The maximum number of attempts per change. Conflicts are normal, because users and the swarm write to the same
 /// objects. For example, the swarm records the progress of an update in the service.
@@ -39,13 +39,30 @@ enum Refusal {
 impl Api {
     /// Proposes the transaction that `build` returns, unless it is empty.
     ///
-    /// An error tells the client that nothing has changed. A handler that reads the result must therefore get the store
-    /// beforehand, and use its local state: this node may have lost its leader or its role by then.
+    /// An error tells the client that nothing has changed. A handler that responds with the result must therefore use
+    /// [`Api::change_and_read`]: this node may have lost its leader or its role by then.
     pub(crate) async fn change(
         &self,
         build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
     ) -> Result<(), Failure> {
         self.change_from(None, build).await
+    }
+
+    /// Like [`Api::change`], but returns the state that `build` saw, with the transaction applied. A manager that is
+    /// stopping or behind may not have applied the commit to its own state.
+    pub(crate) async fn change_and_read(
+        &self,
+        mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError> + Send,
+    ) -> Result<Snapshot, Failure> {
+        let mut result = Snapshot::default();
+        self.change(|state, now| {
+            let (tx, mut draft) = (build(state, now)?, Draft::new(state.clone()));
+            draft.apply(tx.clone()).map_err(|conflict| propose_failure(conflict.into()))?;
+            result = draft.snapshot();
+            Ok(tx)
+        })
+        .await?;
+        Ok(result)
     }
 
     /// Like [`Api::change`], but the first attempt uses `local_state`, which may be stale. A stale state is safe to

@@ -42,13 +42,12 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
 
 /// `POST /swarmlite/volume-operations/{id}/cancel`
 pub(crate) async fn cancel(api: &Api, id: &str) -> Result<Reply, Failure> {
-    let store = api.store()?;
-    api.change(|state, now| {
-        let operation = lookup::volume_operation(state, id)?;
-        Ok(volume_operations::cancel(state, &operation.id, now).map_err(failure)?)
-    })
-    .await?;
-    let state = store.local();
+    let state = api
+        .change_and_read(|state, now| {
+            let operation = lookup::volume_operation(state, id)?;
+            Ok(volume_operations::cancel(state, &operation.id, now).map_err(failure)?)
+        })
+        .await?;
     Ok(json(&convert::volume_operation(&state, lookup::volume_operation(&state, id)?, api.now())))
 }
 
