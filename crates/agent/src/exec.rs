@@ -141,7 +141,7 @@ async fn serve_volume_call(
 }
 
 /// Resolves when this node gets a certificate from a different root CA.
-async fn root_ca_changed(context: &AgentContext) {
+pub(crate) async fn root_ca_changed(context: &AgentContext) {
     let Some(mut tls) = context.connector.tls() else { return std::future::pending().await };
     let root = |tls: &Option<NodeTls>| tls.as_ref().map(|t| t.issuer_public_key_der.clone());
     let now = tls.wait_for(Option::is_some).await.ok().and_then(|tls| root(&tls));

@@ -8,6 +8,7 @@ use crate::requests::RequestContext;
 use crate::standalone::ManagerSession;
 use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, images, logs, usage};
 use compact::Collect;
+use futures::future::join;
 use model::{Availability, NodeDescription, NodeTls, RaftTicks, Role, SharedKey};
 use parking_lot::Mutex;
 use rpc::proto::dispatcher as proto;
@@ -44,6 +45,8 @@ const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(50);
 const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
 /// Delay before reopening the streams of log subscriptions and exec calls.
 const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long the calls of a session that has ended are still served. It covers a round trip to the manager.
+const CALL_DRAIN_TIME: Duration = Duration::from_secs(1);
 /// Timeout for delivering the goodbye message, which notifies the manager that the agent is stopping.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -93,6 +96,23 @@ where
             tracing::debug!("the manager's stream of {name} failed, reopening it: {}", rpc::describe(&status));
         }
         tokio::time::sleep(LISTEN_RETRY_DELAY).await;
+    }
+}
+
+/// Serves a manager's calls until shortly after the `session` has ended. The manager announces calls until it learns of
+/// the end, and would wait in vain for the answers to those that are in flight.
+async fn serve_calls(node: RequestContext, session_id: String, session: Tasks, group: Tasks) {
+    let calls = keep_listening("exec and volume requests", || exec::listen(&node, &session_id, &group));
+    let drained = async {
+        session.stopped().await;
+        tokio::time::sleep(CALL_DRAIN_TIME).await;
+    };
+    tokio::select! {
+        biased;
+        // A rotation of the root CA must lock the old session's manager out at once.
+        _ = join(exec::root_ca_changed(&node.context), session.stopped()) => {}
+        () = drained => {}
+        never = calls => match never {},
     }
 }
 
@@ -229,7 +249,7 @@ impl Session {
         let (context, worker) = (Arc::clone(&self.context), self.worker.clone());
         let node = RequestContext { context, worker, channel: channel.clone() };
         let logs = keep_listening("log subscriptions", || logs::listen(&node, &session_id, &session_tasks));
-        let calls = keep_listening("exec and volume requests", || exec::listen(&node, &session_id, group));
+        group.spawn("agent calls", serve_calls(node.clone(), session_id.clone(), session_tasks.clone(), group.clone()));
         let cleanup = restart_on_panic("image cleanup", || {
             images::clean_up(&self.context, &self.worker, client(&channel), &session_id)
         });
@@ -247,7 +267,6 @@ impl Session {
             ended = self.report_statuses(&channel, &session_id) => ended,
             () = self.context.connector.outdated() => SessionEnd::Outdated,
             never = logs => match never {},
-            never = calls => match never {},
             never = cleanup => match never {},
             never = log_cleanup => match never {},
             never = restart_on_panic("usage reports", || usage::report(&node)) => match never {},

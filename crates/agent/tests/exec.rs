@@ -290,6 +290,24 @@ async fn exec_outlives_session_and_keeps_its_permit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_in_flight_is_answered_when_the_session_moves() {
+    let signed_by = |root: u8| Some(NodeTls { issuer_public_key_der: vec![root], ..NodeTls::default() });
+    for (root, delay, is_answered) in [(1, 0, true), (1, 2, false), (2, 0, false)] {
+        let mut fixture = Fixture::new(2);
+        fixture.connector.tls.send_replace(signed_by(1));
+        fixture.start().await;
+        first_response(&fixture, HostFactsRequest {}.encode()).await;
+        fixture.connector.tls.send_replace(signed_by(root));
+        fixture.connector.moves.notify_one();
+        fixture.until("the session has moved", |w| !w.managers[1].state.lock().requested_positions.is_empty()).await;
+        tokio::time::sleep(Duration::from_secs(delay)).await;
+        let response = first_response(&fixture, HostFactsRequest {}.encode());
+        let response = tokio::time::timeout(Duration::from_secs(5), response).await;
+        assert_eq!(response.is_ok(), is_answered, "root {root}, after {delay} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn attack_07_exec_ends_on_ca_rotation() {
     let (fixture, container) = running().await;
     let signed_by = |root: u8, trusts: &str| NodeTls {

@@ -175,6 +175,25 @@ async fn relayed_call_is_delivered_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn accepted_call_follows_an_agent_that_has_moved() {
+    let (old, new) = (Manager::start().await, Manager::start().await);
+    let arrived = new_relay(&new, Others::default());
+    let left = new_relay(&old, Others(vec![("b:1".into(), arrived.clone())]));
+    let session = Session::open(&mut old.client(2)).await.unwrap();
+    let calls = listen(&left, 2, &session).await;
+    let message = |body| ManagerMessage { body: Some(body) };
+    let (input, messages) = mpsc::channel(4);
+    input.send(message(manager_message::Body::NodeId(id::<model::NodeId>(2).to_string()))).await.unwrap();
+    let output = client(&left, 9).relay(ReceiverStream::new(messages)).await.unwrap().into_inner().boxed();
+    drop((calls, session));
+    let session = Session::open(&mut new.client(2)).await.unwrap();
+    echo(&new, &arrived, 2, listen(&arrived, 2, &session).await);
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    input.send(message(manager_message::Body::Call(inspect_call()))).await.unwrap();
+    assert_eq!(send_input(ExecRequest { input, output }).await, ["started", "A", "B", "end"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn caller_disconnect_ends_local_and_relayed_calls() {
     let (near, far) = (Manager::start().await, Manager::start().await);
     let session = Session::open(&mut far.client(2)).await.unwrap();

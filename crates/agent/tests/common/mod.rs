@@ -427,6 +427,8 @@ pub(crate) struct RoundRobinConnector {
     next: AtomicUsize,
     pub(crate) session_infos: Mutex<Vec<SessionInfo>>,
     pub(crate) failures: Mutex<Vec<String>>,
+    /// Makes the agent move its session to the next manager.
+    pub(crate) moves: tokio::sync::Notify,
     /// This node's TLS information.
     pub(crate) tls: watch::Sender<Option<NodeTls>>,
     /// The streams for `connect_volume_data` to return, keyed by the transfer's ticket.
@@ -462,6 +464,11 @@ impl ManagerConnector for RoundRobinConnector {
     async fn connect_volume_data(&self, channel: &DataChannel) -> Result<seams::BoxStream, VolumeFailure> {
         let stream = self.data_streams.lock().remove(&channel.ticket);
         Ok(Box::new(stream.ok_or_else(|| VolumeFailure::transient("unknown ticket"))?))
+    }
+
+    async fn outdated(&self) {
+        self.moves.notified().await;
+        self.next.fetch_add(1, Ordering::SeqCst);
     }
 
     fn failed(&self, reason: &str) {
@@ -560,6 +567,7 @@ impl Fixture {
                 next: AtomicUsize::new(0),
                 session_infos: Mutex::default(),
                 failures: Mutex::default(),
+                moves: tokio::sync::Notify::new(),
                 tls: watch::Sender::default(),
                 data_streams: Mutex::default(),
             }),

@@ -92,7 +92,8 @@ impl Relay<ExecCalls> {
         else {
             return;
         };
-        let RelayedRequest { input, mut output } = match self.send_local(node, call.id.clone(), call) {
+        // The agent may have moved to another manager since this one accepted.
+        let RelayedRequest { input, mut output } = match self.call(node, call).await {
             Ok(relayed_request) => relayed_request,
             Err(error) => {
                 let failure = agent_message::Body::Failure(Failure { status: 503, message: error.to_string() });
