@@ -89,9 +89,10 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
         block.remote_managers =
             Some(peers.map(|(id, addr)| Peer { node_id: id.to_string(), addr: addr.clone() }).collect());
     }
-    block.fork = swarm.fork().unwrap_or_default();
+    let fork = swarm.fork();
+    block.fork = fork.clone().unwrap_or_default();
     let Some(store) = store else { return block };
-    block.warnings.extend(swarm.fork());
+    block.warnings.extend(fork);
     let snapshot = store.local();
     block.nodes = snapshot.nodes().len() as u64;
     block.managers = snapshot.nodes().filter(|n| n.spec.role == Role::Manager).count() as u64;
