@@ -2,7 +2,7 @@
 //! texts are those of these releases, and must not change.
 
 use crate::{Diagnosis, Exclusions, UpdateStatus};
-use text::ReleasedUpdate;
+use model::ReleasedUpdate;
 
 impl UpdateStatus {
     fn lacks_details(&self) -> bool {

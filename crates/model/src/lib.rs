@@ -75,6 +75,7 @@ mod proxy_probe;
 mod raft_settings;
 mod recovery;
 mod reference;
+mod released_update;
 mod rollout;
 mod route_dns;
 mod route_probe;
@@ -187,6 +188,7 @@ pub use reference::{
     ConfigReference, ConfigTarget, DataSelection, DependencyFile, DependencyRef, FileMode, FileTarget, InvalidFileMode,
     InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
 };
+pub use released_update::ReleasedUpdate;
 pub use rollout::{
     KeptReason, RestorePoint, Rollout, RolloutFailure, RolloutState, ServiceChange, ServiceRollout, StackRollouts,
     VersionOutcome,

@@ -1,7 +1,6 @@
 //! The facts that the message of an update status describes, and their recovery from a status of an earlier release.
 
-use crate::{CanaryPhase, Timestamp, UpdateState, UpdateStatus};
-use ::text::ReleasedUpdate;
+use crate::{CanaryPhase, ReleasedUpdate, Timestamp, UpdateState, UpdateStatus};
 use serde::{Deserialize, Serialize};
 
 /// The structured details of an [`UpdateStatus`]. Code must read these fields instead of parsing the message.

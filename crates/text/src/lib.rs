@@ -2,19 +2,17 @@
 //! durations, sizes and tables.
 //!
 //! **Owns** the conversion of a file's bytes to a string. It accepts UTF-8 and UTF-16, with or without a byte-order
-//! mark. It also owns the syntax of Go's durations, and the frozen texts of earlier releases' update messages.
+//! mark. It also owns the syntax of Go's durations.
 //!
-//! **Must never** know what any other text is used for.
+//! **Must never** know what a text is used for.
 
 #![forbid(unsafe_code)]
 
 mod duration;
-mod released_update;
 pub mod size;
 pub mod table;
 
 pub use duration::{duration_terms, parse_duration};
-pub use released_update::ReleasedUpdate;
 
 /// An error for a file that is not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
