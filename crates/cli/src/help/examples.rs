@@ -80,15 +80,15 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Add three managers, creating a swarm if you have none",
         "--manager root@one root@two root@three",
     ),
-    example("node add", "Add machines of any architecture from a release", "--release ./v0.5.0 root@four root@five"),
-    example("node add", "Add a worker of another architecture", "--package swarmlite_0.5.0-1_arm64.deb admin@four"),
+    example("node add", "Add machines of any architecture from a release", "--release ./v0.6.0 root@four root@five"),
+    example("node add", "Add a worker of another architecture", "--package swarmlite_0.6.0-1_arm64.deb admin@four"),
     example(
         "node add",
         "Print cloud-init user data that joins new cloud instances as workers",
         "--print-cloud-init --package-url https://example.org/swarmlite",
     ),
     example("node upgrade", "Show which nodes do not yet run the same binary as this client", "--plan"),
-    example("node upgrade", "Upgrade all nodes from a package file", "--package swarmlite_0.5.0-1_amd64.deb"),
+    example("node upgrade", "Upgrade all nodes from a package file", "--package swarmlite_0.6.0-1_amd64.deb"),
     example("node ls", "List only the managers", "--filter role=manager"),
     example(
         "node update",
@@ -240,6 +240,6 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("simulate", "Check whether the other nodes have capacity if node2 fails", "--kill node2"),
     example("simulate", "Combine several changes", "--drain node3 --scale web=10"),
     example("daemon", "Run a node that serves /health and /metrics on a local port", "--health-addr 127.0.0.1:2378"),
-    example("verify-release", "Check the files that you downloaded to a directory", "./v0.5.0"),
+    example("verify-release", "Check the files that you downloaded to a directory", "./v0.6.0"),
     example("completion", "Print the script for Bash; load it with: source <(swarmlite completion bash)", "bash"),
 ];

@@ -17,7 +17,7 @@ use swarmlite_tests::{Cluster, ClusterOptions, Outcome, panics, programs, wait};
 const EXCEPTIONS: [(&str, &str); 3] = [
     ("swarmlite node add ", "needs machines with systemd; the package test runs it"),
     ("cargo install ", "makes a release build from crates.io; the binary under test is used instead"),
-    ("sh v0.5.0/install.sh", "needs a release directory; the installer's tests run it"),
+    ("sh v0.6.0/install.sh", "needs a release directory; the installer's tests run it"),
 ];
 /// Fragments of warnings that appear only because the test's hosts cannot reach a registry. An output line that
 /// contains a fragment is ignored, unless the documented output also contains that fragment.
