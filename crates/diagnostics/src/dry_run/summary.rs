@@ -85,7 +85,7 @@ fn image_change(old: &str, new: &str) -> Option<String> {
     let (from, to) = (before.without_digest(), after.without_digest());
     Some(match (before.tag(), after.tag()) {
         _ if old == new => return None,
-        _ if from == to => format!("new build of image {to}"),
+        _ if from == to => format!("another build of image {to}"),
         (Some(from), Some(to)) if before.name() == after.name() => format!("image {from} → {to}"),
         _ => format!("image {from} → {to}"),
     })
@@ -128,7 +128,11 @@ mod tests {
         let old = with("host:5000/nginx:1.27@sha256:aa", &["A=1", "B=2"]);
         for (image, env, expected) in [
             ("host:5000/nginx:1.28@sha256:bb", &["A=1", "B=2"][..], "image 1.27 → 1.28"),
-            ("host:5000/nginx:1.27@sha256:bb", &["A=1", "B=3"], "new build of image host:5000/nginx:1.27, variable B"),
+            (
+                "host:5000/nginx:1.27@sha256:bb",
+                &["A=1", "B=3"],
+                "another build of image host:5000/nginx:1.27, variable B",
+            ),
             ("host:5000/caddy", &["B=2", "C=secret"], "image host:5000/nginx:1.27 → host:5000/caddy, variables A C"),
         ] {
             assert_eq!(service(&old, &with(image, env)).join(", "), expected);
