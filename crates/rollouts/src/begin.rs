@@ -3,6 +3,7 @@
 use crate::addresses::{self, Removed};
 use crate::assess::Assessor;
 use crate::defaults::{UnsetOptions, mark, require_answers};
+use crate::first_run;
 use crate::newer::replaced_specs;
 use crate::phase::Phase;
 use crate::probes::{ProbeRound, routes_of};
@@ -12,7 +13,7 @@ use crate::verdict::judge;
 use compact::Collect;
 use control::change::service;
 use control::change::stack_copy::is_in_stack;
-use control::change::stop::{is_stack_stopped, services_of};
+use control::change::stop::services_of;
 use control::stack_record;
 use control::traffic_ports::{entrances, is_exposed};
 use model::{
@@ -180,13 +181,8 @@ fn take_over(
     let is_unproven = previous.is_unproven && previous.record_version == record.data_version;
     let assessor = Assessor::new(before, previous, now);
     let changed = || previous.services.iter().filter(|(_, change)| **change != ServiceChange::Unchanged);
-    // A stopped service passes its assessment without having run.
-    let is_untried = match outcome.state {
-        Some(RolloutState::Succeeded) => {
-            changed().filter_map(|(name, _)| before.service_named(name)).any(|service| service.is_stopped())
-        }
-        _ => active.is_some() && is_stack_stopped(before, stack),
-    };
+    let is_untried =
+        (active.is_some() || outcome.state == Some(RolloutState::Succeeded)) && first_run::is_untried(before, previous);
     let works = is_unproven
         && !is_untried
         && !request.answers.faults().any(|(id, _)| previous.answered.contains(id))
@@ -202,7 +198,10 @@ fn take_over(
             outcome.has_worked = true;
         }
         Some(_) => outcome.state = Some(RolloutState::Superseded),
-        None => outcome.has_worked |= works && outcome.state == Some(RolloutState::Succeeded),
+        None if outcome.state == Some(RolloutState::Succeeded) => {
+            outcome.has_worked |= works && !first_run::is_overridden(before, previous);
+        }
+        None => {}
     }
     // A failed version that stayed in use becomes the restore point, even if one of its services is broken.
     let is_in_use = |service: &Service| {

@@ -14,6 +14,7 @@ mod begin;
 mod cause;
 mod data_change;
 mod defaults;
+mod first_run;
 mod judged;
 mod kept;
 mod newer;

@@ -7,10 +7,10 @@ use crate::defaults::{UnsetOptions, mark};
 use crate::newer::{replaced_specs, returning};
 use crate::probes::{ProbePlan, ProbeRound};
 use crate::restore::{Restoration, is_current_data};
-use crate::route_watch;
 use crate::verdict::{Judgment, Verdict, judge};
+use crate::{first_run, route_watch};
 use compact::Collect;
-use control::change::stop::{is_stack_stopped, services_of};
+use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{
@@ -77,30 +77,9 @@ pub fn release_abandoned(state: &Snapshot, now: Timestamp) -> Option<Transaction
     Some(tx)
 }
 
-/// Returns true if the latest version was deployed to a stopped stack, and has not worked since.
-fn awaits_first_run(all: &StackRollouts) -> bool {
-    all.latest.is_unproven
-        && all.versions.get(&all.latest.version).is_some_and(|own| own.state == Some(RolloutState::Succeeded))
-}
-
-/// Makes such a version a target for rollbacks once its services have started and work.
-fn record_first_run(state: &Snapshot, record: &Config, now: Timestamp) -> Option<Transaction> {
-    let is_current = |all: &&StackRollouts| all.latest.record_version == record.data_version;
-    let stored = record.rollouts.as_deref().filter(|all| awaits_first_run(all)).filter(is_current)?;
-    let services = || stored.latest.services.keys().filter_map(|name| state.service_named(name));
-    if services().any(|service| service.progress.stop.is_some()) {
-        return None;
-    }
-    let assessor = Assessor::new(state, &stored.latest, now);
-    let mut all = services().all(|service| assessor.assess(service).phase.works()).then(|| stored.clone())?;
-    all.versions.entry(all.latest.version).or_default().has_worked = true;
-    (all.latest.is_unproven, all.latest.restore) = (false, None);
-    Some(update_record(record, all, Vec::new(), now))
-}
-
 /// Returns the stacks that have a deployment to judge, or routes or a first run to watch.
 pub fn observed_stacks(state: &Snapshot) -> Vec<String> {
-    stacks(state, |all| all.active_state().is_some() || !all.routes.is_empty() || awaits_first_run(all))
+    stacks(state, |all| all.active_state().is_some() || !all.routes.is_empty() || first_run::is_awaited(all))
 }
 
 /// Returns the next step for a stack, or `None` if there is nothing to do yet.
@@ -123,8 +102,10 @@ pub fn next_step(
         (is_due && !observed.is_pending)
             .then(|| Step::ProbeRoutes(ProbePlan::new(state, stack, &rollout.answered, now)))
     };
-    if let Some(transaction) = record_first_run(state, &record, now) {
-        return Some(Step::Commit(transaction, None));
+    if rollout.record_version == record.data_version
+        && let Some(proven) = first_run::prove(state, stored, now)
+    {
+        return Some(Step::Commit(update_record(&record, proven, Vec::new(), now), None));
     }
     if stored.active_state().is_none() {
         return probe_if(route_watch::is_due(state, &stored.routes, round, &observed.load, now));
@@ -216,8 +197,8 @@ fn conclude(
         Some(verdict) if verdict.failures.is_empty() && outcome.needs_newer.is_empty() => RolloutState::Succeeded,
         Some(_) => RolloutState::Failed,
     };
-    // Stopped services pass without running. That proves nothing, unless the specs are those of an earlier version.
-    let is_untried = !is_returning && !all.latest.is_manual_rollback && is_stack_stopped(state, stack);
+    // A rollback restores specs that have run before.
+    let is_untried = !is_returning && !all.latest.is_manual_rollback && first_run::is_untried(state, &all.latest);
     if verdict.as_ref().is_none_or(|verdict| verdict.changes_work && !is_untried) {
         outcome.has_worked |= ended == RolloutState::Succeeded || verdict.is_some() && all.latest.is_unproven;
         (all.latest.is_unproven, all.latest.restore) = (false, None);
@@ -227,6 +208,9 @@ fn conclude(
         if !broken.is_empty() {
             return Some((update_record(record, all, broken, now), RolloutState::InProgress));
         }
+    }
+    if is_untried {
+        first_run::watch(state, &mut all.latest);
     }
     outcome.state = Some(ended);
     outcome.failures.extend(verdict.into_iter().flat_map(|verdict| verdict.failures));

@@ -56,7 +56,7 @@ pub fn start(services: &[&Service], order: StartOrder, now: Timestamp) -> Transa
 }
 
 /// Returns true if the stack has services, and all of them are stopped.
-pub fn is_stack_stopped(state: &Snapshot, stack: &str) -> bool {
+fn is_stack_stopped(state: &Snapshot, stack: &str) -> bool {
     services_of(state, stack).next().is_some() && services_of(state, stack).all(Service::is_stopped)
 }
 

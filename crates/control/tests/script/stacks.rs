@@ -166,10 +166,11 @@ impl Script {
         Ok(String::new())
     }
 
-    /// `stack stop` and `stack start`
-    pub(super) fn stop_or_start(&mut self, verb: &str) -> Result<String, String> {
+    /// `stack stop`, `stack start`, `service stop NAME` and `service start NAME`
+    pub(super) fn stop_or_start(&mut self, verb: &str, name: Option<&str>) -> Result<String, String> {
         let (state, now) = (self.world.snapshot(), self.world.now);
-        let services = Vec::from_iter(services_of(&state, STACK));
+        let mut services = Vec::from_iter(services_of(&state, STACK));
+        services.retain(|service| name.is_none_or(|name| service.spec.name.as_str() == name));
         let step = match verb {
             "stop" => stop::stop(&state, &services, None, now).unwrap(),
             _ => stop::start(&services, StartOrder::AfterDependencies, now),
