@@ -3,6 +3,7 @@
 use super::address;
 use super::endpoint::uses_vips;
 use crate::eligibility::{Eligibility, eligibility};
+use crate::setup_service::has_finished;
 use compact::Collect;
 use model::{Mode, Network, NetworkName, Service};
 use store::{ObjectId, Snapshot};
@@ -55,12 +56,13 @@ fn demand(state: &Snapshot, network: &Network) -> u128 {
     users.map(|service| u128::from(uses_vips(service)) + u128::from(lasting_tasks(state, service))).sum()
 }
 
+/// The tasks of a setup service release their addresses when they finish.
 fn lasting_tasks(state: &Snapshot, service: &Service) -> u64 {
     let task = &service.spec.task;
     let nodes =
         || state.nodes().filter(|node| eligibility(state, &node.id, task) == Eligibility::Eligible).count() as u64;
     match (&service.spec.mode, task.placement.as_ref().map_or(0, |placement| placement.max_replicas)) {
-        _ if service.is_stopped() => 0,
+        _ if service.is_stopped() || state.tasks_of_service(&service.id).any(|task| has_finished(service, task)) => 0,
         (Mode::Replicated { replicas }, 0) => *replicas,
         (Mode::Replicated { replicas }, per_node) => nodes().saturating_mul(per_node).min(*replicas),
         (Mode::Global, _) => nodes(),
