@@ -42,8 +42,8 @@ pub fn is_unknown_route(error: &ClientError) -> bool {
 pub fn unsupported(feature: &str, alternative: Option<&str>) -> CommandError {
     let alternative = alternative.map(|alternative| format!(", or {alternative}")).unwrap_or_default();
     CommandError::text(format!(
-        "the daemon does not support {feature}, because it is Docker's or of an earlier release: upgrade the swarm with \
-         `swarmlite node upgrade`{alternative}"
+        "the daemon does not support {feature}, because it is Docker's or of an earlier release: connect to a current \
+         Swarmlite (`swarmlite node upgrade` upgrades a swarm){alternative}"
     ))
 }
 
