@@ -121,6 +121,23 @@ async fn short_names_and_project_flags_select_only_the_project() {
     assert!(finish(project.swarm.command(mode)).await.stdout.contains("MODE=live"));
 }
 
+// Promise: cli-compose
+#[tokio::test]
+async fn named_files_limit_a_command_to_their_services() {
+    let project = Project::start("127.67.109.4").await;
+    let extra = json!({"services": {"mon": {"image": "mon:1", "deploy": {"update_config": {"monitor": "10ms"}}}}});
+    std::fs::write(project.path.join("extra.yaml"), extra.to_string()).unwrap();
+    project.deploy(&shop("web:1"), 0).await;
+    assert!(project.run("-f extra.yaml stop", 1).await.stderr.contains("none of the services"));
+    project.run(&format!("-f extra.yaml {UP}"), 0).await;
+    project.run("-f extra.yaml stop", 0).await;
+    assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");
+    assert!(project.run("-f extra.yaml down -v -y", 1).await.stderr.contains("myshop_db, myshop_migrate, myshop_web;"));
+    project.run("-p myshop -f none.yaml down", 1).await;
+    assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");
+    project.run("-f compose.yaml -f extra.yaml down", 0).await;
+}
+
 // Promise: cli-terminal
 #[tokio::test]
 async fn terminal_gets_short_changes_color_and_one_offer_of_https() {

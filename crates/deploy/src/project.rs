@@ -6,6 +6,7 @@ use crate::error::CommandError;
 use crate::session::StackSession;
 use crate::validate::validate_offline;
 use crate::variables::ProjectVariables;
+use compact::Collect;
 use stack::{BuildMode, Diagnostic, Dialect, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -118,6 +119,17 @@ impl Project {
         print_notes(ctx, &loaded.notes);
         let directory = self.directory(&loaded)?;
         Ok((loaded, directory))
+    }
+
+    /// Returns the services of all profiles by their names in the swarm, each with its `image` if it has one.
+    pub fn services(&self, stack: &str) -> Result<BTreeMap<String, Option<String>>, CommandError> {
+        let options = LoadOptions { profiles: &["*".to_owned()], stack_name: Some(stack), dialect: Dialect::Compose };
+        let tree = stack::load_with(&self.sources, options, &*self.files)?.tree;
+        let Some(stack::Value::Map(services)) = tree.get("services").map(|node| &node.value) else {
+            return Ok(BTreeMap::new());
+        };
+        let image = |service: &stack::Node| service.get("image")?.value.text();
+        Ok(services.iter().map(|own| (model::compose_service_name(stack, &own.key), image(&own.node))).collect_map())
     }
 
     /// Returns the problems that would prevent `stack deploy`, as far as they show without a daemon.

@@ -1,9 +1,8 @@
 //! The daily commands of Docker Compose. Each is a form of a `stack` or `service` command, with Compose's defaults.
 
 use super::access::check_grant;
-use super::project_files::required_project_name;
+use super::project_files::{defined_services, has_named_files, required_project_name};
 use super::service::stop::{self, Scope, StartFlags, StopFlags};
-
 use super::service::{self, exec, progress};
 use super::stack::deploy::follow;
 use super::stack::{remove, status};
@@ -99,9 +98,9 @@ struct TtyFlag {
 /// Arguments of `down`.
 #[derive(Args, Debug)]
 pub(crate) struct DownArgs {
-    /// Accepted as in `docker compose down`; all services of the stack are removed
-    #[arg(long = "remove-orphans", hide = true)]
-    _remove_orphans: bool,
+    /// Remove the stack even if it has services that the files of -f do not define
+    #[arg(long)]
+    remove_orphans: bool,
     /// Also delete the volumes that the stack created; their backups are kept
     #[arg(short, long)]
     volumes: bool,
@@ -114,6 +113,8 @@ pub(crate) struct DownArgs {
 struct DeployedProject {
     stack: String,
     services: Vec<Service>,
+    /// The names of those that the files of `-f` do not define. A command acts on them only if it names them.
+    orphans: Vec<String>,
 }
 
 fn on_by_default(flag: Arg) -> Arg {
@@ -231,8 +232,15 @@ pub(crate) async fn start(ctx: &Context, args: &ServicesArgs<StartFlags>) -> Res
 
 /// Removes the stack, and waits until its tasks have stopped.
 pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError> {
-    let stack = required_project_name(ctx, None).await?;
+    let DeployedProject { stack, orphans, .. } = DeployedProject::find(ctx).await?;
     check_grant(ctx, &stack, true).await?;
+    if !orphans.is_empty() && !args.remove_orphans {
+        return Err(CliError::text(format!(
+            "cannot remove stack {stack}, because it has services that the given files do not define: {}; add \
+             --remove-orphans to remove them too, or remove single services with `swarmlite service rm`",
+            orphans.join(", ")
+        )));
+    }
     if !args.yes && ctx.has_user() {
         // The removal lists the volumes in a question of its own, even without a terminal.
         let (host, volumes) = (ctx.client.host(), if args.volumes { "" } else { " Its volumes are kept." });
@@ -257,16 +265,25 @@ impl TtyFlag {
 }
 
 impl DeployedProject {
+    /// Fails if the stack has no services.
     async fn read(ctx: &Context) -> Result<DeployedProject, CliError> {
+        let project = DeployedProject::find(ctx).await?;
+        if project.services.is_empty() { Err(status::not_deployed(ctx, &project.stack).await) } else { Ok(project) }
+    }
+
+    async fn find(ctx: &Context) -> Result<DeployedProject, CliError> {
         let stack = required_project_name(ctx, None).await?;
         let mut services: Vec<Service> = deploy::list_in_stack(ctx, "/services", &stack).await?;
         services.retain(|service| service.one_off_of.is_empty());
         services.sort_by_cached_key(|service| service.spec.name.clone());
-        if services.is_empty() {
-            Err(status::not_deployed(ctx, &stack).await)
-        } else {
-            Ok(DeployedProject { stack, services })
+        let mut orphans = Vec::new();
+        if has_named_files(ctx) {
+            let defined = defined_services(ctx, &stack).await?;
+            let specs = services.iter().map(|service| &service.spec);
+            let others = specs.filter(|spec| !defined.contains_key(stack::pre_start_owner(spec).unwrap_or(&spec.name)));
+            orphans.extend(others.map(|spec| spec.name.clone()));
         }
+        Ok(DeployedProject { stack, services, orphans })
     }
 
     fn full_name(&self, name: &str) -> Result<String, CliError> {
@@ -278,17 +295,26 @@ impl DeployedProject {
         words.iter_mut().take(1).try_for_each(|name| self.full_name(name).map(|full| *name = full))
     }
 
-    /// Returns the named services, or all for no names.
+    /// Returns the named services, or for no names all but the orphans.
     fn select(&self, names: &[String]) -> Result<Vec<&Service>, CliError> {
         let names = names.iter().map(|name| self.full_name(name)).collect::<Result<Vec<_>, _>>()?;
-        Ok(self.services.iter().filter(|service| names.is_empty() || names.contains(&service.spec.name)).collect())
+        let is_selected = |name| if names.is_empty() { !self.orphans.contains(name) } else { names.contains(name) };
+        let selected = Vec::from_iter(self.services.iter().filter(|service| is_selected(&service.spec.name)));
+        if selected.is_empty() {
+            let stack = &self.stack;
+            return Err(CliError::text(format!(
+                "stack {stack} has none of the services that the given files define: deploy them with `swarmlite up`"
+            )));
+        }
+        Ok(selected)
     }
 
-    /// Returns the named services, or the stack for no names.
+    /// Returns the stack if the command concerns all of it, and otherwise the services.
     fn targets(&self, names: &[String]) -> Result<(Scope, Vec<String>), CliError> {
-        if names.is_empty() {
-            return Ok((Scope::Stack, vec![self.stack.clone()]));
-        }
-        Ok((Scope::Service, names.iter().map(|name| self.full_name(name)).collect::<Result<_, _>>()?))
+        Ok(match (names.is_empty(), self.orphans.is_empty()) {
+            (true, true) => (Scope::Stack, vec![self.stack.clone()]),
+            (true, false) => (Scope::Service, self.select(&[])?.iter().map(|own| own.spec.name.clone()).collect()),
+            (false, _) => (Scope::Service, names.iter().map(|name| self.full_name(name)).collect::<Result<_, _>>()?),
+        })
     }
 }

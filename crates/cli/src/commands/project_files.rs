@@ -7,6 +7,7 @@ use crate::project_flags::ProjectFlags;
 use clap::Args;
 use deploy::project::Project;
 use stack::{FileSource as _, Source};
+use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::io::AsyncReadExt as _;
 
@@ -62,6 +63,16 @@ pub(super) async fn open(ctx: &Context, flags: &FileFlags) -> Result<Project, Cl
         files.read(name).map_err(|error| cannot_read(Path::new(name), error.to_string()))?;
     }
     Ok(Project::new(sources, flags.profile.clone(), Box::new(files)))
+}
+
+/// Returns the services that the project's files define, by their names in the swarm, each with its `image`.
+pub(super) async fn defined_services(ctx: &Context, stack: &str) -> Result<BTreeMap<String, Option<String>>, CliError> {
+    open(ctx, &FileFlags::default()).await?.services(stack)
+}
+
+/// Returns true if the user has chosen the files, which may then be only a part of the project.
+pub(super) fn has_named_files(ctx: &Context) -> bool {
+    !ctx.project.files.is_empty() || std::env::var_os("COMPOSE_FILE").is_some_and(|files| !files.is_empty())
 }
 
 /// Returns the stack that an argument or `-p` names. Both must agree, because `-p` also sets `COMPOSE_PROJECT_NAME`.
