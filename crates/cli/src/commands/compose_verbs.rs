@@ -155,7 +155,11 @@ pub(crate) async fn exec(ctx: &Context, args: ProjectExecArgs) -> Result<(), Cli
 /// Runs a command in a new container.
 pub(crate) async fn run(ctx: &Context, args: ProjectRunArgs) -> Result<(), CliError> {
     let ProjectRunArgs { mut run, terminal, .. } = args;
-    DeployedProject::read(ctx).await?.expand_first(&mut run.words)?;
+    let project = DeployedProject::read(ctx).await?;
+    if let Some(name) = run.words.first() {
+        project.compare_with_file(ctx, name).await?;
+    }
+    project.expand_first(&mut run.words)?;
     run.tty = terminal.wants_tty(ctx, run.tty);
     service::run::run(ctx, run).await
 }
@@ -289,6 +293,29 @@ impl DeployedProject {
     fn full_name(&self, name: &str) -> Result<String, CliError> {
         let known = Vec::from_iter(self.services.iter().map(|service| service.spec.name.as_str()));
         find_service(&self.stack, &known, name).map(str::to_owned)
+    }
+
+    /// Says where a service's container differs from the one that Compose would start from the files.
+    async fn compare_with_file(&self, ctx: &Context, name: &str) -> Result<(), CliError> {
+        // A broken file must not prevent the use of the deployed services.
+        let defined = defined_services(ctx, &self.stack).await.unwrap_or_default();
+        let full_name = model::compose_service_name(&self.stack, name);
+        let Some(image) = defined.get(&full_name) else { return Ok(()) };
+        let Some(service) = self.services.iter().find(|service| service.spec.name == full_name) else {
+            return Err(CliError::text(format!(
+                "cannot run service {name}, because it is not deployed: deploy it with `swarmlite up`, with --profile if \
+                 it has a profile; with `deploy.replicas: 0`, it runs only on request"
+            )));
+        };
+        if let (Some(image), Some(deployed)) = (image, service.spec.labels.get(stack::IMAGE_LABEL))
+            && model::ImageReference::new(image).short_tagged() != model::ImageReference::new(deployed).short_tagged()
+        {
+            ctx.note(format_args!(
+                "WARNING: this runs the deployed image {deployed}, not {image} from the Compose file; to run a command \
+                 with each release, make it a `pre_start` step"
+            ));
+        }
+        Ok(())
     }
 
     fn expand_first(&self, words: &mut [String]) -> Result<(), CliError> {
