@@ -134,6 +134,7 @@ async fn named_files_limit_a_command_to_their_services() {
     assert!(project.run("-f extra.yaml stop", 1).await.stderr.contains("none of the services"));
     project.run(&format!("-f extra.yaml {UP}"), 0).await;
     project.run("-f extra.yaml stop", 0).await;
+    assert_eq!([project.words("ps --services mon").await, project.words("ps -a --services mon").await], ["", "mon"]);
     assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");
     assert!(project.run("-f extra.yaml down -v -y", 1).await.stderr.contains("myshop_db, myshop_migrate, myshop_web;"));
     project.run("-p myshop -f none.yaml down", 1).await;

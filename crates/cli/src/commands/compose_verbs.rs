@@ -128,7 +128,8 @@ pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(
         (DeployedProject::read(ctx).await?, args.flags);
     let services = project.select(&args.services)?;
     if only_services {
-        return services.iter().try_for_each(|service| ctx.line(short_name(&project.stack, &service.spec.name)));
+        let mut listed = services.iter().filter(|service| all || !service.is_stopped);
+        return listed.try_for_each(|service| ctx.line(short_name(&project.stack, &service.spec.name)));
     }
     // A stopped service keeps a task that has not started.
     let stopped = services.iter().filter(|service| service.is_stopped).map(|service| &service.id).collect_set();
