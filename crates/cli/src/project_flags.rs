@@ -1,5 +1,6 @@
-//! Compose's flags that select a project: `-f`, `-p` and `--env-file`. As in Compose, they can precede the command. The
-//! project's commands also take them, except where a name already has another meaning, as in `logs -f`.
+//! Compose's flags that select a project: `-f`, `-p`, `--env-file` and `--profile`. As in Compose, they can precede the
+//! command. The project's commands also take them, except where a name already has another meaning, as in
+//! `logs -f`.
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
@@ -25,6 +26,7 @@ const COMMANDS: &[&str] = &[
 const FILE: &str = "project-file";
 const NAME: &str = "project-name";
 const ENV_FILE: &str = "project-env-file";
+const PROFILE: &str = "project-profile";
 
 /// The project that the command line selects. The default is the one in the working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +34,7 @@ pub(crate) struct ProjectFlags {
     pub(crate) files: Vec<String>,
     pub(crate) name: Option<String>,
     pub(crate) env_files: Vec<String>,
+    pub(crate) profiles: Vec<String>,
 }
 
 /// Adds the flags to the top level and to the project's commands.
@@ -54,6 +57,8 @@ fn add_free_flags(command: Command) -> Command {
         (Some('f'), "file", list(FILE).help("Compose file (default: compose.yaml in this directory)")),
         (Some('p'), "project-name", name.help("Name of the project's stack (default: as in Docker Compose)")),
         (None, "env-file", list(ENV_FILE).help("File with the project's variables (default: .env)")),
+        // Only a deployment uses it, and has a visible flag of this name.
+        (None, "profile", list(PROFILE).value_name("name").help("Enable a Compose profile").hide(true)),
     ];
     flags.into_iter().fold(command, |command, (short, long, flag)| {
         let short = short.filter(|short| command.get_arguments().all(|own| own.get_short() != Some(*short)));
@@ -67,7 +72,12 @@ impl ProjectFlags {
     pub(crate) fn from_matches(root: &ArgMatches) -> ProjectFlags {
         let levels = || std::iter::successors(Some(root), |level| Some(level.subcommand()?.1));
         let values = |id| levels().filter_map(move |level| level.try_get_many::<String>(id).ok()?).flatten().cloned();
-        ProjectFlags { files: values(FILE).collect(), name: values(NAME).last(), env_files: values(ENV_FILE).collect() }
+        ProjectFlags {
+            files: values(FILE).collect(),
+            name: values(NAME).last(),
+            env_files: values(ENV_FILE).collect(),
+            profiles: values(PROFILE).collect(),
+        }
     }
 
     /// Returns the value that a flag gives to one of Compose's variables.
@@ -95,8 +105,12 @@ mod tests {
             ("service exec --env-file e web sh", "", None, ""),
         ] {
             let matches = crate::app::command().try_get_matches_from(strings(&format!("swarmlite {line}"))).unwrap();
-            let expected =
-                ProjectFlags { files: strings(files), name: name.map(str::to_owned), env_files: strings(env_files) };
+            let expected = ProjectFlags {
+                files: strings(files),
+                name: name.map(str::to_owned),
+                env_files: strings(env_files),
+                ..Default::default()
+            };
             assert_eq!(ProjectFlags::from_matches(&matches), expected, "{line}");
         }
     }

@@ -125,14 +125,16 @@ async fn short_names_and_project_flags_select_only_the_project() {
 #[tokio::test]
 async fn named_files_limit_a_command_to_their_services() {
     let project = Project::start("127.67.109.4").await;
-    let extra = json!({"services": {"mon": {"image": "mon:1", "deploy": {"update_config": {"monitor": "10ms"}}}}});
+    let extra = json!({"services": {
+        "mon": {"image": "mon:1", "profiles": ["ops"], "deploy": {"update_config": {"monitor": "10ms"}}},
+    }});
     std::fs::write(project.path.join("extra.yaml"), extra.to_string()).unwrap();
     project.deploy(&shop("web:1"), 0).await;
     assert!(project.run("-f extra.yaml run mon", 1).await.stderr.contains("because it is not deployed"));
     let changed = finish(project.write(&shop("web:2")).command("run web true")).await;
     assert!(changed.stderr.contains("the deployed image web:1, not web:2"), "{changed:?}");
     assert!(project.run("-f extra.yaml stop", 1).await.stderr.contains("none of the services"));
-    project.run(&format!("-f extra.yaml {UP}"), 0).await;
+    project.run(&format!("-f extra.yaml --profile ops {UP}"), 0).await;
     project.run("-f extra.yaml stop", 0).await;
     assert_eq!([project.words("ps --services mon").await, project.words("ps -a --services mon").await], ["", "mon"]);
     assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");

@@ -62,7 +62,7 @@ pub(super) async fn open(ctx: &Context, flags: &FileFlags) -> Result<Project, Cl
     for name in &ctx.project.env_files {
         files.read(name).map_err(|error| cannot_read(Path::new(name), error.to_string()))?;
     }
-    Ok(Project::new(sources, flags.profile.clone(), Box::new(files)))
+    Ok(Project::new(sources, [&ctx.project.profiles[..], &flags.profile].concat(), Box::new(files)))
 }
 
 /// Returns the services that the project's files define, by their names in the swarm, each with its `image`.
