@@ -42,7 +42,9 @@ const FLAG_GUESSES: &[(&str, &str, &str)] = &[
     ("--no-build", "build", "--build=false"),
     ("--no-color", "project-name", "NO_COLOR=1"),
     ("--no-log-prefix", "raw", "--raw"),
+    ("--project-directory", "project-name", "-f DIRECTORY/compose.yaml"),
     ("--scale", "compose-file", "swarmlite service scale"),
+    ("--wait-timeout", "timeout", "--timeout"),
 ];
 
 /// A usage error's message and exit code.

@@ -199,8 +199,8 @@ pub(crate) async fn deploy(ctx: &Context, args: &ProjectArgs<DeployArgs>) -> Res
 pub(crate) async fn up(ctx: &Context, mut args: ProjectArgs<DeployArgs>) -> Result<(), CliError> {
     if let Some(name) = args.stack {
         return Err(CliError::text(format!(
-            "`swarmlite up` deploys the whole project, and leaves unchanged services alone: omit {name}, or name a stack \
-             with `-p {name}`"
+            "`swarmlite up` deploys the whole project, and leaves unchanged services alone: omit {name} (the name of \
+             the stack goes after -p)"
         )));
     }
     args.flags.flags.detach = None;
