@@ -131,7 +131,9 @@ async fn named_files_limit_a_command_to_their_services() {
     std::fs::write(project.path.join("extra.yaml"), extra.to_string()).unwrap();
     project.deploy(&shop("web:1"), 0).await;
     assert!(project.run("-f extra.yaml run mon", 1).await.stderr.contains("because it is not deployed"));
-    let changed = finish(project.write(&shop("web:2")).command("run web true")).await;
+    let mut run = project.write(&shop("web:2")).swarm.command("run web true");
+    run.current_dir(&project.path);
+    let changed = finish(run).await;
     assert!(changed.stderr.contains("the deployed image web:1, not web:2"), "{changed:?}");
     assert!(project.run("-f extra.yaml stop", 1).await.stderr.contains("none of the services"));
     project.run(&format!("-f extra.yaml --profile ops {UP}"), 0).await;

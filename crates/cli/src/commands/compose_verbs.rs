@@ -1,7 +1,7 @@
 //! The daily commands of Docker Compose. Each is a form of a `stack` or `service` command, with Compose's defaults.
 
 use super::access::check_grant;
-use super::project_files::{defined_services, has_named_files, required_project_name};
+use super::project_files::{has_named_files, open_with_name};
 use super::service::stop::{self, Scope, StartFlags, StopFlags};
 use super::service::{self, exec, progress};
 use super::stack::deploy::follow;
@@ -12,7 +12,7 @@ use crate::error::{CliError, until_interrupted};
 use crate::{opts, terminal};
 use clap::{Arg, ArgAction, Args};
 use compact::Collect;
-use deploy::project::{find_service, short_name};
+use deploy::project::{Project, find_service, short_name};
 use deploy::{ServiceUpdate, StackSession};
 use docker_api::{Service, Task};
 use model::RolloutState;
@@ -111,6 +111,7 @@ pub(crate) struct DownArgs {
 
 /// The project's stack, and its services in the swarm.
 struct DeployedProject {
+    files: Project,
     stack: String,
     services: Vec<Service>,
     /// The names of those that the files of `-f` do not define. A command acts on them only if it names them.
@@ -158,7 +159,7 @@ pub(crate) async fn run(ctx: &Context, args: ProjectRunArgs) -> Result<(), CliEr
     let ProjectRunArgs { mut run, terminal, .. } = args;
     let project = DeployedProject::read(ctx).await?;
     if let Some(name) = run.words.first() {
-        project.compare_with_file(ctx, name).await?;
+        project.compare_with_file(ctx, name)?;
     }
     project.expand_first(&mut run.words)?;
     run.tty = terminal.wants_tty(ctx, run.tty);
@@ -277,18 +278,18 @@ impl DeployedProject {
     }
 
     async fn find(ctx: &Context) -> Result<DeployedProject, CliError> {
-        let stack = required_project_name(ctx, None).await?;
+        let (files, stack) = open_with_name(ctx).await?;
         let mut services: Vec<Service> = deploy::list_in_stack(ctx, "/services", &stack).await?;
         services.retain(|service| service.one_off_of.is_empty());
         services.sort_by_cached_key(|service| service.spec.name.clone());
         let mut orphans = Vec::new();
         if has_named_files(ctx) {
-            let defined = defined_services(ctx, &stack).await?;
+            let defined = files.services(&stack)?;
             let specs = services.iter().map(|service| &service.spec);
             let others = specs.filter(|spec| !defined.contains_key(stack::pre_start_owner(spec).unwrap_or(&spec.name)));
             orphans.extend(others.map(|spec| spec.name.clone()));
         }
-        Ok(DeployedProject { stack, services, orphans })
+        Ok(DeployedProject { files, stack, services, orphans })
     }
 
     fn full_name(&self, name: &str) -> Result<String, CliError> {
@@ -297,9 +298,9 @@ impl DeployedProject {
     }
 
     /// Says where a service's container differs from the one that Compose would start from the files.
-    async fn compare_with_file(&self, ctx: &Context, name: &str) -> Result<(), CliError> {
+    fn compare_with_file(&self, ctx: &Context, name: &str) -> Result<(), CliError> {
         // A broken file must not prevent the use of the deployed services.
-        let defined = defined_services(ctx, &self.stack).await.unwrap_or_default();
+        let defined = self.files.services(&self.stack).unwrap_or_default();
         let full_name = model::compose_service_name(&self.stack, name);
         let Some(image) = defined.get(&full_name) else { return Ok(()) };
         let Some(service) = self.services.iter().find(|service| service.spec.name == full_name) else {

@@ -7,9 +7,10 @@ use crate::project_flags::ProjectFlags;
 use clap::Args;
 use deploy::project::Project;
 use stack::{FileSource as _, Source};
-use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::io::AsyncReadExt as _;
+
+const NAME_ADVICE: &str = "name the stack with `swarmlite -p NAME`";
 
 /// The flags of every command that reads Compose files.
 #[derive(Args, Debug, Default)]
@@ -65,9 +66,11 @@ pub(super) async fn open(ctx: &Context, flags: &FileFlags) -> Result<Project, Cl
     Ok(Project::new(sources, [&ctx.project.profiles[..], &flags.profile].concat(), Box::new(files)))
 }
 
-/// Returns the services that the project's files define, by their names in the swarm, each with its `image`.
-pub(super) async fn defined_services(ctx: &Context, stack: &str) -> Result<BTreeMap<String, Option<String>>, CliError> {
-    open(ctx, &FileFlags::default()).await?.services(stack)
+/// Returns the selected project and its stack. A file can be a pipe, so a command that needs both opens it only once.
+pub(super) async fn open_with_name(ctx: &Context) -> Result<(Project, String), CliError> {
+    let project = open(ctx, &FileFlags::default()).await?;
+    let name = project.name(ctx.project.name.as_deref(), NAME_ADVICE)?;
+    Ok((project, name))
 }
 
 /// Returns true if the user has chosen the files, which may then be only a part of the project.
@@ -95,9 +98,10 @@ pub(super) async fn project_name(ctx: &Context, named: Option<&str>) -> Result<O
 
 /// Like [`project_name`], but fails outside a project.
 pub(super) async fn required_project_name(ctx: &Context, named: Option<&str>) -> Result<String, CliError> {
-    project_name(ctx, named).await?.ok_or_else(|| {
-        CliError::text("no compose.yaml found in this directory: change to the project's directory, or name the stack with `swarmlite -p NAME`")
-    })
+    match named_stack(ctx, named)? {
+        Some(name) => Ok(name.to_owned()),
+        None => Ok(open_with_name(ctx).await?.1),
+    }
 }
 
 /// Returns the project in which short names are looked up. A broken Compose file in the working directory must not prevent
