@@ -140,14 +140,20 @@ async fn serve_volume_call(
     let _disconnected = messages.send(message(VolumeCall::encode_response(&VolumeMessage::Result(result)))).await;
 }
 
-/// Resolves when this node gets a certificate from a different root CA.
-pub(crate) async fn root_ca_changed(context: &AgentContext) {
-    let Some(mut tls) = context.connector.tls() else { return std::future::pending().await };
+/// Returns a future that resolves when this node has a certificate from another root CA than it has now.
+pub(crate) fn root_ca_changed(context: &AgentContext) -> impl Future<Output = ()> + use<> {
     let root = |tls: &Option<NodeTls>| tls.as_ref().map(|t| t.issuer_public_key_der.clone());
-    let now = tls.wait_for(Option::is_some).await.ok().and_then(|tls| root(&tls));
-    if now.is_none() || tls.wait_for(|tls| root(tls) != now).await.is_err() {
-        // The certificate channel closed, so the node is stopping.
-        std::future::pending().await
+    let tls = context.connector.tls();
+    let mut now = tls.as_ref().and_then(|tls| root(&tls.borrow()));
+    async move {
+        let Some(mut tls) = tls else { return std::future::pending().await };
+        if now.is_none() {
+            now = tls.wait_for(Option::is_some).await.ok().and_then(|tls| root(&tls));
+        }
+        if now.is_none() || tls.wait_for(|tls| root(tls) != now).await.is_err() {
+            // The certificate channel closed, so the node is stopping.
+            std::future::pending().await
+        }
     }
 }
 

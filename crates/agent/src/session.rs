@@ -101,7 +101,13 @@ where
 
 /// Serves a manager's calls until shortly after the `session` has ended. The manager announces calls until it learns of
 /// the end, and would wait in vain for the answers to those that are in flight.
-async fn serve_calls(node: RequestContext, session_id: String, session: Tasks, group: Tasks) {
+async fn serve_calls(
+    node: RequestContext,
+    session_id: String,
+    session: Tasks,
+    group: Tasks,
+    root_ca_changed: impl Future<Output = ()>,
+) {
     let calls = keep_listening("exec and volume requests", || exec::listen(&node, &session_id, &group));
     let drained = async {
         session.stopped().await;
@@ -110,7 +116,7 @@ async fn serve_calls(node: RequestContext, session_id: String, session: Tasks, g
     tokio::select! {
         biased;
         // A rotation of the root CA must lock the old session's manager out at once.
-        _ = join(exec::root_ca_changed(&node.context), session.stopped()) => {}
+        _ = join(root_ca_changed, session.stopped()) => {}
         () = drained => {}
         never = calls => match never {},
     }
@@ -191,6 +197,8 @@ impl Session {
     /// Runs one session from connecting to its end. Returns `Ok` if the agent is stopping. Sets `open_since` when the
     /// first session message arrives.
     async fn run_once(&self, group: &Tasks, open_since: &mut Option<Instant>) -> Result<(), SessionEnd> {
+        // The root can change while the session connects with the old certificate.
+        let root_ca_changed = exec::root_ca_changed(&self.context);
         let connecting = async {
             self.context.connector.on_history(self.worker.position().and_then(|position| position.history));
             let channel = timeout(RPC_TIMEOUT, self.context.connector.channel())
@@ -249,7 +257,10 @@ impl Session {
         let (context, worker) = (Arc::clone(&self.context), self.worker.clone());
         let node = RequestContext { context, worker, channel: channel.clone() };
         let logs = keep_listening("log subscriptions", || logs::listen(&node, &session_id, &session_tasks));
-        group.spawn("agent calls", serve_calls(node.clone(), session_id.clone(), session_tasks.clone(), group.clone()));
+        group.spawn(
+            "agent calls",
+            serve_calls(node.clone(), session_id.clone(), session_tasks.clone(), group.clone(), root_ca_changed),
+        );
         let cleanup = restart_on_panic("image cleanup", || {
             images::clean_up(&self.context, &self.worker, client(&channel), &session_id)
         });

@@ -92,8 +92,11 @@ impl Relay<ExecCalls> {
         else {
             return;
         };
-        // The agent may have moved to another manager since this one accepted.
-        let RelayedRequest { input, mut output } = match self.call(node, call).await {
+        // The agent may have moved to another manager since this one accepted. A manager that still has its listener
+        // passes nothing on, so a call cannot go back and forth.
+        let has_moved = !self.state.lock().listeners.contains_key(node);
+        let sent = if has_moved { self.call(node, call).await } else { self.send_local(node, call.id.clone(), call) };
+        let RelayedRequest { input, mut output } = match sent {
             Ok(relayed_request) => relayed_request,
             Err(error) => {
                 let failure = agent_message::Body::Failure(Failure { status: 503, message: error.to_string() });
