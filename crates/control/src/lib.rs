@@ -20,6 +20,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod address_demand;
 pub mod allocator;
 pub mod autoscale;
 pub mod backup_settings;

@@ -6,7 +6,7 @@ use model::*;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use swarmlite_control::allocator::demand;
+use swarmlite_control::address_demand;
 
 /// Creates a network with this subnet.
 fn network(world: &mut World, name: &str, subnet: &str) -> NetworkId {
@@ -120,14 +120,14 @@ fn shortage_is_reported_exactly_if_a_task_would_lack_an_address() {
         task.placement.get_or_insert_default().max_replicas = per_node;
         let web = world.create_service_with("web", 0, task, |spec| spec.mode = mode.clone());
         let (after, service) = (world.snapshot(), world.service(&web));
-        let found = demand::shortages(&before, &after, [&service].into_iter());
+        let found = address_demand::shortages(&before, &after, [&service].into_iter());
         world.run();
         assert_eq!((world.running(&web).len(), found.is_empty()), (2, placeable == 2), "{mode:?}");
         for text in found.iter().map(ToString::to_string) {
             assert!(text.contains("need 6 addresses, but it has 5") && text.contains("0.0.0.0/28"), "{text}");
         }
         // A change that adds nothing to a shortage may be a step toward its repair.
-        assert_eq!(demand::shortages(&after, &after, [&service].into_iter()), []);
+        assert_eq!(address_demand::shortages(&after, &after, [&service].into_iter()), []);
     }
 }
 

@@ -111,7 +111,7 @@ fn networks<'a>(
         .chain(named.map(|id| snapshot.network(id).ok_or_else(|| AllocationError::NetworkNotFound(id.clone()))))
 }
 
-pub(super) fn uses_vips(service: &Service) -> bool {
+pub(crate) fn uses_vips(service: &Service) -> bool {
     service.spec.endpoint.as_ref().is_none_or(|e| e.mode == EndpointMode::Vip)
 }
 

@@ -1,6 +1,5 @@
 //! Allocation of subnets, addresses and published ports.
 
 pub(crate) mod address;
-pub mod demand;
 pub mod endpoint;
 pub(crate) mod ingress;

@@ -3,7 +3,7 @@
 use super::DryRun;
 use crate::rejection::propose_failure;
 use compact::Collect;
-use control::allocator::demand;
+use control::address_demand;
 use control::change::stop::services_of;
 use control::traffic_ports::serving_tasks;
 use control::{STACK_RECORD_PREFIX, stack_record};
@@ -71,7 +71,7 @@ impl DryRun<'_> {
     /// warns, as does a rollback.
     pub(super) fn check_addresses(&mut self, request: &DeploymentRequest) {
         let state = self.store.snapshot();
-        for shortage in demand::shortages(self.store.base(), &state, services_of(&state, &request.stack)) {
+        for shortage in address_demand::shortages(self.store.base(), &state, services_of(&state, &request.stack)) {
             if request.policy.refuses_hazards && request.restores.is_none() {
                 self.check("network", shortage.network.to_string(), |_| Err(Failure::bad_request(&shortage).into()));
             } else {

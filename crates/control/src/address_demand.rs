@@ -1,7 +1,7 @@
 //! Finds the networks that are too small for their services, before a deployment leaves tasks waiting for addresses.
 
-use super::address;
-use super::endpoint::uses_vips;
+use crate::allocator::address;
+use crate::allocator::endpoint::uses_vips;
 use crate::eligibility::{Eligibility, eligibility};
 use crate::setup_service::has_finished;
 use compact::Collect;
