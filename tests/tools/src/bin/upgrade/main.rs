@@ -50,7 +50,10 @@ async fn upgrade(earlier: PathBuf, has_networks: bool, has_volumes: bool) -> Out
     let options = ClusterOptions { private_engines: true, binary: Some(earlier.clone()), ..ClusterOptions::default() };
     let (earlier, scratch) = (Cli::at(earlier), tempfile::tempdir().map_err(|error| error.to_string())?);
     let scenario = async |cluster: &mut Cluster| {
-        stacks::check(&Cli::swarmlite(), &cluster.nodes[0], "new-cli", scratch.path()).await?;
+        // A stack needs an overlay network, so the first release has no stacks.
+        if has_networks {
+            stacks::check(&Cli::swarmlite(), &cluster.nodes[0], "new-cli", scratch.path()).await?;
+        }
         let backup = populate(cluster, &earlier, scratch.path()).await?;
         let traffic = if has_networks { Some(Traffic::start(cluster, &earlier).await?) } else { None };
         upgrade_nodes(cluster, &earlier).await?;
