@@ -142,8 +142,18 @@ async fn named_files_limit_a_command_to_their_services() {
     assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");
     assert!(project.run("-f extra.yaml down -v -y", 1).await.stderr.contains("myshop_db, myshop_migrate, myshop_web;"));
     project.run("-p myshop -f none.yaml down", 1).await;
+    std::fs::write(project.path.join("extra.env"), "COMPOSE_FILE=extra.yaml").unwrap();
+    project.run("--env-file extra.env down", 1).await;
+    std::fs::rename(project.path.join("extra.env"), project.path.join(".env")).unwrap();
+    project.run("down", 1).await;
+    std::fs::remove_file(project.path.join(".env")).unwrap();
     assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");
+
     project.run("-f compose.yaml -f extra.yaml down", 0).await;
+    assert!(project.run("-f extra.yaml down -v -y", 1).await.stderr.contains("do not define: myshop_rows;"));
+    assert_eq!(project.words("volume ls -q").await, "myshop_rows");
+    project.run("-f compose.yaml down -v -y", 0).await;
+    assert_eq!(project.words("volume ls -q").await, "");
 }
 
 // Promise: cli-terminal

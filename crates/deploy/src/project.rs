@@ -8,7 +8,7 @@ use crate::validate::validate_offline;
 use crate::variables::ProjectVariables;
 use compact::Collect;
 use stack::{BuildMode, Diagnostic, Dialect, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -35,6 +35,15 @@ pub struct ConvertedProject {
     pub defaults: BTreeMap<String, String>,
     /// The variables that the files use.
     pub variables: ProjectVariables,
+}
+
+/// The objects that a project's files define, by their names in the swarm.
+#[derive(Clone, Default)]
+pub struct Definitions {
+    /// The services, each with its `image` if it has one.
+    pub services: BTreeMap<String, Option<String>>,
+    /// The named volumes.
+    pub volumes: BTreeSet<String>,
 }
 
 /// Returns the name that an object has in the Compose file.
@@ -121,15 +130,26 @@ impl Project {
         Ok((loaded, directory))
     }
 
-    /// Returns the services of all profiles by their names in the swarm, each with its `image` if it has one.
-    pub fn services(&self, stack: &str) -> Result<BTreeMap<String, Option<String>>, CommandError> {
+    /// Returns true if the user has chosen the files, which may then be only a part of the project.
+    pub fn has_chosen_files(&self) -> bool {
+        stack::has_chosen_files(&self.sources, &*self.files)
+    }
+
+    /// Returns the objects that the files define, in any profile.
+    pub fn definitions(&self, stack: &str) -> Result<Definitions, CommandError> {
         let options = LoadOptions { profiles: &["*".to_owned()], stack_name: Some(stack), dialect: Dialect::Compose };
         let tree = stack::load_with(&self.sources, options, &*self.files)?.tree;
-        let Some(stack::Value::Map(services)) = tree.get("services").map(|node| &node.value) else {
-            return Ok(BTreeMap::new());
+        let entries = |key: &str| match tree.get(key).map(|node| &node.value) {
+            Some(stack::Value::Map(entries)) => entries.iter(),
+            _ => [].iter(),
         };
-        let image = |service: &stack::Node| service.get("image")?.value.text();
-        Ok(services.iter().map(|own| (model::compose_service_name(stack, &own.key), image(&own.node))).collect_map())
+        let text = |entry: &stack::Entry, key: &str| entry.node.get(key)?.value.text();
+        let service = |own: &stack::Entry| (model::compose_service_name(stack, &own.key), text(own, "image"));
+        let volume = |own: &stack::Entry| text(own, "name").unwrap_or_else(|| format!("{stack}_{}", own.key));
+        Ok(Definitions {
+            services: entries("services").map(service).collect_map(),
+            volumes: entries("volumes").map(volume).collect_set(),
+        })
     }
 
     /// Returns the problems that would prevent `stack deploy`, as far as they show without a daemon.

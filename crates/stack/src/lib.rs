@@ -43,7 +43,7 @@ pub use convert::{
 pub use dialect::Dialect;
 pub use document::Source;
 pub use file_source::FileSource;
-pub use load::{LoadOptions, LoadedProject, load, load_with, project_name};
+pub use load::{LoadOptions, LoadedProject, has_chosen_files, load, load_with, project_name};
 pub use paths::{ProjectDirectory, with_absolute_paths};
 pub use settings::DEFAULT_FILES;
 pub use tree::{Diagnostic, Entry, Location, Node, Value};

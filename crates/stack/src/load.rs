@@ -139,6 +139,11 @@ fn open<'a>(
     (loader, sources)
 }
 
+/// Returns true if [`load`] would read files that the user has chosen, instead of the directory's default file.
+pub fn has_chosen_files(sources: &[Source], file_source: &dyn FileSource) -> bool {
+    !sources.is_empty() || settings::names_files(&open(sources, None, file_source).0)
+}
+
 /// Returns the project's name as Docker Compose chooses it: `COMPOSE_PROJECT_NAME`, the last top-level `name`, or the
 /// name of the first file's directory. Returns `None` if there is no Compose file. Errors in other keys do not matter,
 /// so that a user can read the logs without the variables of a deployment.

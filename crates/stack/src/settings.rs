@@ -74,6 +74,11 @@ pub(crate) fn read_dot_env(loader: &mut Loader<'_>) {
     loader.variables.defaults = defaults;
 }
 
+/// Returns true if `COMPOSE_FILE` names the files, in the environment or in `.env`.
+pub(crate) fn names_files(loader: &Loader<'_>) -> bool {
+    setting(loader, FILE).is_some()
+}
+
 /// Returns the files to load when the command line names none: those in `COMPOSE_FILE`, or else the first existing file
 /// in [`DEFAULT_FILES`].
 pub(crate) fn find_sources(loader: &mut Loader<'_>) -> Vec<Source> {

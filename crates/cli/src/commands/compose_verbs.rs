@@ -1,7 +1,7 @@
 //! The daily commands of Docker Compose. Each is a form of a `stack` or `service` command, with Compose's defaults.
 
 use super::access::check_grant;
-use super::project_files::{has_named_files, open_with_name};
+use super::project_files::open_with_name;
 use super::service::stop::{self, Scope, StartFlags, StopFlags};
 use super::service::{self, exec, progress};
 use super::stack::deploy::follow;
@@ -12,10 +12,11 @@ use crate::error::{CliError, until_interrupted};
 use crate::{opts, terminal};
 use clap::{Arg, ArgAction, Args};
 use compact::Collect;
-use deploy::project::{Project, find_service, short_name};
+use deploy::project::{Definitions, Project, find_service, short_name};
 use deploy::{ServiceUpdate, StackSession};
 use docker_api::{Service, Task};
 use model::RolloutState;
+use std::borrow::Cow;
 
 /// The arguments of a command for some or all services of the project.
 #[derive(Args, Debug)]
@@ -98,7 +99,7 @@ struct TtyFlag {
 /// Arguments of `down`.
 #[derive(Args, Debug)]
 pub(crate) struct DownArgs {
-    /// Remove the stack even if it has services that the files of -f do not define
+    /// Remove the stack even if it has services or volumes that the files of -f do not define
     #[arg(long)]
     remove_orphans: bool,
     /// Also delete the volumes that the stack created; their backups are kept
@@ -112,9 +113,11 @@ pub(crate) struct DownArgs {
 /// The project's stack, and its services in the swarm.
 struct DeployedProject {
     files: Project,
+    /// The content of the files if the user has chosen them, because they may then be only a part of the project.
+    chosen: Option<Definitions>,
     stack: String,
     services: Vec<Service>,
-    /// The names of those that the files of `-f` do not define. A command acts on them only if it names them.
+    /// The names of those that the chosen files do not define. A command acts on them only if it names them.
     orphans: Vec<String>,
 }
 
@@ -238,7 +241,7 @@ pub(crate) async fn start(ctx: &Context, args: &ServicesArgs<StartFlags>) -> Res
 
 /// Removes the stack, and waits until its tasks have stopped.
 pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError> {
-    let DeployedProject { stack, orphans, .. } = DeployedProject::find(ctx).await?;
+    let DeployedProject { stack, chosen, orphans, .. } = DeployedProject::find(ctx).await?;
     check_grant(ctx, &stack, true).await?;
     if !orphans.is_empty() && !args.remove_orphans {
         return Err(CliError::text(format!(
@@ -246,6 +249,18 @@ pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError>
              --remove-orphans to remove them too, or remove single services with `swarmlite service rm`",
             orphans.join(", ")
         )));
+    }
+    let rm_args = remove::RmArgs::waiting(stack.clone(), args.volumes, args.yes);
+    let removals = rm_args.plan(ctx).await?;
+    if let Some(defined) = chosen.filter(|_| !args.remove_orphans) {
+        let orphans = Vec::from_iter(removals.iter().flat_map(|removal| removal.volumes.orphans(&defined)));
+        if !orphans.is_empty() {
+            return Err(CliError::text(format!(
+                "cannot remove stack {stack}, because it has volumes that the given files do not define: {}; add \
+                 --remove-orphans to delete them too, or omit --volumes",
+                orphans.join(", ")
+            )));
+        }
     }
     if !args.yes && ctx.has_user() {
         // The removal lists the volumes in a question of its own, even without a terminal.
@@ -260,7 +275,7 @@ pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError>
             )));
         }
     }
-    remove::run(ctx, &remove::RmArgs::waiting(stack, args.volumes, args.yes)).await
+    remove::apply(ctx, &removals, &rm_args).await
 }
 
 impl TtyFlag {
@@ -283,13 +298,13 @@ impl DeployedProject {
         services.retain(|service| service.one_off_of.is_empty());
         services.sort_by_cached_key(|service| service.spec.name.clone());
         let mut orphans = Vec::new();
-        if has_named_files(ctx) {
-            let defined = files.services(&stack)?;
+        let chosen = files.has_chosen_files().then(|| files.definitions(&stack)).transpose()?;
+        if let Some(Definitions { services: defined, .. }) = &chosen {
             let specs = services.iter().map(|service| &service.spec);
             let others = specs.filter(|spec| !defined.contains_key(stack::pre_start_owner(spec).unwrap_or(&spec.name)));
             orphans.extend(others.map(|spec| spec.name.clone()));
         }
-        Ok(DeployedProject { files, stack, services, orphans })
+        Ok(DeployedProject { files, chosen, stack, services, orphans })
     }
 
     fn full_name(&self, name: &str) -> Result<String, CliError> {
@@ -300,9 +315,10 @@ impl DeployedProject {
     /// Says where a service's container differs from the one that Compose would start from the files.
     fn compare_with_file(&self, ctx: &Context, name: &str) -> Result<(), CliError> {
         // A broken file must not prevent the use of the deployed services.
-        let defined = self.files.services(&self.stack).unwrap_or_default();
+        let read = || Cow::Owned(self.files.definitions(&self.stack).unwrap_or_default());
+        let defined = self.chosen.as_ref().map_or_else(read, Cow::Borrowed);
         let full_name = model::compose_service_name(&self.stack, name);
-        let Some(image) = defined.get(&full_name) else { return Ok(()) };
+        let Some(image) = defined.services.get(&full_name) else { return Ok(()) };
         let Some(service) = self.services.iter().find(|service| service.spec.name == full_name) else {
             return Err(CliError::text(format!(
                 "cannot run service {name}, because it is not deployed: deploy it with `swarmlite up`, with --profile if \

@@ -73,11 +73,6 @@ pub(super) async fn open_with_name(ctx: &Context) -> Result<(Project, String), C
     Ok((project, name))
 }
 
-/// Returns true if the user has chosen the files, which may then be only a part of the project.
-pub(super) fn has_named_files(ctx: &Context) -> bool {
-    !ctx.project.files.is_empty() || std::env::var_os("COMPOSE_FILE").is_some_and(|files| !files.is_empty())
-}
-
 /// Returns the stack that an argument or `-p` names. Both must agree, because `-p` also sets `COMPOSE_PROJECT_NAME`.
 pub(super) fn named_stack<'a>(ctx: &'a Context, named: Option<&'a str>) -> Result<Option<&'a str>, CliError> {
     match (named, ctx.project.name.as_deref()) {

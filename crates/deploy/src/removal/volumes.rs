@@ -8,6 +8,7 @@
 use super::unrecorded::{self, Kept};
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::project::Definitions;
 use docker_api::client::{ClientError, escape};
 use docker_api::{AccessGrant, Mount, Service, SwarmVolume};
 use std::collections::{BTreeMap, BTreeSet};
@@ -169,4 +170,16 @@ fn is_defined_by(mount: &Mount, stack: &str) -> bool {
 
 fn has_label(labels: &BTreeMap<String, String>, stack: &str) -> bool {
     labels.get(stack::STACK_LABEL).is_some_and(|name| name == stack)
+}
+
+// === impl StackVolumes ===
+
+impl StackVolumes {
+    /// Returns the volumes that the files do not define, and that none of the files' services has used.
+    pub fn orphans(&self, defined: &Definitions) -> Vec<&str> {
+        let is_used = |volume: &&SwarmVolume| writers(volume).any(|service| defined.services.contains_key(service));
+        let used = BTreeSet::from_iter(self.recorded.iter().filter(is_used).map(|volume| &volume.name));
+        let is_orphan = |name: &&String| !defined.volumes.contains(*name) && !used.contains(name);
+        self.names.iter().filter(is_orphan).map(String::as_str).collect()
+    }
 }

@@ -47,15 +47,24 @@ impl RmArgs {
         let timeout = crate::opts::duration(DEFAULT_TIMEOUT).expect("the default is a valid duration");
         RmArgs { detach: false, force, timeout, volumes, stacks: vec![stack] }
     }
+
+    /// Returns the steps of the removal, and fails if the daemon would refuse any of them.
+    pub(crate) async fn plan(&self, ctx: &Context) -> Result<Vec<Removal<'_>>, CliError> {
+        removal::plan(ctx, &self.stacks, self.volumes).await
+    }
 }
 
 /// Checks all steps for all stacks before it removes anything.
 pub(crate) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
-    let removals = removal::plan(ctx, &args.stacks, args.volumes).await?;
-    for removal in &removals {
+    apply(ctx, &args.plan(ctx).await?, args).await
+}
+
+/// Carries out the result of [`RmArgs::plan`].
+pub(crate) async fn apply(ctx: &Context, removals: &[Removal<'_>], args: &RmArgs) -> Result<(), CliError> {
+    for removal in removals {
         confirm(ctx, removal.stack, removal.volume_names(), args).await?;
     }
-    let objects = removal::objects(&removals);
+    let objects = removal::objects(removals);
     let is_removed = removal::commit(ctx, &objects).await?;
     let mut remaining: BTreeSet<String> = objects.iter().map(|object| object.id.clone()).collect_set();
     let mut result = each!(ctx, objects, async |StackObject { kind, name, id }: &StackObject| {
@@ -67,7 +76,7 @@ pub(crate) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
         remaining.remove(id);
         Ok::<_, CliError>(())
     });
-    for removal in &removals {
+    for removal in removals {
         match finish(ctx, removal, &remaining, args).await {
             Ok(()) => {}
             // Ctrl-C also keeps the volumes of the remaining stacks.
