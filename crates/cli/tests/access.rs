@@ -205,6 +205,21 @@ async fn limited_deployment_omits_requests_that_would_be_denied() {
 }
 
 #[tokio::test]
+async fn viewer_is_told_the_role_that_the_whole_command_needs() {
+    let daemon = FakeDaemon::start()
+        .on("GET /swarmlite/whoami", Reply::json(json!({"User": "ci", "Role": "view", "Stacks": ["shop"]})))
+        .on("GET /swarmlite/stacks/shop/state", Reply::error(403, "needs --role plan"));
+    for (line, role) in [
+        ("stack deploy -c - shop", "--role deploy"),
+        ("rollback shop", "--role deploy"),
+        ("stack deploy --plan -c - shop", "--role plan"),
+    ] {
+        let run = with_input(&daemon, &words(line), b"services: {web: {image: a}}").await;
+        assert!(run.code == Some(1) && run.stderr.contains(role), "{line}: {run:?}");
+    }
+}
+
+#[tokio::test]
 async fn hidden_object_names_the_missing_grant() {
     for kind in ["network", "secret"] {
         let file = format!("services:\n  web:\n    image: a\n    {kind}s: [x]\n{kind}s:\n  x:\n    external: true\n");

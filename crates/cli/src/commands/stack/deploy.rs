@@ -8,6 +8,8 @@ pub(crate) mod https;
 mod with_data;
 
 use super::{git, history, relative_mounts, secret_commands, stack_name, status};
+use crate::client::ClientError;
+use crate::commands::access::check_grant;
 use crate::commands::image::export::ExportedImage;
 use crate::commands::image::push::push;
 use crate::commands::plan::{self, PlanFlag};
@@ -276,7 +278,11 @@ impl<'a> Invocation<'a> {
 
     /// Reads the stack, and names it and the swarm, because neither is on the command line.
     async fn open<'s>(&'s self, verb: &str, name: &'s str) -> Result<StackSession<'s>, CliError> {
-        let session = StackSession::open(&self.ctx, name).await?;
+        let session = StackSession::open(&self.ctx, name).await;
+        if let Err(CliError::Client(ClientError::Daemon { status: 403, .. })) = session {
+            check_grant(&self.ctx, name, !self.flags.plan.plan).await?;
+        }
+        let session = session?;
         if self.policy.has_own_output {
             let swarm =
                 session.state().map(|state| format!("swarm {} (manager {})", short_id(&state.swarm_id), state.manager));
