@@ -36,6 +36,7 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
     all.extend(volumes::conditions(snapshot, delay));
     all.extend(dns::conditions(snapshot, delay, now));
     all.extend(updates::restored_secrets(snapshot, now));
+    all.extend(updates::failed_without_update(snapshot, now));
     // A restore drill and a one-off command may fail, which their results report.
     let should_run = |s: &Service| !drills::is_drill(snapshot, s) && s.progress.one_off.is_none();
     for service in snapshot.services().filter(|service| should_run(service)) {

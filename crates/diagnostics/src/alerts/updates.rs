@@ -7,8 +7,8 @@ use control::allocator::endpoint::missing_ports;
 use control::canary::{CanaryPhase, CanaryStatus};
 use control::orchestrator::rebalance;
 use control::planning::dirty::SpecMatchCache;
-use control::unmet_dependency;
-use model::{Service, SlotKey, Task, TaskState, Timestamp, UpdateState};
+use control::{STACK_RECORD_PREFIX, unmet_dependency};
+use model::{RolloutFailure, RolloutState, Service, SlotKey, StackRollouts, Task, TaskState, Timestamp, UpdateState};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use store::Snapshot;
@@ -40,6 +40,32 @@ pub(super) fn restored_secrets(snapshot: &Snapshot, now: Timestamp) -> impl Iter
         let condition = Condition::new(AlertKind::UpdateFailed.key(&format!("secret {name}")), summary, Duration::ZERO);
         Some(Condition { since: Some(*at), ..condition })
     })
+}
+
+/// Returns the conditions of the services that have caused a stack's rollback, but have no update to show it: a job,
+/// which is restored without a run, and a new service, which is removed.
+pub(super) fn failed_without_update(snapshot: &Snapshot, now: Timestamp) -> Vec<Condition> {
+    let mut all = Vec::new();
+    for record in snapshot.configs() {
+        let stack = record.spec.name.as_str().strip_prefix(STACK_RECORD_PREFIX);
+        let Some((stack, StackRollouts { versions, latest, .. })) = stack.zip(record.rollouts.as_deref()) else {
+            continue;
+        };
+        let Some(outcome) = versions.get(&latest.version) else { continue };
+        let is_recent = matches!(outcome.state, Some(RolloutState::RollingBack | RolloutState::RolledBack))
+            && now.since(latest.started_at) < ROLLBACK_ALERT_DURATION;
+        if !is_recent || snapshot.cluster().is_some_and(|cluster| cluster.stack_copies.contains_key(stack)) {
+            continue;
+        }
+        for RolloutFailure { service: name, cause, .. } in &outcome.failures {
+            if snapshot.service_named(name).is_none_or(|service| service.progress.is_run_skipped) {
+                let summary = format!("service {name}: its stack was rolled back: {cause}");
+                let condition = Condition::new(AlertKind::UpdateFailed.key(name.as_str()), summary, Duration::ZERO);
+                all.push(Condition { since: Some(latest.started_at), ..condition });
+            }
+        }
+    }
+    all
 }
 
 /// Returns the condition of an update that waits for a dependency. A new service that waits has no running replica, and
