@@ -51,6 +51,10 @@ fn service(old: &Service, new: &Service) -> Vec<String> {
     if let (Some(before), Some(after)) = (old.spec.task.container(), task.container_mut()) {
         let image = std::mem::replace(&mut after.image, before.image.clone());
         out.extend(image_change(&before.image, &image));
+        // A plan pushes no image.
+        if image != before.image {
+            after.is_image_pushed = before.is_image_pushed;
+        }
         let changed_variables = differing("variable", &variables(before), &variables(after));
         let changed_files = differing("file", &files(before), &files(after));
         if let Some(text) = changed_variables {
@@ -125,7 +129,8 @@ mod tests {
             (container.image, container.env) = (image.into(), env.iter().map(ToString::to_string).collect());
             service
         };
-        let old = with("host:5000/nginx:1.27@sha256:aa", &["A=1", "B=2"]);
+        let mut old = with("host:5000/nginx:1.27@sha256:aa", &["A=1", "B=2"]);
+        Arc::make_mut(&mut old.spec.task).container_mut().unwrap().is_image_pushed = true;
         for (image, env, expected) in [
             ("host:5000/nginx:1.28@sha256:bb", &["A=1", "B=2"][..], "image 1.27 → 1.28"),
             (
