@@ -380,6 +380,7 @@ async fn one_run_lists_the_problems_of_the_file_and_of_the_swarm() {
     for part in ["web.pid", "privileged=allow", "/dev/kmsg", "\"front\"", "secret not found: key", "web.pre_start[0]"] {
         assert!(errors.contains(part), "{part}: {errors}");
     }
+    assert!(!errors.contains("myshop_0"), "the placeholder for `key` is rejected: {errors}");
     assert_eq!(project.words("service ls --format {{.Name}}").await, "first");
 }
 

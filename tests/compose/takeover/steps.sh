@@ -113,6 +113,23 @@ END
     prints 8.4 inside db 'cat /data/format'
 }
 
+missing_secret() {
+    project secret <<END
+services:
+  db: {$BOX, secrets: [password], volumes: ["rows:/data"]}
+secrets: {password: {file: password.txt}}
+volumes: {rows: {}}
+END
+    on_server secret 'echo hunter2 >password.txt'
+    compose up --detach
+    compose stop
+    refuses 'password.txt`: no such file'
+    ! grep -E 'would mount|secret_0' "$WORK/refusal" || fail "the refusal names a second cause"
+    echo hunter2 >password.txt
+    swarmlite deploy
+    prints hunter2 inside db 'cat /run/secrets/password'
+}
+
 other_mounts() {
     local service
     project mounts <<END

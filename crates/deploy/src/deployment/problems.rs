@@ -8,7 +8,7 @@ use crate::lookup::Capability;
 use crate::{secrets, validate};
 use compact::Collect;
 use convert::validate::{fits_in_request, offline};
-use docker_api::{StackChanges, ValidationError};
+use docker_api::{Data, SecretOrConfigSpec, StackChanges, ValidationError};
 use stack::Stack;
 
 /// A network, secret or config that the services cannot use.
@@ -26,7 +26,7 @@ fn has_problem(stack: &Stack, kind: &str, name: &str) -> bool {
 }
 
 /// Removes whatever has a known problem. The swarm would stop there, and not check the rest of the services.
-fn remove_unusable(stack: &mut Stack, unusable: &[Unusable]) {
+fn remove_unusable(stack: &mut Stack, stack_name: &str, unusable: &[Unusable]) {
     let files =
         stack.secrets.iter().map(|file| ("secret", file)).chain(stack.configs.iter().map(|file| ("config", file)));
     let broken =
@@ -36,12 +36,37 @@ fn remove_unusable(stack: &mut Stack, unusable: &[Unusable]) {
     stack.networks.retain(|network| !all.contains(&("network", &network.name)));
     stack.secrets.retain(|secret| !all.contains(&("secret", &secret.name)));
     stack.configs.retain(|config| !all.contains(&("config", &config.name)));
+    substitute_files(stack, stack_name, &all);
     for service in &mut stack.services {
         remove_references(&mut service.spec.task_template, &all);
         secrets::remove_unreferenced_variables(&mut service.spec);
         if let Some(container) = &mut service.spec.task_template.container_spec {
             container.mounts.retain(|mount| !stack.relative_sources.contains_key(&mount.source));
         }
+    }
+}
+
+/// Mounts a placeholder in the place of each unusable secret and config. A takeover would report a missing mount.
+fn substitute_files(stack: &mut Stack, stack_name: &str, unusable: &NewObjects<'_>) {
+    // This name is no longer than that of any service.
+    let placeholder = format!("{stack_name}_0");
+    let substitute = |kind: &'static str, name: &mut String, files: &mut Vec<SecretOrConfigSpec>| {
+        if !unusable.iter().any(|own| *own == (kind, name.as_str())) {
+            return;
+        }
+        name.clone_from(&placeholder);
+        if files.iter().all(|file| file.name != placeholder) {
+            files.push(SecretOrConfigSpec {
+                name: placeholder.clone(),
+                labels: [(stack::STACK_LABEL.to_owned(), stack_name.to_owned())].into(),
+                data: Data(b"0".to_vec()),
+                ..SecretOrConfigSpec::default()
+            });
+        }
+    };
+    for container in stack.services.iter_mut().flat_map(|service| &mut service.spec.task_template.container_spec) {
+        container.secrets.iter_mut().for_each(|own| substitute("secret", &mut own.secret_name, &mut stack.secrets));
+        container.configs.iter_mut().for_each(|own| substitute("config", &mut own.config_name, &mut stack.configs));
     }
 }
 
@@ -65,7 +90,7 @@ impl Deployment<'_> {
         if unusable.is_empty() && stack.problems.is_empty() {
             return Ok(());
         }
-        remove_unusable(stack, &unusable);
+        remove_unusable(stack, self.stack, &unusable);
         let mut lines = Vec::from_iter(unusable.into_iter().map(|object| object.reason));
         if lists_all {
             let refused = self.check_rest(stack).await.err();

@@ -7,8 +7,15 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, laptop, registry};
 
 /// The functions of `steps.sh`. Each receives the address of the registry.
-const SITUATIONS: [&str; 6] =
-    ["moved_tag", "other_mounts", "neighbor", "port_of_another_server", "second_writer", "return_to_compose"];
+const SITUATIONS: [&str; 7] = [
+    "moved_tag",
+    "missing_secret",
+    "other_mounts",
+    "neighbor",
+    "port_of_another_server",
+    "second_writer",
+    "return_to_compose",
+];
 
 // Promise: takeover-continues
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
