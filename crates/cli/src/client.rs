@@ -281,7 +281,7 @@ impl Client {
                 // With socket activation, systemd accepts the connection even if the daemon fails to start.
                 if std::io::stderr().is_terminal() {
                     eprintln!(
-                        "Waiting for the daemon to respond. For its log, run `journalctl -u swarmlite` on its host."
+                        "Still waiting for the daemon. If this lasts, run `journalctl -u swarmlite` on its host."
                     );
                 }
                 work.await

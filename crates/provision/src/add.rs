@@ -47,6 +47,8 @@ pub struct Options<'a> {
     pub route_nodes: &'a str,
     /// The user for existing nodes that have no stored SSH destination.
     pub ssh_user: Option<&'a str>,
+    /// Whether `recover` has created the swarm, so that its members are new to the user.
+    pub is_recovery: bool,
 }
 
 /// The choice of a new swarm's encryption policy.
@@ -260,7 +262,7 @@ async fn set_up_all(
     target: &Target,
     options: &Options<'_>,
 ) -> Result<(), CommandError> {
-    let Options { context, route_nodes, .. } = *options;
+    let Options { context, route_nodes, is_recovery, .. } = *options;
     run_all(MAX_PARALLEL, jobs.iter().map(|job| job.machine.set_up(ctx, &job.setup))).await?;
     if let Some(first) = target.first_manager().and_then(|index| jobs.get(index)) {
         if first.creates_swarm {
@@ -290,12 +292,13 @@ async fn set_up_all(
     }
     // Each new manager changes the quorum, so wait until that manager is reachable before adding the next one.
     for job in jobs.iter().filter(|job| job.is_manager) {
-        job.enter_swarm(ctx).await?;
+        job.enter_swarm(ctx, is_recovery).await?;
         for name in &names {
             add_to_context(ctx, name, &job.machine.destination).await?;
         }
     }
-    run_all(MAX_PARALLEL, jobs.iter().filter(|job| !job.is_manager).map(|job| job.enter_swarm(ctx))).await?;
+    run_all(MAX_PARALLEL, jobs.iter().filter(|job| !job.is_manager).map(|job| job.enter_swarm(ctx, is_recovery)))
+        .await?;
     Ok(())
 }
 
@@ -445,7 +448,7 @@ impl Job<'_> {
     }
 
     /// Joins the swarm if necessary, waits until the node is healthy, and records its SSH destination.
-    async fn enter_swarm(&self, ctx: &dyn Context) -> Result<(), CommandError> {
+    async fn enter_swarm(&self, ctx: &dyn Context, is_recovery: bool) -> Result<(), CommandError> {
         let machine = self.machine;
         if self.joins() {
             machine.report(ctx, "joining the swarm")?;
@@ -461,7 +464,7 @@ impl Job<'_> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let state = if self.facts.membership().is_some() { "already" } else { "ready as" };
+        let state = if self.facts.membership().is_some() && !is_recovery { "already" } else { "ready as" };
         machine.report(ctx, format!("{state} a {}", self.role()))
     }
 

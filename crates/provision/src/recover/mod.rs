@@ -110,6 +110,7 @@ impl Options<'_> {
             context: None,
             route_nodes: "off",
             ssh_user: None,
+            is_recovery: true,
         }
     }
 }

@@ -174,6 +174,7 @@ impl AddArgs {
             context: Some(self.new_swarm.as_deref().unwrap_or(CONTEXT_NAME)),
             route_nodes: &self.route_nodes,
             ssh_user: self.ssh_user.as_deref(),
+            is_recovery: false,
         }
     }
 }
