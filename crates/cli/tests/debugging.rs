@@ -59,7 +59,7 @@ async fn exchange(mut connection: TcpStream, data: &[u8]) -> Vec<u8> {
 // Promise: port-forward
 #[tokio::test]
 async fn port_forward_survives_refusals_resets_and_a_new_task() {
-    let swarm = Swarm::start("127.67.53.1").await;
+    let swarm = Swarm::start("127.67.53.11").await;
     let mut command = swarm.command("service port-forward web 0:7 0:13 0:80");
     let mut forward = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(forward.stdout.take().unwrap()).lines();
@@ -121,7 +121,7 @@ async fn port_forward_fails_at_once_on_an_earlier_release() {
 // Promise: copy-files
 #[tokio::test]
 async fn files_and_directories_are_copied_in_both_directions() {
-    let swarm = Swarm::start("127.67.53.2").await;
+    let swarm = Swarm::start("127.67.53.12").await;
     let (local, text) = (swarm.directory.path(), "line\n".repeat(100_000));
     fs::create_dir_all(local.join("site/css")).unwrap();
     fs::create_dir(local.join("out")).unwrap();

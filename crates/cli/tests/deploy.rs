@@ -386,7 +386,7 @@ async fn one_run_lists_the_problems_of_the_file_and_of_the_swarm() {
 
 #[tokio::test]
 async fn good_release_reports_no_crash_of_an_old_task() {
-    let project = Project::start("127.67.109.4").await;
+    let project = Project::start("127.67.109.5").await;
     let file = |worker: &str| {
         let deploy = json!({"restart_policy": {"delay": "10ms"}, "update_config": {"monitor": "10ms"}});
         json!({"services": {"worker": {"image": worker, "deploy": deploy}}})
