@@ -27,6 +27,8 @@ use store::Snapshot;
 
 /// How much longer than its failed predecessors a task must run.
 const PROBATION_MARGIN: Duration = Duration::from_secs(2);
+/// The longest time for which a task must run because of its failed predecessors.
+pub(crate) const PROBATION_MAX: Duration = limits::RESTART_BACKOFF_RESET_AFTER.saturating_add(PROBATION_MARGIN);
 /// A service that exits with 0 and restarts after a longer delay than this does periodic work.
 const PERIODIC_DELAY: Duration = Duration::from_secs(10);
 

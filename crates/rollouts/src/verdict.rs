@@ -6,7 +6,9 @@ use crate::judged::{Judged, PATIENCE, loading_until};
 use crate::phase::Phase;
 use crate::probes::ProbeRound;
 use crate::route_check::{RouteCheck, RouteVerdict};
+use crate::slot_phase::PROBATION_MAX;
 use control::planning::effective_config;
+use control::traffic_ports::serving_tasks;
 use diagnostics::why::explain_service;
 use model::{RolloutFailure, RouteRecord, ServiceChange, Task, TaskState, Timestamp};
 use std::sync::Arc;
@@ -207,7 +209,13 @@ fn timed_out<'a>(assessor: &Assessor<'_>, all: &'a [Judged<'a>]) -> Option<Vec<(
         let stopping = snapshot.tasks_of_service(&own.service.id);
         let stopping = stopping.filter(|task| !task.should_run() && task.status.state == TaskState::Running);
         let grace = stopping.map(|task| task.spec.stop_grace_period()).max().unwrap_or_default();
-        let pauses = config.delay.saturating_add(config.monitor.unwrap_or_default()).saturating_add(grace);
+        // A task must outlast one that failed before the deployment. That wait is the leader's, not the service's.
+        let is_on_probation = own.assessment.phase == Phase::Verifying
+            && own.assessment.failed.is_none()
+            && serving_tasks(snapshot, own.service).any(|task| task.failures > 0);
+        let monitor = config.monitor.unwrap_or_default();
+        let verification = if is_on_probation { monitor.max(PROBATION_MAX) } else { monitor };
+        let pauses = config.delay.saturating_add(verification).saturating_add(grace);
         assessor.has_elapsed(since, rollout.timeout.saturating_add(pauses))
     };
     if late.is_empty() || !late.iter().all(is_late) {

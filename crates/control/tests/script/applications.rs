@@ -10,6 +10,7 @@
 //! | `FORMAT=8` | It converts its volume to this format, and crashes on a newer one |
 //! | `VOLUME=/cache` | Its image declares a volume |
 //! | `SECRET=1` | It crashes if its secret is `typo` |
+//! | `FIRST=50s` | Its first task crashes after this time |
 
 use super::duration;
 use crate::common::World;
@@ -90,9 +91,10 @@ pub(super) fn is_held(state: &Snapshot, task: &Task, now: Timestamp) -> bool {
         || route_fault(state, task, now).is_some()
 }
 
-fn crashes(state: &Snapshot, task: &Task) -> bool {
+fn crashes(state: &Snapshot, task: &Task, now: Timestamp) -> bool {
     let is_typo = |id: PayloadId| state.payload(&id).is_some_and(|payload| payload.data.expose() == b"typo");
     variable(task, "SECRET").is_some() && task.spec.payloads().any(is_typo)
+        || variable(task, "FIRST").is_some() && task.failures == 0 && has_passed(task, "FIRST", now)
 }
 
 /// Reports the running tasks' containers and listeners, and ends those that crash.
@@ -110,7 +112,7 @@ pub(super) fn report(world: &mut World, volumes: &mut Volumes) {
         let container = ContainerStatus { id: task.id.to_string(), anonymous_volumes, ..ContainerStatus::default() };
         let listeners = task.job_iteration.is_none().then(|| Box::new(listeners(task, now)));
         let status = TaskStatus { container: Some(container), listeners, ..task.status.clone() };
-        if !volumes.open(task, now) || crashes(&state, task) {
+        if !volumes.open(task, now) || crashes(&state, task, now) {
             world.set_status(&task.id, TaskState::Failed);
         } else if status != task.status {
             world.commit(|t| _ = t.update(Task { status, ..Task::clone(task) }));
