@@ -72,8 +72,8 @@ pub(crate) fn place_tasks(
             wait_for_lost_task(context, slot, reason, planner);
         } else if !RULES.iter().any(|rule| rule.defers(context, slot)) {
             let reserved = reserved_by(slot);
-            let stable = others.get(&slot.key).filter(|_| context.service.progress.canary.is_some());
-            place_slot(context, slot, stable, reserved, planner, &mut spread, &mut fresh);
+            let other = others.get(&slot.key);
+            place_slot(context, slot, other, reserved, planner, &mut spread, &mut fresh);
         }
     }
     place_in_batches(context, fresh, planner, &mut spread);
@@ -110,16 +110,17 @@ fn reserved_nodes(snapshot: &Snapshot, slot: &Slot) -> Vec<NodeId> {
 }
 
 /// Places the slot's unplaced tasks that have a tie to some node, and adds the others to `fresh`. `reserved` holds the
-/// slot's [`reserved_nodes`], and `stable` its stable tasks if the unplaced ones are canaries.
+/// slot's [`reserved_nodes`], and `other` its part in the other set of a canary deployment.
 fn place_slot<'s>(
     context: &ServiceContext<'_>,
     slot: &'s mut Slot,
-    stable: Option<&Slot>,
+    other: Option<&Slot>,
     mut reserved: Vec<NodeId>,
     planner: &mut Planner<'_>,
     spread: &mut TaskDistribution,
     fresh: &mut Vec<(&'s mut SlotTask, Ties)>,
 ) {
+    let stable = other.filter(|_| context.service.progress.canary.is_some());
     let unplaced = slot.present().filter(|i| i.is_unplaced());
     let all: Vec<Ties> = unplaced.map(|item| ties_in_plan(context, planner, (slot, stable), &item.task)).collect();
     let (view, mode) = (planner.view(), &context.service.spec.mode);
@@ -127,6 +128,10 @@ fn place_slot<'s>(
     // resumes on a drained or paused node.
     let mut old: Vec<HeldResources> = kept_places::reusable(view, slot);
     old.retain(|held| view.takes_tasks(&held.node) || all.iter().any(Ties::resumes));
+    // A canary and its stable task run side by side, so only the first on a node takes over the slot's resources there.
+    for item in other.into_iter().flat_map(Slot::present).filter(|item| item.is_wanted()) {
+        old.retain(|held| item.task.node_id.as_ref() != Some(&held.node));
+    }
     for (item, ties) in slot.present_mut().filter(|i| i.is_unplaced()).zip(all) {
         // Overlapping runs of a job share their volumes, so the next run must see this one's placement.
         let is_followed = mode.is_job() && pinned_volumes(&item.task, mode).next().is_some();
