@@ -1,7 +1,7 @@
 //! Tests that a slot keeps its reservations and host ports while it is without a task for a moment, and that stack
 //! copies give way to other services.
 use crate::common::*;
-use crate::volume_holds::{database, hold, release};
+use crate::volume_holds::{database, hold, hold_volume, release};
 use crate::volumes::{explain, hosts, mounting, node, only_on};
 use features::volume_operations::start_move;
 use model::*;
@@ -251,4 +251,22 @@ fn copy_stays_if_leaving_would_not_help_or_another_copy_waits() {
     world.create_service("elsewhere", 1, large(only_on("none", image("web"))));
     world.run_for(60 * SECOND);
     assert_eq!((ids(&world, &copy), before.len()), (before.clone(), 1));
+}
+
+// Promise: kept-place
+#[test]
+fn backup_keeps_the_place_from_a_replica_that_exceeds_max_replicas() {
+    let (mut world, ..) = database();
+    let mut spec = only_on("a", mounting(&["queue{{.Task.Slot}}"]));
+    spec.placement.as_mut().unwrap().max_replicas = 1;
+    let queue = world.create_service("queue", 2, spec);
+    world.run();
+    let slots = |world: &World| Vec::from_iter(world.running(&queue).iter().map(|task| task.slot));
+    assert_eq!(slots(&world), [1]);
+    let backup = hold_volume(&mut world, "queue1", None);
+    world.run();
+    assert!(slots(&world).is_empty());
+    release(&mut world, &backup, OperationOutcome::Succeeded);
+    world.run();
+    assert_eq!(slots(&world), [1]);
 }

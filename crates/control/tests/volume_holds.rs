@@ -29,12 +29,17 @@ fn rows(world: &World) -> Volume {
 /// Creates an operation that holds the volume `rows` on node `a`. The operation is a move to `target`, or a backup if
 /// `target` is `None`.
 pub(crate) fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId {
+    hold_volume(world, "rows", target)
+}
+
+pub(crate) fn hold_volume(world: &mut World, name: &str, target: Option<&str>) -> VolumeOperationId {
+    let volume = Volume::clone(world.snapshot().volume(&name.parse().unwrap()).unwrap());
     let operation = VolumeOperation {
         id: world.id().parse().unwrap(),
         meta: Meta::default(),
         kind: if target.is_some() { OperationKind::Move } else { OperationKind::Backup(BackupMethod::Stop) },
         trigger: OperationTrigger::User,
-        volumes: [(rows(world).id, OperationVolume::default())].into(),
+        volumes: [(volume.id.clone(), OperationVolume::default())].into(),
         source: Some(node(world, "a")),
         target: target.map(|hostname| node(world, hostname)),
         phase: OperationPhase::Stopping,
@@ -47,7 +52,7 @@ pub(crate) fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId
         outcome: None,
         details: model::OperationDetails::default(),
     };
-    let (id, volume) = (operation.id.clone(), rows(world));
+    let id = operation.id.clone();
     world.commit(|transaction| _ = transaction.create(operation).update(volume));
     id
 }
@@ -55,7 +60,7 @@ pub(crate) fn hold(world: &mut World, target: Option<&str>) -> VolumeOperationId
 /// Ends the operation. After a successful move, services use the copy of the volume on the target node.
 pub(crate) fn release(world: &mut World, id: &VolumeOperationId, outcome: OperationOutcome) {
     let mut operation = VolumeOperation::clone(world.snapshot().volume_operation(id).unwrap());
-    let mut volume = rows(world);
+    let mut volume = Volume::clone(world.snapshot().volume(operation.volumes.keys().next().unwrap()).unwrap());
     if let Some(target) = operation.target.clone().filter(|_| outcome == OperationOutcome::Succeeded) {
         let services = std::mem::take(&mut volume.copies[0].services);
         let (hostname, engine_id) = Default::default();

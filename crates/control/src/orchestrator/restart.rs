@@ -10,7 +10,8 @@ use crate::setup_service::has_finished;
 use crate::volume_location::hold_on;
 use crate::volumes::awaits_move;
 use model::{
-    Availability, Concurrency, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp, limits,
+    Availability, Concurrency, NodeId, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp,
+    limits,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -312,6 +313,17 @@ pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
 pub(super) struct Predecessors;
 
 impl PlacementRule for Predecessors {
+    /// A task that has stopped for a volume operation must be able to start again, so a waiting replica may not take
+    /// its place. After a change of the limit, such slots could block each other.
+    fn reserved_node<'a>(&self, slot: &'a Slot) -> Option<&'a NodeId> {
+        let new = &slot.present().find(|item| item.is_unplaced())?.task;
+        let assigned = slot.present().map(|item| &item.task).filter(|task| task.node_id.is_some());
+        let old = assigned.max_by_key(|task| task.meta.created_at)?;
+        let returns =
+            old.status.stop_reason() == Some(StopReason::VolumeOperation) && old.spec.placement == new.spec.placement;
+        old.node_id.as_ref().filter(|_| returns)
+    }
+
     fn defers(&self, context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
         let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
         slot.starts_alone() && slot.present().any(would_run) && !is_free(context, slot)
