@@ -146,6 +146,8 @@ async fn named_files_limit_a_command_to_their_services() {
     project.run("--env-file extra.env down", 1).await;
     std::fs::rename(project.path.join("extra.env"), project.path.join(".env")).unwrap();
     project.run("down", 1).await;
+    std::fs::write(project.path.join("unset.yaml"), r#"services: {web: {image: "${TAG:?}"}}"#).unwrap();
+    assert_eq!(project.words("-f unset.yaml ps --format {{.Name}} web").await, "myshop_web.1");
     std::fs::remove_file(project.path.join(".env")).unwrap();
     assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");
 

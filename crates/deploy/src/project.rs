@@ -38,7 +38,7 @@ pub struct ConvertedProject {
 }
 
 /// The objects that a project's files define, by their names in the swarm.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Definitions {
     /// The services, each with its `image` if it has one.
     pub services: BTreeMap<String, Option<String>>,

@@ -16,7 +16,6 @@ use deploy::project::{Definitions, Project, find_service, short_name};
 use deploy::{ServiceUpdate, StackSession};
 use docker_api::{Service, Task};
 use model::RolloutState;
-use std::borrow::Cow;
 
 /// The arguments of a command for some or all services of the project.
 #[derive(Args, Debug)]
@@ -113,12 +112,8 @@ pub(crate) struct DownArgs {
 /// The project's stack, and its services in the swarm.
 struct DeployedProject {
     files: Project,
-    /// The content of the files if the user has chosen them, because they may then be only a part of the project.
-    chosen: Option<Definitions>,
     stack: String,
     services: Vec<Service>,
-    /// The names of those that the chosen files do not define. A command acts on them only if it names them.
-    orphans: Vec<String>,
 }
 
 fn on_by_default(flag: Arg) -> Arg {
@@ -241,9 +236,12 @@ pub(crate) async fn start(ctx: &Context, args: &ServicesArgs<StartFlags>) -> Res
 
 /// Removes the stack, and waits until its tasks have stopped.
 pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError> {
-    let DeployedProject { stack, chosen, orphans, .. } = DeployedProject::find(ctx).await?;
-    check_grant(ctx, &stack, true).await?;
-    if !orphans.is_empty() && !args.remove_orphans {
+    let project = DeployedProject::find(ctx).await?;
+    let stack = &project.stack;
+    check_grant(ctx, stack, true).await?;
+    let chosen = if args.remove_orphans { None } else { project.chosen()? };
+    let orphans = project.orphans(chosen.as_ref());
+    if !orphans.is_empty() {
         return Err(CliError::text(format!(
             "cannot remove stack {stack}, because it has services that the given files do not define: {}; add \
              --remove-orphans to remove them too, or remove single services with `swarmlite service rm`",
@@ -252,7 +250,7 @@ pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError>
     }
     let rm_args = remove::RmArgs::waiting(stack.clone(), args.volumes, args.yes);
     let removals = rm_args.plan(ctx).await?;
-    if let Some(defined) = chosen.filter(|_| !args.remove_orphans) {
+    if let Some(defined) = chosen {
         let orphans = Vec::from_iter(removals.iter().flat_map(|removal| removal.volumes.orphans(&defined)));
         if !orphans.is_empty() {
             return Err(CliError::text(format!(
@@ -297,14 +295,20 @@ impl DeployedProject {
         let mut services: Vec<Service> = deploy::list_in_stack(ctx, "/services", &stack).await?;
         services.retain(|service| service.one_off_of.is_empty());
         services.sort_by_cached_key(|service| service.spec.name.clone());
-        let mut orphans = Vec::new();
-        let chosen = files.has_chosen_files().then(|| files.definitions(&stack)).transpose()?;
-        if let Some(Definitions { services: defined, .. }) = &chosen {
-            let specs = services.iter().map(|service| &service.spec);
-            let others = specs.filter(|spec| !defined.contains_key(stack::pre_start_owner(spec).unwrap_or(&spec.name)));
-            orphans.extend(others.map(|spec| spec.name.clone()));
-        }
-        Ok(DeployedProject { files, chosen, stack, services, orphans })
+        Ok(DeployedProject { files, stack, services })
+    }
+
+    /// Returns the content of the files if the user has chosen them, because they may then be only a part of the project.
+    fn chosen(&self) -> Result<Option<Definitions>, CliError> {
+        self.files.has_chosen_files().then(|| self.files.definitions(&self.stack)).transpose()
+    }
+
+    /// Returns the services that the chosen files do not define. A command acts on them only if it names them.
+    fn orphans(&self, chosen: Option<&Definitions>) -> Vec<&str> {
+        let Some(Definitions { services: defined, .. }) = chosen else { return Vec::new() };
+        let specs = self.services.iter().map(|service| &service.spec);
+        let others = specs.filter(|spec| !defined.contains_key(stack::pre_start_owner(spec).unwrap_or(&spec.name)));
+        others.map(|spec| spec.name.as_str()).collect()
     }
 
     fn full_name(&self, name: &str) -> Result<String, CliError> {
@@ -315,8 +319,7 @@ impl DeployedProject {
     /// Says where a service's container differs from the one that Compose would start from the files.
     fn compare_with_file(&self, ctx: &Context, name: &str) -> Result<(), CliError> {
         // A broken file must not prevent the use of the deployed services.
-        let read = || Cow::Owned(self.files.definitions(&self.stack).unwrap_or_default());
-        let defined = self.chosen.as_ref().map_or_else(read, Cow::Borrowed);
+        let defined = self.files.definitions(&self.stack).unwrap_or_default();
         let full_name = model::compose_service_name(&self.stack, name);
         let Some(image) = defined.services.get(&full_name) else { return Ok(()) };
         let Some(service) = self.services.iter().find(|service| service.spec.name == full_name) else {
@@ -343,7 +346,8 @@ impl DeployedProject {
     /// Returns the named services, or for no names all but the orphans.
     fn select(&self, names: &[String]) -> Result<Vec<&Service>, CliError> {
         let names = names.iter().map(|name| self.full_name(name)).collect::<Result<Vec<_>, _>>()?;
-        let is_selected = |name| if names.is_empty() { !self.orphans.contains(name) } else { names.contains(name) };
+        let orphans = if names.is_empty() { self.orphans(self.chosen()?.as_ref()) } else { Vec::new() };
+        let is_selected = |name: &String| names.contains(name) || names.is_empty() && !orphans.contains(&name.as_str());
         let selected = Vec::from_iter(self.services.iter().filter(|service| is_selected(&service.spec.name)));
         if selected.is_empty() {
             let stack = &self.stack;
@@ -356,10 +360,11 @@ impl DeployedProject {
 
     /// Returns the stack if the command concerns all of it, and otherwise the services.
     fn targets(&self, names: &[String]) -> Result<(Scope, Vec<String>), CliError> {
-        Ok(match (names.is_empty(), self.orphans.is_empty()) {
-            (true, true) => (Scope::Stack, vec![self.stack.clone()]),
-            (true, false) => (Scope::Service, self.select(&[])?.iter().map(|own| own.spec.name.clone()).collect()),
-            (false, _) => (Scope::Service, names.iter().map(|name| self.full_name(name)).collect::<Result<_, _>>()?),
+        let selected = self.select(names)?;
+        Ok(match names {
+            [] if selected.len() == self.services.len() => (Scope::Stack, vec![self.stack.clone()]),
+            [] => (Scope::Service, selected.iter().map(|own| own.spec.name.clone()).collect()),
+            _ => (Scope::Service, names.iter().map(|name| self.full_name(name)).collect::<Result<_, _>>()?),
         })
     }
 }
