@@ -308,8 +308,7 @@ pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
     }
 }
 
-/// The rule that defers a task if it would start immediately and its predecessor may still be running. This happens
-/// when the predecessor's node was down and has reconnected.
+/// The rule for the tasks that replace one that has stopped.
 pub(super) struct Predecessors;
 
 impl PlacementRule for Predecessors {
@@ -324,6 +323,8 @@ impl PlacementRule for Predecessors {
         old.node_id.as_ref().filter(|_| returns)
     }
 
+    /// Defers a task if it would start immediately and its predecessor may still be running. This happens when the
+    /// predecessor's node was down and has reconnected.
     fn defers(&self, context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
         let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
         slot.starts_alone() && slot.present().any(would_run) && !is_free(context, slot)
