@@ -360,11 +360,14 @@ impl DeployedProject {
 
     /// Returns the stack if the command concerns all of it, and otherwise the services.
     fn targets(&self, names: &[String]) -> Result<(Scope, Vec<String>), CliError> {
-        let selected = self.select(names)?;
-        Ok(match names {
-            [] if selected.len() == self.services.len() => (Scope::Stack, vec![self.stack.clone()]),
-            [] => (Scope::Service, selected.iter().map(|own| own.spec.name.clone()).collect()),
-            _ => (Scope::Service, names.iter().map(|name| self.full_name(name)).collect::<Result<_, _>>()?),
+        if !names.is_empty() {
+            return Ok((Scope::Service, names.iter().map(|name| self.full_name(name)).collect::<Result<_, _>>()?));
+        }
+        let selected = self.select(&[])?;
+        Ok(if selected.len() == self.services.len() {
+            (Scope::Stack, vec![self.stack.clone()])
+        } else {
+            (Scope::Service, selected.iter().map(|own| own.spec.name.clone()).collect())
         })
     }
 }

@@ -51,7 +51,7 @@ fn substitute_files(stack: &mut Stack, stack_name: &str, unusable: &NewObjects<'
     // This name is no longer than that of any service.
     let placeholder = format!("{stack_name}_0");
     let substitute = |kind: &'static str, name: &mut String, files: &mut Vec<SecretOrConfigSpec>| {
-        if !unusable.iter().any(|own| *own == (kind, name.as_str())) {
+        if !unusable.contains(&(kind, name.as_str())) {
             return;
         }
         name.clone_from(&placeholder);
