@@ -256,17 +256,20 @@ fn copy_stays_if_leaving_would_not_help_or_another_copy_waits() {
 // Promise: kept-place
 #[test]
 fn backup_keeps_the_place_from_a_replica_that_exceeds_max_replicas() {
-    let (mut world, ..) = database();
-    let mut spec = only_on("a", mounting(&["queue{{.Task.Slot}}"]));
-    spec.placement.as_mut().unwrap().max_replicas = 1;
-    let queue = world.create_service("queue", 2, spec);
-    world.run();
-    let slots = |world: &World| Vec::from_iter(world.running(&queue).iter().map(|task| task.slot));
-    assert_eq!(slots(&world), [1]);
-    let backup = hold_volume(&mut world, "queue1", None);
-    world.run();
-    assert!(slots(&world).is_empty());
-    release(&mut world, &backup, OperationOutcome::Succeeded);
-    world.run();
-    assert_eq!(slots(&world), [1]);
+    for limit in [5, 0] {
+        let (mut world, ..) = database();
+        world.set_history_limit(limit);
+        let mut spec = only_on("a", mounting(&["queue{{.Task.Slot}}"]));
+        spec.placement.as_mut().unwrap().max_replicas = 1;
+        let queue = world.create_service("queue", 2, spec);
+        world.run();
+        let slots = |world: &World| Vec::from_iter(world.running(&queue).iter().map(|task| task.slot));
+        assert_eq!(slots(&world), [1]);
+        let backup = hold_volume(&mut world, "queue1", None);
+        world.run();
+        assert!(slots(&world).is_empty());
+        release(&mut world, &backup, OperationOutcome::Succeeded);
+        world.run();
+        assert_eq!(slots(&world), [1]);
+    }
 }
