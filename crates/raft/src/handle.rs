@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod tests;
 
+mod leader_checks;
 mod maintenance;
 
 use crate::adaptive_clock::AdaptiveInstant;
@@ -19,9 +20,9 @@ use crate::peer_checks::{MemberHealth, PeerChecks, ReportSender};
 use crate::proposals::ProposalQueue;
 use crate::runtime::ClockHandle;
 use crate::snapshot_file::SnapshotFiles;
-use crate::state_loss::{StateLoss, check_storage, contradict};
+use crate::state_loss::{StateLoss, check_storage};
 use crate::state_machine::{StateMachine, StateMachineAdapter};
-use crate::types::{Command, LogId, Member, Snapshot, TypeConfig, Vote, decode, encode};
+use crate::types::{Command, Member, Snapshot, TypeConfig, decode, encode};
 use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
 use crate::wire::{decode_vote_request, encode_append_result};
 use bytes::Bytes;
@@ -30,7 +31,6 @@ use futures::future::{Either, select};
 use maintenance::Maintenance;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::network::RaftNetworkFactory;
-use openraft::raft::AppendEntriesRequest;
 use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver as _};
 use openraft_rt_tokio::TokioRuntime;
@@ -510,37 +510,6 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    /// Records an append from a leader, and checks that this member may process it.
-    pub(crate) fn admit_append(&self, append: &AppendEntriesRequest<TypeConfig<RT>>) -> Result<(), PeerError> {
-        self.clock.on_leader_message(append.vote.leader_id.term);
-        *self.last_leader.lock() = Some((append.vote.leader_id.voted_for, self.clock.now()));
-        let entries = append.entries.iter().map(|entry| entry.log_id);
-        self.check_leader_log(append.vote, &mut entries.chain(append.prev_log_id).chain(append.leader_commit))
-    }
-
-    /// Fails if the leader's entries show that it lacks an entry that this member has applied. Raft rules that out, unless
-    /// a member that had lost state took part in the election. openraft would continue with both histories.
-    fn check_leader_log(
-        &self,
-        leader: Vote<RT>,
-        entries: &mut dyn Iterator<Item = LogId<RT>>,
-    ) -> Result<(), PeerError> {
-        let (applied, is_known) = {
-            let metrics = self.inner.metrics();
-            let m = metrics.borrow_watched();
-            let is_known = m.membership_config.membership().get_node(&leader.leader_id.voted_for).is_some();
-            (m.last_applied.filter(|_| leader.leader_id.term >= m.current_term), is_known)
-        };
-        if applied.is_some_and(|applied| entries.filter(|id| contradict::<RT>(*id, applied)).count() > 0) {
-            // An unknown leader's next check brings its address, without which this member could not rejoin.
-            if is_known {
-                self.checks.record_loss(StateLoss::Diverged);
-            }
-            return Err(stopped(StateLoss::Diverged));
-        }
-        self.state_loss().map(stopped).map_or(Ok(()), Err)
-    }
-
     /// Handles a peer's request.
     ///
     /// # Errors
@@ -576,7 +545,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             PeerCall::Check(body) => Ok(self.checks.answer(&self.view(), &body)?),
             PeerCall::Snapshot { header, state } => {
                 let (vote, meta) = decode_header::<RT>(&header)?;
-                self.check_leader_log(vote, &mut meta.last_log_id.into_iter())?;
+                self.admit_snapshot(vote, meta.last_log_id, state.clone()).await?;
                 let snapshot = Snapshot::<RT> { meta, snapshot: state };
                 encode_response(self.inner.install_full_snapshot(vote, snapshot).await)
             }

@@ -136,9 +136,18 @@ impl PeerChecks {
     fn judge_own_log(&self, view: &RaftView, report: &Report) {
         // If the group has continued without the witness, it is too late to prevent harm. The witness may have to be
         // replaced itself, which needs this member's vote. Otherwise it repeats its testimony once it has caught up.
-        let is_superseded = view.voters.contains(&report.raft_id) && report.applied_term < view.applied_term;
+        let is_superseded = view.voters.contains(&report.raft_id)
+            && (report.applied_term < view.applied_term || self.may_lack_new_entries(view, report));
         if !is_superseded && report.testimony.proves_loss(self.own_log()) {
             self.record_loss(StateLoss::Outdated { witness: report.member.clone() });
         }
+    }
+
+    /// Returns whether this member has applied entries since its start, and the sender has not shown that it has them
+    /// too. Terms cannot show that, because a restored group repeats the terms that it has lost.
+    fn may_lack_new_entries(&self, view: &RaftView, report: &Report) -> bool {
+        let is_new = |index: Option<u64>| index > self.started_at;
+        let is_same_state = report.digest.is_some() && report.digest == self.machine.digest_at(report.compare_at);
+        is_new(view.last_applied) && !(is_new(Some(report.compare_at)) && is_same_state)
     }
 }

@@ -30,6 +30,10 @@ pub trait StateMachine: Send + Sync + 'static {
     fn snapshot(&self) -> SnapshotFn;
     /// Replaces the state with an encoded one. On error, the state is unchanged and the text gives the reason.
     fn restore(&self, bytes: &[u8]) -> Result<(), String>;
+    /// Returns whether an encoded state is at least as far as this one, but lacks one of its commands.
+    fn has_forked_from(&self, _bytes: &[u8]) -> bool {
+        false
+    }
     /// Returns a hash of the state after the entry `index`, if that entry is recent. It must be equal in all releases.
     fn digest_at(&self, _index: u64) -> Option<u64> {
         None

@@ -54,6 +54,14 @@ struct FormatHeader {
     format: u32,
 }
 
+/// The fields of [`PersistedState`] that tell from which states it descends.
+#[derive(Deserialize)]
+struct Ancestry {
+    index: u64,
+    #[serde(default)]
+    history: Option<History>,
+}
+
 // === impl Store ===
 
 impl Default for Store {
@@ -152,6 +160,14 @@ impl Store {
             history: Some(snapshot.history.clone()).filter(|history| !history.epochs.is_empty()),
         };
         model::persisted::encode(&persisted).expect("a snapshot is plain data, which always encodes")
+    }
+
+    /// Returns whether the output of [`Store::encode`] is at least as far as this state, but lacks one of its
+    /// transactions. A state without a history proves nothing, and [`Store::restore`] reports an unreadable one.
+    pub fn has_forked_from(&self, bytes: &[u8]) -> bool {
+        let Ok(Ancestry { index, history: Some(history) }) = model::persisted::decode(bytes) else { return false };
+        let own = self.snapshot();
+        index >= own.index() && !history.contains(own.history())
     }
 
     /// Replaces the state with the output of [`Store::encode`]. On an error, nothing is changed.

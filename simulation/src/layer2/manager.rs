@@ -465,6 +465,10 @@ impl StateMachine for ObservedStateMachine {
         Ok(())
     }
 
+    fn has_forked_from(&self, bytes: &[u8]) -> bool {
+        self.inner.has_forked_from(bytes)
+    }
+
     fn old_snapshots_kept(&self) -> usize {
         self.inner.old_snapshots_kept()
     }

@@ -88,7 +88,7 @@ fn inject(lab: &mut DiskLab, rand: &SeededRand, fault: Fault) -> Result<(), Stri
     match fault {
         Fault::Lose(loss) => lose_state(lab, rand, victim, loss, None)?,
         Fault::LoseBesideLaggard(loss) => lose_state(lab, rand, victim, loss, Some([laggard, intact]))?,
-        Fault::UnwitnessedRestore => return restore_unwitnessed(lab, victim, [laggard, intact]),
+        Fault::UnwitnessedRestore => return restore_unwitnessed(lab, rand, victim, [laggard, intact]),
         Fault::RestoreMajority => return restore_majority(lab, [victim, laggard], intact),
         Fault::Clone { of_worker } => clone(lab, rand, if of_worker { WORKER } else { victim }, false)?,
         Fault::CloneDuringRestart => clone(lab, rand, if rand.chance(500) { WORKER } else { victim }, true)?,
@@ -187,11 +187,22 @@ fn restore_majority(lab: &mut DiskLab, victims: [usize; 2], intact: usize) -> Re
 }
 
 // Promise: disk-comparison
-fn restore_unwitnessed(lab: &mut DiskLab, victim: usize, [laggard, intact]: [usize; 2]) -> Result<(), String> {
+fn restore_unwitnessed(
+    lab: &mut DiskLab,
+    rand: &SeededRand,
+    victim: usize,
+    [laggard, intact]: [usize; 2],
+) -> Result<(), String> {
     lab.stop(laggard);
     let (old_disk, old_id) = (lab.hosts[victim].disk.copy(), lab.view(intact).map(|view| view.raft_id));
     lab.write()?;
-    lab.write()?;
+    // The lost side ends with a lower, the same or a higher term than the restored side will have.
+    for _ in 0..rand.between(0, 2) {
+        [victim, intact].into_iter().for_each(|host| lab.stop(host));
+        [victim, intact].into_iter().for_each(|host| lab.start(host));
+        lab.write()?;
+    }
+    lab.run_for(WITNESSED_AFTER)?;
     lab.writes.lock().may_be_lost = true;
     [victim, intact, WORKER].into_iter().for_each(|host| lab.stop(host));
     lab.hosts[victim].disk.restore(&old_disk);

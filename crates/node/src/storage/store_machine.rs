@@ -52,6 +52,10 @@ impl StateMachine for StoreMachine {
         self.store.restore(bytes).map_err(|e| e.to_string())
     }
 
+    fn has_forked_from(&self, bytes: &[u8]) -> bool {
+        self.store.has_forked_from(bytes)
+    }
+
     fn digest_at(&self, index: u64) -> Option<u64> {
         self.store.checkpoint(index).map(|checkpoint| checkpoint.digest)
     }

@@ -4,9 +4,10 @@ mod faults;
 
 use super::*;
 use crate::peer::encode_header;
-use crate::types::{Entry, SnapshotMeta, Vote};
+use crate::types::{Entry, LogId, SnapshotMeta, Vote};
 use crate::{ApplyError, MemoryLog, SnapshotFn};
 use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, sleep};
 
 const LIMIT: Duration = Duration::from_secs(1);
