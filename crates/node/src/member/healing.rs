@@ -214,6 +214,8 @@ impl Member {
     pub(super) async fn stop_after_loss(&self, manager: &Manager, loss: StateLoss) {
         let view = manager.raft.view();
         self.begin_healing(loss.clone());
+        // Stopping takes a while, and an outdated manager that restarts meanwhile would vote again.
+        let is_recorded = matches!(loss, StateLoss::Outdated { .. }) && self.record_loss(manager, &loss).await.is_ok();
         self.stop_manager().await;
         // The swarm that has revoked this manager does not record its branch, and would be paused by its agent.
         if let StateLoss::Revoked { .. } = loss {
@@ -226,7 +228,7 @@ impl Member {
             }
             *self.healing.lock() = Healing::Unneeded;
             tracing::warn!("replaced the damaged Raft log with the state in this manager's memory");
-        } else if let Err(error) = self.record_loss(manager, &loss).await {
+        } else if !is_recorded && let Err(error) = self.record_loss(manager, &loss).await {
             tracing::error!(%error, "failed to record that this manager has lost state; do not restart it until it has rejoined");
         }
     }
