@@ -33,10 +33,11 @@ pub(crate) fn layer_3(context: Context) -> StepResult {
     run_seeds(context, "3", 0, LAYER_3_SEEDS)
 }
 
-/// Runs the disk scenario. Any four consecutive seeds cover all its faults.
+/// Runs the disk scenario. Any four consecutive seeds cover all its faults. In seeds 3 and 7, a restored group meets a
+/// manager with the same and with a higher term.
 pub(crate) fn disks(context: Context) -> StepResult {
     let first = context.seed.unwrap_or_default();
-    let seeds = format!("{first}..{}", first.saturating_add(4));
+    let seeds = format!("{first}..{}", first.saturating_add(8));
     Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--disks", "--seeds", &seeds])))
 }
 
