@@ -46,6 +46,7 @@ impl Db {
             let db = config.open()?;
             Ok(Trees { log: db.open_tree("log")?, meta: db.open_tree("meta")?, db })
         });
+        collect_garbage();
         match opened {
             Ok(trees) => Ok(Db { trees: Some(trees), panicked: AtomicBool::new(false) }),
             Err(e) if e.to_string().contains("could not acquire lock") => {
@@ -142,11 +143,19 @@ impl Drop for Db {
             std::mem::forget(trees);
         } else if let Err(error) = call_sled(|| {
             drop(trees);
+            collect_garbage();
             Ok(())
         }) {
             tracing::error!(%error, "failed to close the Raft log cleanly; all acknowledged data is on disk");
         }
     }
+}
+
+/// Frees the buffers that sled has retired on this thread, which can hold a segment of 512 KiB each. Otherwise they stay
+/// until the thread ends or uses sled many more times, and the threads that open and close a database do neither.
+fn collect_garbage() {
+    // crossbeam frees garbage once its epoch has advanced twice, and each call advances it at most once.
+    (0..3).for_each(|_| sled::crossbeam_pin().flush());
 }
 
 fn row_info(row: Option<sled::Result<(sled::IVec, sled::IVec)>>) -> sled::Result<Option<RowInfo>> {

@@ -11,7 +11,7 @@ const DESCRIPTOR_TOLERANCE: u64 = 24;
 const THREAD_TOLERANCE: u64 = 16;
 /// The allowed increase in the memory in use. It varies with leadership and with the length of the Raft log.
 const MEMORY_TOLERANCE_PERCENT: u64 = 40;
-/// After a demotion, each of sled's seven threads can keep a segment of 512 KiB.
+/// After a demotion, sled keeps its seven threads, and can keep retired segments of 512 KiB.
 const SLED_THREADS_KIB: u64 = 7 * 512;
 /// The free memory that the allocator may keep in a process.
 const FREE_MEMORY_KIB_MAX: u64 = 12 << 10;
