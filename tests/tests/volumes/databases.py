@@ -109,7 +109,12 @@ class MariaDb:
     def __init__(self):
         options = "--no-defaults --user=root --basedir=/packages/usr --datadir=/data --socket=/tmp/mariadb"
         options += " --skip-grant-tables --skip-networking --innodb-log-file-size=8M"
-        subprocess.Popen(["/packages/usr/sbin/mariadbd", *options.split()])
+        server = ["/packages/usr/sbin/mariadbd", *options.split()]
+        # Like the official image, create the files in a separate run. Until their first checkpoint, MariaDB 10.11.19
+        # does not recover from any crash.
+        if not os.path.exists("/data/ibdata1"):
+            subprocess.run([*server, "--bootstrap"], stdin=subprocess.DEVNULL, check=True)
+        subprocess.Popen(server)
         create = "CREATE DATABASE IF NOT EXISTS shop;"
         create += "CREATE TABLE IF NOT EXISTS shop.numbers (number INT PRIMARY KEY, padding TEXT, KEY (padding(8)))"
         wait_for(lambda: subprocess.run([*self.CLIENT, "-e", create], check=True, stderr=subprocess.DEVNULL))

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use swarmlite_tests::cluster::{READY_TIMEOUT, log_step};
 use swarmlite_tests::postgres::{self, Database};
 use swarmlite_tests::volumes::{self, Operation};
-use swarmlite_tests::{Cluster, Outcome, programs};
+use swarmlite_tests::{Cli, Cluster, Outcome, programs};
 
 /// No request may take longer during a backup.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
@@ -195,7 +195,13 @@ async fn restore_and_check(
     let last = writer.wait_for_rows(2).await?;
     drop(writer);
     start(cluster, volume, "restore").await?.expect_outcome("succeeded").await?;
-    let count = databases.count_rows(name).await?;
+    let count = match databases.count_rows(name).await {
+        Ok(count) => count,
+        Err(error) => {
+            let args = ["service", "logs", "--tail", "60", &format!("{PROJECT}_{name}")];
+            return Err(format!("{error}\n{:?}", Cli::swarmlite().run(&cluster.nodes[0], &args).await?));
+        }
+    };
     log_step(&format!("{name} has {count} rows after the restore"));
     ensure((acknowledged..last).contains(&count), format!("{name} has {count} rows, not {acknowledged}..{last}"))
 }
