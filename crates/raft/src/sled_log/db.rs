@@ -44,9 +44,10 @@ impl Db {
             .mode(sled::Mode::HighThroughput);
         let opened = call_sled(|| {
             let db = config.open()?;
-            Ok(Trees { log: db.open_tree("log")?, meta: db.open_tree("meta")?, db })
+            let trees = Trees { log: db.open_tree("log")?, meta: db.open_tree("meta")?, db };
+            collect_garbage();
+            Ok(trees)
         });
-        collect_garbage();
         match opened {
             Ok(trees) => Ok(Db { trees: Some(trees), panicked: AtomicBool::new(false) }),
             Err(e) if e.to_string().contains("could not acquire lock") => {
