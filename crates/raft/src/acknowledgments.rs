@@ -58,6 +58,11 @@ impl Testimony {
         let is_below = |floor: LogFloor| floor.index > if floor.run == log.run { log.durable } else { log.started_at };
         self.has_reverted || self.floor.is_some_and(is_below)
     }
+
+    /// Returns whether the floor was recorded during this run of the member.
+    pub(crate) fn is_about_run(&self, run: u64) -> bool {
+        self.floor.is_some_and(|floor| floor.run == run)
+    }
 }
 
 // === impl Acknowledgments ===
@@ -150,6 +155,7 @@ mod tests {
             assert!(proves_loss(log(7, 0, 9)), "a snapshot of the memory was restored too");
             known.record(1, log(8, 9, 20), Some(20));
             assert!(proves_loss(log(8, 9, 20)), "catching up erases no proof");
+            assert!(known.testimony(1).is_about_run(7) && !known.testimony(1).is_about_run(8));
         }
     }
 }

@@ -42,6 +42,9 @@ struct Report {
     digest: Option<u64>,
     /// The sender's knowledge of the recipient's log.
     testimony: Testimony,
+    /// Whether the sender also compares histories, which releases up to 0.5.0 do not.
+    #[serde(default)]
+    has_history: bool,
 }
 
 /// One member's side of the checks.
@@ -129,6 +132,7 @@ impl PeerChecks {
             compare_at,
             digest: self.machine.digest_at(compare_at),
             testimony: self.acknowledgments.testimony(to),
+            has_history: true,
         };
         encode(&report).map(Bytes::from)
     }
@@ -137,17 +141,19 @@ impl PeerChecks {
         // If the group has continued without the witness, it is too late to prevent harm. The witness may have to be
         // replaced itself, which needs this member's vote. Otherwise it repeats its testimony once it has caught up.
         let is_superseded = view.voters.contains(&report.raft_id)
-            && (report.applied_term < view.applied_term || self.may_lack_new_entries(view, report));
+            && (report.applied_term < view.applied_term || self.may_have_forked(view, report));
         if !is_superseded && report.testimony.proves_loss(self.own_log()) {
             self.record_loss(StateLoss::Outdated { witness: report.member.clone() });
         }
     }
 
-    /// Returns whether this member has applied entries since its start, and the sender has not shown that it has them
-    /// too. Terms cannot show that, because a restored group repeats the terms that it has lost.
-    fn may_lack_new_entries(&self, view: &RaftView, report: &Report) -> bool {
+    /// Returns whether the sender may lack entries that this member has applied since its start, and the comparison of
+    /// their histories would find that. Terms cannot show it, because a restored group repeats the terms that it has lost.
+    fn may_have_forked(&self, view: &RaftView, report: &Report) -> bool {
+        // A process that was restored with its memory continues its epoch, so its history hides the fork.
+        let is_comparable = report.has_history && !report.testimony.is_about_run(self.run);
         let is_new = |index: Option<u64>| index > self.started_at;
         let is_same_state = report.digest.is_some() && report.digest == self.machine.digest_at(report.compare_at);
-        is_new(view.last_applied) && !(is_new(Some(report.compare_at)) && is_same_state)
+        is_comparable && is_new(view.last_applied) && !(is_new(Some(report.compare_at)) && is_same_state)
     }
 }
