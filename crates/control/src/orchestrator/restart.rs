@@ -190,7 +190,7 @@ pub(crate) fn restart_state(context: &ServiceContext<'_>, newest: &SlotTask, kee
     }
     // A spec change may have fixed the cause, so reset the backoff.
     let failures = if !keeps_spec && newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
-    let wait = restart_delay(context.service, failures);
+    let wait = delay_after_failure(context.service, failures, context.now);
     RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }
 
@@ -222,6 +222,14 @@ pub fn restart_delay(service: &Service, failures: u32) -> Duration {
     let Some(doublings) = failures.checked_sub(1).filter(|n| *n > 0 && grows) else { return delay };
     let grown = delay.max(limits::RESTART_BACKOFF_MIN).saturating_mul(1 << doublings.min(20));
     grown.min(backoff.max).max(delay)
+}
+
+/// Returns the restart delay that begins at `failed_at`. It is limited to what doubling could have reached since the
+/// service last changed, such as at the end of a deployment. Failures add up quickly while there is no backoff, and
+/// their count alone would make the delay jump to its maximum.
+pub(crate) fn delay_after_failure(service: &Service, failures: u32, failed_at: Timestamp) -> Duration {
+    let reachable = restart_delay(service, 2).saturating_add(failed_at.since(service.meta.updated_at));
+    restart_delay(service, failures).min(reachable)
 }
 
 /// Starts the replacements whose delay has passed and whose predecessors have ended.

@@ -78,7 +78,7 @@ fn task_to_restart(context: &mut ServiceContext<'_>, slot: &Slot) -> Option<(Arc
         return None;
     }
     let failures = restart::restart_state(context, old, true).failures;
-    let delay = restart::restart_delay(context.service, failures);
+    let delay = restart::delay_after_failure(context.service, failures, old.task.status.at);
     let has_waited = !old.ended_on_its_own() || context.has_elapsed(old.task.status.at, delay);
     has_waited.then(|| (old.task.clone(), failures))
 }
