@@ -75,6 +75,6 @@ pub(super) fn removed(name: &str) -> CliError {
 /// Prints the end of the log of `source`, which is the service `name` or one of its tasks.
 pub(super) async fn print_logs(ctx: &Context, name: &str, source: &str) {
     if let Err(error) = logs::print_end(ctx, source, format!("Last log lines of {name}:")).await {
-        ctx.note(format_args!("Cannot read the log of {name}: {error}"));
+        ctx.note(format_args!("Cannot read the whole log of {name}: {error}"));
     }
 }
