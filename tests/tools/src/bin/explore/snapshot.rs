@@ -21,7 +21,7 @@ pub(crate) struct Snapshot {
     pub(crate) routes: Vec<Value>,
     pub(crate) alerts: Vec<Value>,
     pub(crate) copies: Vec<Value>,
-    /// The ID of each network, and the spec of each secret and config, by a name such as `secret shop_key`.
+    /// A text for each network, secret and config that changes with it, by a name such as `secret shop_key`.
     pub(crate) objects: BTreeMap<String, String>,
 }
 
@@ -133,7 +133,10 @@ impl Snapshot {
                 if kind == "secret" && name.starts_with("certificate.") {
                     continue;
                 }
-                objects.insert(format!("{kind} {name}"), object.get("Spec").unwrap_or(&object["Id"]).to_string());
+                // A secret's spec omits its data, so only the version shows an update in place.
+                let version = if kind == "secret" { &object["Version"] } else { &Value::Null };
+                let content = object.get("Spec").unwrap_or(&object["Id"]);
+                objects.insert(format!("{kind} {name}"), format!("{content} {version}"));
             }
         }
         Ok(Self {
