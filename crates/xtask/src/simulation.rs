@@ -36,8 +36,8 @@ pub(crate) fn layer_3(context: Context) -> StepResult {
 /// Runs the disk scenario. Any four consecutive seeds cover all its faults. In seeds 3 and 7, a restored group meets a
 /// manager with the same and with a higher term.
 pub(crate) fn disks(context: Context) -> StepResult {
-    let first = context.seed.unwrap_or_default();
-    let seeds = format!("{first}..{}", first.saturating_add(8));
+    let first = context.seed.unwrap_or(3);
+    let seeds = format!("{first}..{}", first.saturating_add(5));
     Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--disks", "--seeds", &seeds])))
 }
 

@@ -76,7 +76,6 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("sim-layer-2", "simulation of Raft, the store and the control loops", Background, 30, simulation::layer_2),
     step("sim-layer-3", "simulation of complete nodes", Background, 30, simulation::layer_3),
     step("sim-disks", "simulation of restored, cloned and failing disks", Background, 30, simulation::disks),
-    step("sim-restores", "simulation of restored machines and forced clusters", Background, 30, simulation::restores),
 ];
 
 /// The steps that `--all` adds. They are slow, or their result depends on chance or on third-party releases.
@@ -120,6 +119,7 @@ pub(crate) const EXTENDED: &[Step] = &[
     step("migrate", "migrations of real Docker swarms, and their downtime", Foreground, 40, migrate),
     step("sim-injected-bugs", "the simulator detects every injected bug", Background, 30, simulation::injected_bugs),
     step("sim-deployments", "simulation of concurrent deployments", Background, 30, simulation::deployments),
+    step("sim-restores", "simulation of restored machines and forced clusters", Background, 30, simulation::restores),
     step("sim-random", "simulation with random seeds", Background, 30, simulation::random_seeds),
 ];
 
