@@ -34,6 +34,8 @@ pub struct ProbeRound {
     pub(super) hosts: BTreeMap<NodeId, BTreeSet<IpAddr>>,
     /// For each service with routes, the nodes in `hosts` that run its tasks.
     pub(super) services: BTreeMap<ServiceId, BTreeSet<NodeId>>,
+    /// The services that are probed, but do not decide which proxies get visitors.
+    pub(super) nonvoting: BTreeSet<ServiceId>,
     /// Whether the swarm has a certificate for routes, so that visitors need the HTTPS port.
     pub(super) has_certificate: bool,
 }
@@ -92,15 +94,17 @@ fn web_ports<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> BTreeSet<Socket
 
 impl ProbeRound {
     /// Chooses among the tasks that get requests. The proxies' own nodes are always included, because a proxy that is
-    /// cut off still serves from its local tasks. Stack copies must not outvote other services, so they count only if
-    /// there are no others.
+    /// cut off still serves from its local tasks. Stack copies must not outvote other services, so they come last,
+    /// and vote only if there are no others.
     fn choose_tasks(&mut self, snapshot: &Snapshot) {
         let Some(ingress) = ingress(snapshot) else { return };
         let mut room = HOSTS_MAX - self.proxies.len();
         let routed = snapshot.services().filter(|service| service.spec.has_routes());
         let (copies, others): (Vec<_>, Vec<_>) = routed.partition(|service| snapshot.is_of_stack_copy(service));
-        let services = if others.is_empty() { copies } else { others };
-        for service in services {
+        if !others.is_empty() {
+            self.nonvoting = copies.iter().map(|service| service.id.clone()).collect_set();
+        }
+        for service in others.into_iter().chain(copies) {
             let tasks = snapshot.tasks_of_service(&service.id);
             for task in tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running) {
                 let attachment = task.attachments.iter().find(|attachment| attachment.network == ingress.id);

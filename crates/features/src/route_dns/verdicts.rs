@@ -43,6 +43,8 @@ struct Evidence<'a> {
     ports: BTreeMap<SocketAddr, PortResults<'a>>,
     /// For each proxy that reported, the services of which it reaches a task.
     served: BTreeMap<&'a NodeId, BTreeSet<&'a ServiceId>>,
+    /// The same as `served`, but without [`ProbeRound::nonvoting`].
+    votes: BTreeMap<&'a NodeId, BTreeSet<&'a ServiceId>>,
     /// The services of which any node reaches a task.
     working: BTreeSet<&'a ServiceId>,
 }
@@ -108,7 +110,7 @@ impl ProbeJudge {
 impl<'a> Evidence<'a> {
     fn new(round: &'a ProbeRound, reports: &'a ProbeReports, state: &'a RouteDnsState) -> Evidence<'a> {
         let (mut ports, mut served) = (BTreeMap::<SocketAddr, PortResults<'a>>::new(), BTreeMap::new());
-        let mut working = BTreeSet::new();
+        let (mut votes, mut working) = (BTreeMap::new(), BTreeSet::new());
         for (id, request) in &round.requests {
             let Some(report) = reports.get(id) else { continue };
             for port in &request.proxies {
@@ -123,11 +125,13 @@ impl<'a> Evidence<'a> {
                 let services: BTreeSet<&ServiceId> = services.map(|(service, _)| service).collect_set();
                 working.extend(services.iter().copied());
                 if round.proxies.contains_key(id) {
+                    let voting = services.iter().copied().filter(|service| !round.nonvoting.contains(*service));
+                    votes.insert(id, voting.collect_set());
                     served.insert(id, services);
                 }
             }
         }
-        Evidence { round, reports, state, ports, served, working }
+        Evidence { round, reports, state, ports, served, votes, working }
     }
 
     /// Returns the gravest fault of each proxy that has one.
@@ -152,12 +156,13 @@ impl<'a> Evidence<'a> {
         }
         let gets_visitors = |id: &NodeId| !faults.get(id).is_some_and(ProxyFault::is_address_lost) && !self.is_lost(id);
         let rivals: BTreeSet<_> =
-            self.served.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect_set();
+            self.votes.iter().filter(|(id, _)| gets_visitors(id)).map(|(_, own)| own).collect_set();
         for (id, own) in &self.served {
-            let services: BTreeSet<_> =
-                self.working.difference(own).take(SERVICES_MAX).map(|id| (*id).clone()).collect_set();
+            let (nonvoting, voting): (Vec<&ServiceId>, Vec<&ServiceId>) =
+                self.working.difference(own).partition(|service| self.round.nonvoting.contains(**service));
+            let services: BTreeSet<_> = voting.into_iter().chain(nonvoting).take(SERVICES_MAX).cloned().collect_set();
             if !services.is_empty() {
-                let is_outdone = rivals.iter().any(|rival| self.outdoes(rival, own));
+                let is_outdone = rivals.iter().any(|rival| self.outdoes(rival, &self.votes[id]));
                 let fault = ProxyFault::MissesTasks { services, is_outdone };
                 if faults.get(id).is_none_or(|other| other.effect() < fault.effect()) {
                     faults.insert(*id, fault);
@@ -170,7 +175,7 @@ impl<'a> Evidence<'a> {
     /// Compares the services that two proxies serve. A node that is cut off may run most services itself, so a smaller
     /// group of proxies wins only if visitors lose no service.
     fn outdoes(&self, rival: &BTreeSet<&'a ServiceId>, own: &BTreeSet<&'a ServiceId>) -> bool {
-        let [rival_group, own_group] = [rival, own].map(|set| self.served.values().filter(|of| *of == set).count());
+        let [rival_group, own_group] = [rival, own].map(|set| self.votes.values().filter(|of| *of == set).count());
         (rival.len(), rival_group) > (own.len(), own_group) && (rival_group >= own_group || rival.is_superset(own))
     }
 
@@ -213,6 +218,7 @@ impl<'a> Evidence<'a> {
             }
             ProxyFault::MissesTasks { services, .. } => services.iter().all(|service| {
                 snapshot.service(service).is_none_or(|service| !service.spec.has_routes())
+                    || self.round.nonvoting.contains(service)
                     || self.served.get(id).is_some_and(|own| own.contains(service))
             }),
         }

@@ -101,6 +101,18 @@ impl Lab {
         (1..=9).filter_map(|number| Some((number, faults.get(&id(number))?.effect()))).collect()
     }
 
+    /// Moves all services but the first to a stack copy.
+    fn make_copies(&self) {
+        self.swarm.change_cluster(|cluster| _ = cluster.stack_copies.insert("pr".into(), model::StackCopy::default()));
+        let (snapshot, mut transaction) = (self.swarm.snapshot(), Transaction::new(self.swarm.now));
+        for service in snapshot.services().filter(|service| service.spec.name.as_str() != "web0") {
+            let mut service = model::Service::clone(service);
+            service.spec.labels.insert(model::STACK_LABEL.into(), "pr".into());
+            transaction.update(service);
+        }
+        self.swarm.commit(Some(transaction));
+    }
+
     fn make_manager(&self, number: u8, reads_format: u32) {
         self.swarm.change_node(number.into(), |node| {
             node.manager = Some(ManagerStatus { raft_id: number.into(), addr: format!("203.0.113.{number}:2377") });
@@ -143,16 +155,33 @@ fn proxy_that_serves_fewer_services_leaves() {
 #[test]
 fn stack_copies_do_not_outvote_their_original() {
     let mut lab = Lab::probed(2, &[&[1], &[2], &[2]]);
-    lab.swarm.change_cluster(|cluster| _ = cluster.stack_copies.insert("pr".into(), model::StackCopy::default()));
-    let (snapshot, mut transaction) = (lab.swarm.snapshot(), Transaction::new(lab.swarm.now));
-    for service in snapshot.services().filter(|service| service.spec.name.as_str() != "web0") {
-        let mut service = model::Service::clone(service);
-        service.spec.labels.insert(model::STACK_LABEL.into(), "pr".into());
-        transaction.update(service);
-    }
-    lab.swarm.commit(Some(transaction));
+    lab.make_copies();
     lab.cut_off = Some(2);
     assert_eq!(lab.run(CONFIRMATIONS), v4(&[1]));
+}
+
+// Promise: dns-probes
+#[test]
+fn unreachable_stack_copy_is_reported_but_excludes_no_proxy() {
+    let mut lab = Lab::probed(3, &[&[1, 2, 3], &[3]]);
+    lab.make_copies();
+    lab.cut_off = Some(3);
+    assert_eq!(lab.run(CONFIRMATIONS), v4(&[1, 2, 3]));
+    assert_eq!(lab.effects(), [(1, FaultEffect::Alert), (2, FaultEffect::Alert)]);
+    lab.cut_off = None;
+    lab.run(CONFIRMATIONS);
+    assert_eq!(lab.effects(), []);
+}
+
+// Promise: dns-probes
+#[test]
+fn stack_copy_that_stops_answering_does_not_delay_the_return_of_a_proxy() {
+    let mut lab = Lab::probed(3, &[&[1], &[2]]);
+    lab.make_copies();
+    lab.cut_off = Some(3);
+    assert_eq!(lab.run(CONFIRMATIONS), v4(&[1, 2]));
+    (lab.cut_off, lab.dead_host) = (None, Some(2));
+    assert_eq!((lab.run(CONFIRMATIONS + 7), lab.effects()), (v4(&[1, 2, 3]), Vec::new()));
 }
 
 // Promise: dns-probes
