@@ -272,7 +272,7 @@ impl Run<'_> {
         } else if is_alone && was_unchanged && action.kind == Deploy && !is_stuck {
             outcomes::check_unchanged("commands/repetition", &output, before, &after)?;
         } else if let Some(plan) = plan.filter(|_| is_alone && !may_have_expired && !self.lacks_volume(&after)) {
-            plans::check(&plan, &output, before, &after)?;
+            plans::check(&plan, &command.goal, &output, before, &after)?;
         }
         Ok((after, is_refused))
     }
@@ -318,7 +318,12 @@ impl Run<'_> {
         };
         self.review(&output, true)?;
         let now = self.snapshot().await?;
-        outcomes::check_exit(&command.goal, &output, (before, &now), self.swarm).await?;
+        // Linked volumes are handled together, so an operation rightly fails if the user has deleted one of them.
+        let is_named = |volume: &String| output.text.contains(&format!("volume {volume} does not exist"));
+        let is_operation = matches!(command.goal, Goal::Operation { .. });
+        if !(is_operation && output.code == Some(1) && self.deleted_volumes.iter().any(is_named)) {
+            outcomes::check_exit(&command.goal, &output, (before, &now), self.swarm).await?;
+        }
         if let Some(earlier) = samples.iter().rev().nth(SAMPLES - 1) {
             outcomes::check_timeout(&command.goal, &output, (earlier, &now), self.swarm).await?;
         }

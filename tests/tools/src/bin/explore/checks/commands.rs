@@ -122,6 +122,13 @@ pub(crate) fn has_lost_task(service: &Service, before: &Snapshot, after: &Snapsh
 // === impl Goal ===
 
 impl Goal {
+    /// Returns whether the command deploys a release of the service that exits at its start.
+    pub(crate) fn submits_broken_release(&self, service: &Service) -> bool {
+        let (Goal::Submitted(stack) | Goal::Deployed { stack, .. }) = self else { return false };
+        stack.name == service.stack
+            && stack.services.iter().any(|own| own.is_broken && own.name == service.short_name())
+    }
+
     async fn check(&self, output: &Output, (before, now): (&Snapshot, &Snapshot), swarm: &Swarm) -> Outcome<()> {
         let require = |holds: bool, reason: String| if holds { Ok(()) } else { Err(reason) };
         match self {

@@ -1,5 +1,6 @@
 //! Plans are true: a command has the outcome that its `--plan` printed.
 
+use crate::checks::commands::Goal;
 use crate::checks::progress::is_complete;
 use crate::finding::{Checked, fail_finally};
 use crate::shell::Output;
@@ -7,7 +8,7 @@ use crate::snapshot::{Service, Snapshot};
 use std::collections::BTreeSet;
 
 /// Compares a plan with what happened between two quiet states. A plan assumes that tasks start.
-pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &Snapshot) -> Checked {
+pub(crate) fn check(plan: &Output, goal: &Goal, output: &Output, before: &Snapshot, after: &Snapshot) -> Checked {
     let wrong = |check, outcome: String| fail_finally(check, format!("{outcome}, although {}", plan.describe()));
     if plan.code == Some(1) {
         return wrong("plans/refusal", format!("`{}` succeeded", output.line));
@@ -35,8 +36,10 @@ pub(crate) fn check(plan: &Output, output: &Output, before: &Snapshot, after: &S
         let has_canaries = !service.label("swarmlite.update.canary").is_empty();
         !(service.is_autoscaled() || service.is_job() || has_canaries)
     };
-    // A release that fails also affects the services that depend on it or compete with it.
-    let broken = || before.services.iter().chain(&after.services).filter(|service| service.has_broken_release());
+    // A release that fails also affects the services that depend on it or compete with it. After a rollback, only the
+    // submitted file shows that it was broken.
+    let is_broken = |service: &&Service| service.has_broken_release() || goal.submits_broken_release(service);
+    let broken = || before.services.iter().chain(&after.services).filter(is_broken);
     let is_unaffected =
         |service: &&Service| !broken().any(|other| other.stack == service.stack || other.reservation() > 0);
     // A plan cannot know that the autoscaler will free a reservation.
