@@ -318,12 +318,7 @@ impl Run<'_> {
         };
         self.review(&output, true)?;
         let now = self.snapshot().await?;
-        // Linked volumes are handled together, so an operation rightly fails if the user has deleted one of them.
-        let is_named = |volume: &String| output.text.contains(&format!("volume {volume} does not exist"));
-        let is_operation = matches!(command.goal, Goal::Operation { .. });
-        if !(is_operation && output.code == Some(1) && self.deleted_volumes.iter().any(is_named)) {
-            outcomes::check_exit(&command.goal, &output, (before, &now), self.swarm).await?;
-        }
+        outcomes::check_exit(&command.goal, &output, (before, &now), self.swarm, &self.deleted_volumes).await?;
         if let Some(earlier) = samples.iter().rev().nth(SAMPLES - 1) {
             outcomes::check_timeout(&command.goal, &output, (earlier, &now), self.swarm).await?;
         }

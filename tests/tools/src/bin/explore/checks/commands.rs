@@ -41,12 +41,16 @@ pub(crate) async fn check_exit(
     output: &Output,
     (before, now): (&Snapshot, &Snapshot),
     swarm: &Swarm,
+    deleted_volumes: &BTreeSet<String>,
 ) -> Checked {
+    let is_named = |volume: &String| output.text.contains(&format!("volume {volume} does not exist"));
     match (output.code, goal.check(output, (before, now), swarm).await) {
         (Some(0), Err(reason)) => {
             fail_finally("commands/false-success", format!("{reason}, but {}", output.describe()))
         }
         (Some(0), Ok(())) => Ok(()),
+        // Linked volumes are handled together, so an operation rightly fails if the user has deleted one of them.
+        (Some(1), Err(_)) if matches!(goal, Goal::Operation { .. }) && deleted_volumes.iter().any(is_named) => Ok(()),
         (_, Err(_))
             if matches!(
                 goal,
