@@ -1,7 +1,8 @@
-//! Tests of the tasks that restart while an update is paused.
+//! Tests of the tasks that restart while an update is paused or blocked.
 
 use crate::common::*;
 use model::*;
+use std::sync::Arc;
 
 /// Creates a service with the image `v1` on two nodes, and pauses an update to an image that cannot be pulled.
 fn paused(task: TaskSpec, configure: impl FnOnce(&mut ServiceSpec)) -> (World, ServiceId) {
@@ -89,4 +90,52 @@ fn slot_does_not_go_back_after_the_new_spec_has_run() {
     world.run_for(SECOND * 600);
     let version = world.service(&id).spec_version;
     assert!(world.tasks(&id).iter().filter(|task| task.should_run()).all(|task| task.spec_version == version));
+}
+
+fn constrain(world: &mut World, id: &ServiceId, constraint: &str) {
+    let constraints = vec![constraint.parse().unwrap()];
+    let placement = Placement { constraints, ..Placement::default() };
+    world.change_service(id, |s| Arc::make_mut(&mut s.task).placement = Some(placement));
+}
+
+#[test]
+fn old_version_obeys_a_constraint_that_did_not_replace_its_task() {
+    for is_paused in [true, false] {
+        let mut world = World::with_nodes(2);
+        let id = world.create_service("web", 1, image("v1"));
+        world.settle();
+        let first = world.running(&id)[0].clone();
+        let node = first.node_id.clone().unwrap();
+        constrain(&mut world, &id, &format!("node.id=={node}"));
+        world.settle();
+        assert_eq!(world.running(&id)[0].id, first.id);
+
+        let name = if is_paused { "reject" } else { "v2" };
+        let memory = if is_paused { 0 } else { 1 << 40 };
+        world.change_service(&id, |s| {
+            let placement = s.task.placement.clone();
+            s.task = Arc::new(TaskSpec { placement, ..with_reservation(image(name), 0, memory) });
+        });
+        world.run_for(SECOND * 60);
+        assert_eq!(world.update_state(&id).unwrap().0 == UpdateState::Paused, is_paused);
+
+        world.node_down(&node);
+        world.run_for(SECOND * 600);
+        assert!(world.tasks(&id).iter().all(|task| task.node_id.as_ref().is_none_or(|on| *on == node)), "{name}");
+        world.node_up(&node);
+        world.run_for(SECOND * 600);
+        assert_eq!(world.images(&id), ["v1"], "{name}");
+        assert_eq!(world.running(&id)[0].node_id, Some(node), "{name}");
+    }
+}
+
+#[test]
+fn old_version_ignores_a_constraint_that_its_node_does_not_meet() {
+    let mut world = World::with_nodes(2);
+    let id = world.create_service("web", 1, image("v1"));
+    world.settle();
+    constrain(&mut world, &id, "node.labels.missing==true");
+    world.run_for(SECOND * 60);
+    crash_all(&mut world, &id);
+    assert_eq!(world.images(&id), ["v1"]);
 }

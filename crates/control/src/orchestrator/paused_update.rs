@@ -53,6 +53,19 @@ pub(crate) fn repeat(context: &ServiceContext<'_>, old: &Task, new: &mut Task) {
     if !new.spec.swarm_networks().eq(wanted.swarm_networks()) {
         Arc::make_mut(&mut new.spec).networks.clone_from(&wanted.networks);
     }
+    add_met_constraints(context, old, new);
+}
+
+/// Adds each of the service's constraints that the old task's node meets. A new constraint does not replace a task on
+/// such a node, so that task's spec can lack a constraint that has long been in force, such as one for its data.
+fn add_met_constraints(context: &ServiceContext<'_>, old: &Task, new: &mut Task) {
+    let Some(node) = old.node_id.as_ref().and_then(|id| context.snapshot.node(id)) else { return };
+    for constraint in context.service.spec.task.placement.iter().flat_map(|placement| &placement.constraints) {
+        let is_known = new.spec.placement.as_ref().is_some_and(|own| own.constraints.contains(constraint));
+        if !is_known && constraint.is_met_by(node) {
+            Arc::make_mut(&mut new.spec).placement.get_or_insert_default().constraints.push(constraint.clone());
+        }
+    }
 }
 
 pub(crate) fn may_have_started(task: &Task) -> bool {
