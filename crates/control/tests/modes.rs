@@ -24,10 +24,6 @@ fn complete(world: &World, id: &ServiceId) -> usize {
     world.tasks(id).iter().filter(done).count()
 }
 
-fn constraint(text: &str) -> Placement {
-    Placement { constraints: vec![text.parse().unwrap()], ..Placement::default() }
-}
-
 // --- global ---
 
 // Promise: global-one

@@ -92,10 +92,8 @@ fn slot_does_not_go_back_after_the_new_spec_has_run() {
     assert!(world.tasks(&id).iter().filter(|task| task.should_run()).all(|task| task.spec_version == version));
 }
 
-fn constrain(world: &mut World, id: &ServiceId, constraint: &str) {
-    let constraints = vec![constraint.parse().unwrap()];
-    let placement = Placement { constraints, ..Placement::default() };
-    world.change_service(id, |s| Arc::make_mut(&mut s.task).placement = Some(placement));
+fn constrain(world: &mut World, id: &ServiceId, text: &str) {
+    world.change_service(id, |s| Arc::make_mut(&mut s.task).placement = Some(constraint(text)));
 }
 
 #[test]

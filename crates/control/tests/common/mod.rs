@@ -572,6 +572,10 @@ pub fn with_reservation(mut spec: TaskSpec, nano_cpus: i64, memory_bytes: i64) -
     spec
 }
 
+pub fn constraint(text: &str) -> Placement {
+    Placement { constraints: vec![text.parse().unwrap()], ..Placement::default() }
+}
+
 pub fn host_port(port: u16) -> EndpointSpec {
     let port = PortConfig {
         name: String::new(),
