@@ -144,6 +144,8 @@ async fn named_files_limit_a_command_to_their_services() {
     project.run("-p myshop -f none.yaml down", 1).await;
     std::fs::write(project.path.join("extra.env"), "COMPOSE_FILE=extra.yaml").unwrap();
     project.run("--env-file extra.env down", 1).await;
+    std::fs::write(project.path.join("latin1.env"), b"COMPOSE_PROJECT_NAME=test\n# caf\xe9").unwrap();
+    assert!(project.run("--env-file latin1.env down", 1).await.stderr.contains("latin1.env:2"));
     std::fs::rename(project.path.join("extra.env"), project.path.join(".env")).unwrap();
     project.run("down", 1).await;
     std::fs::write(project.path.join("unset.yaml"), r#"services: {web: {image: "${TAG:?}"}}"#).unwrap();

@@ -218,7 +218,10 @@ fn assignments(
     EnvFileScope { own, earlier }: &mut EnvFileScope,
     loader: &mut Loader<'_>,
 ) -> Vec<Assignment> {
-    let Some(text) = loader.decode(name, bytes) else { return Vec::new() };
+    let Some(text) = loader.decode(name, bytes) else {
+        loader.skipped_assignments += &String::from_utf8_lossy(bytes);
+        return Vec::new();
+    };
     let at = |line| Location { file: name.clone(), line };
     let variables = &loader.variables;
     let outer = |name: &str| variables.get(name).or_else(|| own.get(name).cloned());
@@ -230,8 +233,9 @@ fn assignments(
         }),
         false => env_file::parse(&text, &outer, earlier, &mut loader.budget),
     };
-    let assignments = result.unwrap_or_else(|(line, text)| {
-        loader.fail(&at(line), String::new(), text);
+    let assignments = result.unwrap_or_else(|(line, reason)| {
+        loader.fail(&at(line), String::new(), reason);
+        loader.skipped_assignments.extend(text.split_inclusive('\n').skip(line.saturating_sub(1)));
         Vec::new()
     });
     for assignment in &assignments {

@@ -145,25 +145,35 @@ pub fn has_chosen_files(sources: &[Source], file_source: &dyn FileSource) -> boo
 }
 
 /// Returns the project's name as Docker Compose chooses it: `COMPOSE_PROJECT_NAME`, the last top-level `name`, or the
-/// name of the first file's directory. Returns `None` if there is no Compose file. Errors in other keys do not matter,
+/// name of the first file's directory. Returns `None` if there is no Compose file.
+///
+/// Fails if an error may hide the name, because a command would then act on another stack. Other errors do not matter,
 /// so that a user can read the logs without the variables of a deployment.
 pub fn project_name(
     sources: &[Source],
     working_directory: &str,
     file_source: &dyn FileSource,
 ) -> Result<Option<String>, Vec<Diagnostic>> {
-    let (mut loader, sources) = open(sources, None, file_source);
+    let used = UsedVariables::new(file_source);
+    let (mut loader, sources) = open(sources, None, &used);
     let Some(first) = sources.first() else { return Ok(None) };
+    let setting_errors = std::mem::take(&mut loader.errors);
+    let chooses_files = used.take_unset().take(settings::FILE);
     let mut name = loader.variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
     for source in sources.iter().rev() {
         if name.is_some() {
             break;
         }
-        loader.errors.clear();
         name = document::read_name(&Arc::from(source.name.as_str()), &source.text, &mut loader);
         if !loader.errors.is_empty() {
             return Err(loader.errors);
         }
+    }
+    // An error without a location is about a file that could not be read at all.
+    let is_hidden = setting_errors.iter().any(|error| error.location.is_none())
+        || used.take_unset().iter().chain(&chooses_files).any(|name| loader.skipped_assignments.contains(name));
+    if is_hidden && file_source.variable(PROJECT_NAME).is_none_or(|name| name.is_empty()) {
+        return Err(setting_errors);
     }
     let name = name.unwrap_or_else(|| {
         let (path, mut parts) = (Path::new(working_directory).join(directory(&first.name)), Vec::new());

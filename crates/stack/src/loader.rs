@@ -25,6 +25,8 @@ pub(crate) struct Loader<'a> {
     pub(crate) include_defaults: Vec<BTreeMap<String, String>>,
     /// The variables to which any of the `.env` files gives a value that is not empty.
     pub(crate) with_default: BTreeSet<String>,
+    /// The text of environment files that was skipped because of an error.
+    pub(crate) skipped_assignments: String,
     /// The first file's directory, to which all paths are relative.
     pub(crate) directory: String,
     /// The name under which the files are deployed, if known.
@@ -63,6 +65,7 @@ impl<'a> Loader<'a> {
             variables,
             include_defaults,
             with_default,
+            skipped_assignments: String::new(),
             directory,
             stack_name: None,
             budget,

@@ -17,7 +17,7 @@ pub const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-com
 const OVERRIDE_FILES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 
-const FILE: &str = "COMPOSE_FILE";
+pub(crate) const FILE: &str = "COMPOSE_FILE";
 const ENV_FILES: &str = "COMPOSE_ENV_FILES";
 const DISABLE_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
 

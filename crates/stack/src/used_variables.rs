@@ -15,6 +15,13 @@ impl<'a> UsedVariables<'a> {
         UsedVariables { inner, names: RefCell::default() }
     }
 
+    /// Returns the variables that were looked up since the last call, and that the environment does not set.
+    pub(crate) fn take_unset(&self) -> BTreeSet<String> {
+        let mut names = self.names.take();
+        names.retain(|name| self.inner.variable(name).is_none());
+        names
+    }
+
     /// Returns the used variables that are not empty. `with_default` are those to which a file gives such a value.
     pub(crate) fn with_value(&self, with_default: &BTreeSet<String>) -> BTreeSet<String> {
         let mut names = self.names.take();

@@ -3,7 +3,7 @@
 
 use crate::support::{Project, read_file};
 use docker_api::{ContainerSpec, ServiceSpec};
-use swarmlite_stack::Stack;
+use swarmlite_stack::{Stack, project_name};
 
 fn images(stack: &Stack) -> String {
     stack.services.iter().map(|service| container(&service.spec).image.as_str()).collect::<Vec<_>>().join(" ")
@@ -80,6 +80,28 @@ fn ignored_files_and_variables_get_a_note() {
         let (stack, notes) =
             Project::of(&[("compose.yml", "services: {a: {image: a}}"), entry]).read_stack(&[]).unwrap();
         assert!(images(&stack) == "a" && notes.contains(expected), "{entry:?}: {notes}");
+    }
+}
+
+// Promise: stack-conventions
+#[test]
+fn project_name_is_unknown_if_an_error_may_hide_it() {
+    const NAMED: &str = "COMPOSE_PROJECT_NAME=test";
+    for (files, expected) in [
+        (&[(".env", "A='open\nCOMPOSE_PROJECT_NAME=test")][..], None),
+        (&[(".env", "COMPOSE_PROJECT_NAME=shop-${STAGE:?}")], None),
+        (&[(".env", "A=${B:?}\nCOMPOSE_FILE=b.yml")], None),
+        (&[(".env", "A=${B:?}\nSTAGE=test"), ("compose.yaml", "name: shop${STAGE:-}")], None),
+        (&[("$COMPOSE_ENV_FILES", "a,b"), ("a", NAMED), ("b", "!\nCOMPOSE_PROJECT_NAME=b")], None),
+        (&[("$COMPOSE_ENV_FILES", "missing")], None),
+        (&[("$COMPOSE_FILE", "compose.yml:missing")], None),
+        (&[("$COMPOSE_ENV_FILES", "missing"), ("$COMPOSE_PROJECT_NAME", "test")], Some("test")),
+        (&[(".env", "COMPOSE_PROJECT_NAME=test\nA=${B:?}")], Some("test")),
+        (&[(".env", "A=${B:?}\nC=d")], Some("shop")),
+    ] {
+        let project = Project::of(&[files, &[("compose.yml", "services: {}")]].concat());
+        let name = project_name(&[], "/shop", &project).ok().map(Option::unwrap);
+        assert_eq!(name.as_deref(), expected, "{files:?}");
     }
 }
 
