@@ -134,6 +134,12 @@ fn states_access(field: &Field<'_>) -> bool {
 fn parse_short(text: &str, field: &Field<'_>) -> Option<Mount> {
     let (source, target, options) = match *text.split(':').collect::<Vec<_>>() {
         [target] => ("", target, ""),
+        ["", _, ..] => {
+            field.error(format_args!(
+                "the source in `{text}` is empty: set its variable, or remove the first colon for an anonymous volume"
+            ));
+            return None;
+        }
         [source, target] => (source, target, ""),
         [source, target, options] => (source, target, options),
         _ => {

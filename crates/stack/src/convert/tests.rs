@@ -107,6 +107,9 @@ fn mounts_resolve_volumes_and_paths() {
         ]
     );
     assert!(errors_of(&web("volumes: ['site:/a']"))[0].contains("undefined volume `site`"));
+    for volumes in ["volumes: [':/a']", "volumes: [':/a:ro']"] {
+        assert!(errors_of(&web(volumes))[0].contains("is empty: set its variable"), "{volumes}");
+    }
 }
 
 // Like moby, the API accepts no tmpfs options other than `exec` and `noexec`.
