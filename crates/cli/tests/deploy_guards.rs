@@ -171,6 +171,38 @@ async fn unset_variable_takes_nothing_away() {
 }
 
 #[tokio::test]
+async fn unset_variable_does_not_take_the_data_of_a_service() {
+    let project = Project::start("127.67.121.9").await;
+    let mut file = json!({"services": {"db": service("db:1")}});
+    file["volumes"] = json!({"live": {}, "test": {}, "logs": {"name": "${LOGS:-test_logs}"}});
+    file["services"]["db"]["environment"] = json!({"LEVEL": "${LEVEL:-info}"});
+    file["services"]["db"]["volumes"] = json!([
+        "${ROWS:-test}:/rows:rw",
+        "logs:/logs",
+        {"type": "volume", "source": "$WAL", "target": "/wal"},
+        "${ROOT}/tmp:/files",
+    ]);
+    project.write(&file);
+    let deploy = format!("{DEPLOY} --detach shop");
+    let all = format!("ROWS=live LOGS=live_logs WAL=live ROOT=/var {deploy}");
+    project.run(&format!("LEVEL=debug {all}"), 0).await;
+    for (variable, data) in [
+        ("ROWS=live", "shop_live at /rows"),
+        ("LOGS=live_logs", "live_logs at /logs"),
+        ("WAL=live", "shop_live at /wal"),
+        ("ROOT=/var", "/var/tmp at /files"),
+    ] {
+        let refusal = format!("{data}: the last deployment had the variable {}", variable.split('=').next().unwrap());
+        project.fails(&all.replace(&format!("{variable} "), ""), &[&refusal]).await;
+    }
+    project.fails(&format!("{deploy} --plan"), &["variable ROWS"]).await;
+
+    // Another value is no mistake, even if an unrelated variable is unset.
+    project.run(&all.replace("live_logs", "new_logs"), 0).await;
+    project.run(&format!("{deploy} --yes"), 0).await;
+}
+
+#[tokio::test]
 async fn terminal_gets_one_question_about_removals_and_secrets() {
     let project = Project::start("127.67.121.5").await;
     let mut file = json!({"services": {"web": service("web:1"), "old": service("old:1")}});

@@ -409,8 +409,13 @@ impl<'a> Deployment<'a> {
             if !self.has_begun {
                 // A commit validates the changes itself, but questions, backups, images and a copy's record come first.
                 let asks = self.options.consent == Consent::Asked || self.options.backup.is_some();
-                let commits_first =
-                    set.is_atomic() && !asks && set.changes.copy.is_none() && set.changes.images.is_empty();
+                // A refusal because of a mount must also list the other hazards, which `--yes` would accept.
+                let may_refuse = !self.replaced_mounts(stack).is_empty();
+                let commits_first = set.is_atomic()
+                    && !asks
+                    && !may_refuse
+                    && set.changes.copy.is_none()
+                    && set.changes.images.is_empty();
                 let hazards = if commits_first { Vec::new() } else { backend.validate(self.ctx, &set).await? };
                 if self.review(stack, hazards).await? {
                     self.read_again(stack).await?;
