@@ -156,7 +156,11 @@ async fn named_files_limit_a_command_to_their_services() {
     project.run("-f compose.yaml -f extra.yaml down", 0).await;
     assert!(project.run("-f extra.yaml down -v -y", 1).await.stderr.contains("do not define: myshop_rows;"));
     assert_eq!(project.words("volume ls -q").await, "myshop_rows");
-    project.run("-f compose.yaml down -v -y", 0).await;
+    let mut protected = shop("web:2");
+    protected["volumes"]["rows"] = json!({"external": true, "name": "myshop_rows"});
+    assert!(project.write(&protected).run("down -v -y", 0).await.stderr.contains("myshop_rows: it is external"));
+    assert_eq!(project.words("volume ls -q").await, "myshop_rows");
+    project.write(&shop("web:2")).run("-f compose.yaml down -v -y", 0).await;
     assert_eq!(project.words("volume ls -q").await, "");
 }
 

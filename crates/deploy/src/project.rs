@@ -137,8 +137,7 @@ impl Project {
 
     /// Returns the objects that the files define, in any profile.
     pub fn definitions(&self, stack: &str) -> Result<Definitions, CommandError> {
-        let options = LoadOptions { profiles: &["*".to_owned()], stack_name: Some(stack), dialect: Dialect::Compose };
-        let tree = stack::load_with(&self.sources, options, &*self.files)?.tree;
+        let tree = self.load_all_profiles(stack)?.tree;
         let entries = |key: &str| match tree.get(key).map(|node| &node.value) {
             Some(stack::Value::Map(entries)) => entries.iter(),
             _ => [].iter(),
@@ -150,6 +149,23 @@ impl Project {
             services: entries("services").map(service).collect_map(),
             volumes: entries("volumes").map(volume).collect_set(),
         })
+    }
+
+    /// Returns the volumes that the files declare as external. Outside a project, there are none.
+    pub fn external_volumes(&self, stack: &str) -> Result<Vec<String>, CommandError> {
+        if self.find_name(None)?.is_none() {
+            return Ok(Vec::new());
+        }
+        let loaded = self.load_all_profiles(stack)?;
+        let directory = self.directory(&loaded)?;
+        let (converted, _) =
+            stack::convert_leniently(stack, &loaded, &directory, &*self.files, BuildMode::Never, Dialect::Compose);
+        Ok(converted.external_volumes)
+    }
+
+    fn load_all_profiles(&self, stack: &str) -> Result<LoadedProject, CommandError> {
+        let options = LoadOptions { profiles: &["*".to_owned()], stack_name: Some(stack), dialect: Dialect::Compose };
+        Ok(stack::load_with(&self.sources, options, &*self.files)?)
     }
 
     /// Returns the problems that would prevent `stack deploy`, as far as they show without a daemon.

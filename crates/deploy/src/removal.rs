@@ -41,16 +41,18 @@ pub struct Removal<'a> {
     pub copy: Option<StackCopy>,
 }
 
-/// Plans the removal of each stack, and fails if the daemon would refuse any of the steps.
+/// Plans the removal of each stack, and fails if the daemon would refuse any of the steps. The volumes in
+/// `external` stay, even if a stack has created them.
 pub async fn plan<'a>(
     ctx: &dyn Context,
     stacks: &'a [String],
     with_volumes: bool,
+    external: &[String],
 ) -> Result<Vec<Removal<'a>>, CommandError> {
     let mut removals: Vec<Removal<'_>> = Vec::new();
     for stack in stacks {
         if removals.iter().all(|removal| removal.stack != stack) {
-            removals.push(find(ctx, stack, with_volumes).await?);
+            removals.push(find(ctx, stack, with_volumes, external).await?);
         }
     }
     send(ctx, "/swarmlite/validate", &objects(&removals)).await?;
@@ -78,7 +80,12 @@ pub async fn find_copy(ctx: &dyn Context, stack: &str) -> Result<Option<StackCop
     }
 }
 
-async fn find<'a>(ctx: &dyn Context, stack: &'a str, with_volumes: bool) -> Result<Removal<'a>, CommandError> {
+async fn find<'a>(
+    ctx: &dyn Context,
+    stack: &'a str,
+    with_volumes: bool,
+    external: &[String],
+) -> Result<Removal<'a>, CommandError> {
     let volumes = StackVolumes::default();
     let mut removal = Removal { stack, objects: Vec::new(), volumes, copy: None };
     if with_volumes {
@@ -86,7 +93,7 @@ async fn find<'a>(ctx: &dyn Context, stack: &'a str, with_volumes: bool) -> Resu
         if removal.copy.is_some() {
             return Ok(removal);
         }
-        removal.volumes = volumes::find(ctx, stack).await?;
+        removal.volumes = volumes::find(ctx, stack, external).await?;
     }
     let mut add = |kind, name, id| removal.objects.push(StackObject { kind, name, id });
     let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;

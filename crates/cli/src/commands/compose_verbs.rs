@@ -248,7 +248,8 @@ pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError>
             orphans.join(", ")
         )));
     }
-    let rm_args = remove::RmArgs::waiting(stack.clone(), args.volumes, args.yes);
+    let external = if args.volumes { project.files.external_volumes(stack)? } else { Vec::new() };
+    let rm_args = remove::RmArgs::waiting(stack.clone(), args.volumes, external, args.yes);
     let removals = rm_args.plan(ctx).await?;
     if let Some(defined) = chosen {
         let orphans = Vec::from_iter(removals.iter().flat_map(|removal| removal.volumes.orphans(&defined)));

@@ -29,8 +29,9 @@ pub struct StackVolumes {
     pub has_unknown_owner: bool,
 }
 
-/// Returns the volumes that only the stack uses and that it created. Reports why its other volumes are kept.
-pub(super) async fn find(ctx: &dyn Context, stack: &str) -> Result<StackVolumes, CommandError> {
+/// Returns the volumes that only the stack uses and that it created, unless they are now `external`. Reports why its
+/// other volumes are kept.
+pub(super) async fn find(ctx: &dyn Context, stack: &str, external: &[String]) -> Result<StackVolumes, CommandError> {
     let services: Vec<Service> = ctx.client().get("/services", &[]).await?;
     let records: Vec<SwarmVolume> = ctx.client().get("/swarmlite/volumes", &[]).await?;
     let (own, others): (Vec<&Service>, Vec<&Service>) = services.iter().partition(|s| has_label(&s.spec.labels, stack));
@@ -68,7 +69,8 @@ pub(super) async fn find(ctx: &dyn Context, stack: &str) -> Result<StackVolumes,
             ctx.warn(&format!("Keeping volume {name}: {reason}"));
         }
     };
-    for volume in related {
+    external.iter().for_each(|name| keep(name, "it is external"));
+    for volume in related.into_iter().filter(|volume| !external.contains(&volume.name)) {
         let (name, mounts) = (&volume.name, mounts_of(volume));
         let user = others.iter().find(|service| volume_mounts(service).any(|mount| mount.source == *name));
         let outsider =

@@ -39,18 +39,21 @@ pub(crate) struct RmArgs {
     /// Stack names
     #[arg(required = true, value_name = "STACK", value_parser = stack_name)]
     stacks: Vec<String>,
+    /// The volumes that the project's files declare as external.
+    #[arg(skip)]
+    external: Vec<String>,
 }
 
 impl RmArgs {
     /// Returns the arguments that remove one stack, and wait for its tasks.
-    pub(crate) fn waiting(stack: String, volumes: bool, force: bool) -> RmArgs {
+    pub(crate) fn waiting(stack: String, volumes: bool, external: Vec<String>, force: bool) -> RmArgs {
         let timeout = crate::opts::duration(DEFAULT_TIMEOUT).expect("the default is a valid duration");
-        RmArgs { detach: false, force, timeout, volumes, stacks: vec![stack] }
+        RmArgs { detach: false, force, timeout, volumes, stacks: vec![stack], external }
     }
 
     /// Returns the steps of the removal, and fails if the daemon would refuse any of them.
     pub(crate) async fn plan(&self, ctx: &Context) -> Result<Vec<Removal<'_>>, CliError> {
-        removal::plan(ctx, &self.stacks, self.volumes).await
+        removal::plan(ctx, &self.stacks, self.volumes, &self.external).await
     }
 }
 
