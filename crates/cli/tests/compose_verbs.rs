@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods)] // The files are the user's input, not state of a node.
 
 use crate::deploy::Project;
-use crate::support::{finish, finish_with_input};
+use crate::support::{finish, finish_with_input, interrupt_at_prompt};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -78,6 +78,7 @@ async fn daily_commands_act_on_the_project() {
         assert!(on_terminal(&project, line, "n\n").await.contains("to only pause it"), "{line}");
     }
     project.run("down --volumes", 1).await;
+    assert_eq!(interrupt_at_prompt(project.swarm.command("-p myshop down --volumes")).await, Some(130));
     project.run("down", 0).await;
     assert_eq!(
         [project.words("service ls --format {{.Name}}").await, project.words("volume ls -q").await],

@@ -1,10 +1,8 @@
 //! Tests of `network`, with the real binary against a fake daemon. The expected requests and output were recorded from
 //! `docker` 28.2.
 
-use crate::support::{FakeDaemon, Reply, finish, swarmlite, with_input};
+use crate::support::{FakeDaemon, Reply, finish, interrupt_at_prompt, swarmlite, with_input};
 use serde_json::{Value, json};
-use std::process::Stdio;
-use tokio::io::AsyncReadExt as _;
 
 const BRIDGE: &str = "5fec4ef1ff1d9c3ffc5e53829058077812d5a7e20c4746942639af2e7ad28c5a";
 const OVERLAY: &str = "wjcw6md3pnopv58ea8qzwhp3h";
@@ -201,17 +199,7 @@ async fn prune_confirms_and_lists_deleted_networks() {
 #[tokio::test]
 async fn ctrl_c_at_prompt_changes_nothing() {
     let daemon = FakeDaemon::start();
-    let mut command = daemon.command(&["network", "prune"]);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    // Keep stdin open, as for a user who has typed nothing.
-    let _input = child.stdin.take().unwrap();
-    let (mut output, mut shown) = (child.stdout.take().unwrap(), Vec::new());
-    while !shown.ends_with(b"[y/N] ") {
-        assert_ne!(output.read_buf(&mut shown).await.unwrap(), 0, "the command exited before prompting");
-    }
-    let pid = child.id().unwrap().to_string();
-    assert!(tokio::process::Command::new("kill").args(["-INT", &pid]).status().await.unwrap().success());
-    assert_eq!(child.wait().await.unwrap().code(), Some(0));
+    assert_eq!(interrupt_at_prompt(daemon.command(&["network", "prune"])).await, Some(0));
     assert!(daemon.requests().is_empty());
 }
 

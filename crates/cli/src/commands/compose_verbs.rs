@@ -8,7 +8,7 @@ use super::stack::deploy::follow;
 use super::stack::{remove, status};
 use super::tasks::{self, PsFlags};
 use crate::context::{Context, each};
-use crate::error::{CliError, until_interrupted};
+use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::{opts, terminal};
 use clap::{Arg, ArgAction, Args};
 use compact::Collect;
@@ -274,7 +274,11 @@ pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError>
             )));
         }
     }
-    remove::apply(ctx, &removals, &rm_args).await
+    // After Ctrl-C at its question, `stack rm` exits with 0, like Docker's commands.
+    match remove::apply(ctx, &removals, &rm_args).await {
+        Err(CliError::Silent(0)) => Err(CliError::Silent(EXIT_INTERRUPTED)),
+        result => result,
+    }
 }
 
 impl TtyFlag {

@@ -166,6 +166,20 @@ pub(crate) fn in_terminal(cli: &Command, line: &str) -> Command {
     command
 }
 
+/// Presses Ctrl-C at the command's first question, and returns its exit code.
+pub(crate) async fn interrupt_at_prompt(mut command: Command) -> Option<i32> {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    // Keep stdin open, as for a user who has typed nothing.
+    let _input = child.stdin.take().unwrap();
+    let (mut output, mut shown) = (child.stdout.take().unwrap(), Vec::new());
+    while !shown.ends_with(b"[y/N] ") {
+        assert_ne!(output.read_buf(&mut shown).await.unwrap(), 0, "the command exited before prompting");
+    }
+    let pid = child.id().unwrap().to_string();
+    assert!(Command::new("kill").args(["-INT", &pid]).status().await.unwrap().success());
+    child.wait().await.unwrap().code()
+}
+
 /// Returns the binary that runs these arguments. If `SWARMLITE_TEST_CLIENT` names a client build, that build runs every
 /// command that it has.
 pub(crate) fn binary(args: &[&str]) -> PathBuf {
