@@ -190,6 +190,19 @@ fn conflicting_requirements_leave_the_task_pending() {
 }
 
 #[test]
+fn constraint_that_no_node_meets_is_not_blamed_on_the_volume() {
+    let (mut world, db, _) = database();
+    for (hostname, cause, suggests_move) in [("b", TaskCause::Other, true), ("typo", TaskCause::NoSuitableNode, false)]
+    {
+        set_task(&mut world, &db, only_on(hostname, mounting(&["rows"])));
+        let pending = world.active(&db).into_iter().find(|task| task.node_id.is_none()).unwrap();
+        assert_eq!((pending.status.cause, pending.status.err.contains("volume move")), (Some(cause), suggests_move));
+        assert_eq!(hosts(&world, &db), "a", "the old task keeps running");
+    }
+    assert_pending(&world, &db, "and no other node does");
+}
+
+#[test]
 fn blocked_update_does_not_stop_the_old_task_to_free_capacity() {
     let (mut world, db, _) = database();
     let reserving = |bytes| with_reservation(mounting(&["rows"]), 0, bytes);

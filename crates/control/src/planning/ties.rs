@@ -9,13 +9,13 @@ use crate::planning::slot::{self, Slot};
 use crate::planning::slot_history::{
     failed_to_start, has_node, holders, is_disposable, is_same_container, node_before_migration, started,
 };
-use crate::scheduler::RequiredPath;
+use crate::scheduler::{RequiredPath, UnplacedReason};
 use crate::volume_location::{
-    BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, follows_project, host,
-    local_paths, node_name, on_node_loss, only_node, pinned_volumes, required_paths,
+    BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, excludes_all_nodes,
+    follows_project, host, local_paths, node_name, on_node_loss, only_node, pinned_volumes, required_paths,
 };
 use compact::Collect;
-use model::{Constraint, DataSource, LeftData, Mount, NodeId, OnNodeLoss, Service, Task};
+use model::{Constraint, DataSource, LeftData, Mount, NodeId, OnNodeLoss, Service, Task, TaskCause};
 use store::Snapshot;
 
 /// The maximum number of entries in a task's record of the data that it left behind.
@@ -51,7 +51,7 @@ enum Requirement {
     /// A paused or drained node that takes back its interrupted task.
     Inactive(NodeId),
     /// No node, for this reason.
-    Blocked(String),
+    Blocked(UnplacedReason),
 }
 
 struct Tie {
@@ -96,7 +96,10 @@ impl Ties {
     ) -> Ties {
         let PlacementDecision { target, abandoned, bound } = locator.decide_task(service, task);
         let requirement = match (target, &task.for_node) {
-            (PlacementTarget::Blocked(reason), _) => Requirement::Blocked(reason),
+            (PlacementTarget::Blocked(message), _) if excludes_all_nodes(locator.snapshot, &task.spec) => {
+                Requirement::Blocked(UnplacedReason { cause: TaskCause::NoSuitableNode, message })
+            }
+            (PlacementTarget::Blocked(message), _) => Requirement::Blocked(UnplacedReason::other(message)),
             (_, Some(node)) => Requirement::Node(node.clone()),
             (PlacementTarget::Node(location), None) => Requirement::Volume(location),
             (PlacementTarget::Any, None) => bound.map_or(Requirement::None, Requirement::Path),
@@ -276,7 +279,7 @@ impl Ties {
     /// Explains why the task's data keeps it pending. `rejection` is the scheduler's reason against the required node.
     pub fn explain(&self, rejection: Option<&str>) -> Option<String> {
         match &self.requirement {
-            Requirement::Blocked(reason) => Some(reason.clone()),
+            Requirement::Blocked(reason) => Some(reason.message.clone()),
             Requirement::Volume(location) => Some(location.rejected(rejection?)),
             Requirement::Path(bound) => {
                 Some(bound.explain(&format!("cannot run the task ({})", rejection?), "correct that"))

@@ -233,6 +233,12 @@ fn waiting_target(
             describe_operation(snapshot, volume, operation)
         ));
     }
+    // Neither a move nor an empty volume would help.
+    if obstacle == Obstacle::Excluded && excludes_all_nodes(snapshot, spec) {
+        return PlacementTarget::Blocked(format!(
+            "{first}, which {state}, and no other node does; correct the service's placement, or the node's labels"
+        ));
+    }
     // The node may be serving the volume on the other side.
     if obstacle == Obstacle::Down && crate::history::recorded_fork(snapshot).is_some() {
         return PlacementTarget::Blocked(format!(
@@ -351,6 +357,11 @@ fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &Volume
 fn reachable<'v>(snapshot: &Snapshot, spec: &TaskSpec, volume: &'v Volume) -> Option<&'v VolumeCopy> {
     let mut current = volume.copies.iter().filter(|copy| !copy.services.is_empty());
     current.rfind(|copy| !obstacle(snapshot, spec, &copy.node).is_some_and(Obstacle::allows_failover))
+}
+
+/// Returns true if the spec's constraints and platforms rule out every node of the swarm.
+pub(crate) fn excludes_all_nodes(snapshot: &Snapshot, spec: &TaskSpec) -> bool {
+    snapshot.nodes().all(|node| obstacle(snapshot, spec, &node.id) == Some(Obstacle::Excluded))
 }
 
 fn obstacle(snapshot: &Snapshot, spec: &TaskSpec, id: &NodeId) -> Option<Obstacle> {

@@ -17,6 +17,7 @@ pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
 pub(crate) use hold::{hold_reason, missing_data};
 pub(crate) use host_paths::{BoundPath, local_paths, only_node};
 pub use host_paths::{bound_paths, known_presence, required_paths};
+pub(crate) use locator::excludes_all_nodes;
 pub(crate) use locator::groups::{follows_project, needs_neighbors};
 pub use locator::groups::{is_tmpfs_volume, project_node};
 pub use locator::{

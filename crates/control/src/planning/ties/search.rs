@@ -49,7 +49,7 @@ impl Ties {
     ) -> ScheduleResult {
         let request = TaskRequirements::new(&task.spec, &task.host_ports).with_paths(&self.paths);
         let node = match (&self.requirement, self.required_node()) {
-            (Requirement::Blocked(reason), _) => return unplaced(UnplacedReason::other(reason.clone())),
+            (Requirement::Blocked(reason), _) => return unplaced(reason.clone()),
             (Requirement::Inactive(node), _) => return view.place_on_drained(node, &request, spread, old),
             (_, Some(node)) => node,
             (_, None) => {
