@@ -37,6 +37,10 @@ async fn daily_commands_act_on_the_project() {
     assert!(project.run(UP, 0).await.stdout.contains("Version 1 of stack myshop is deployed"));
     let names = async |line: &str| project.words(&format!("ps --format {{{{.Name}}}}{line}")).await;
     assert_eq!([names("").await, names(" web").await], ["myshop_db.1 myshop_web.1", "myshop_web.1"]);
+    assert_eq!(
+        [project.words("ps --services").await, project.words("ps -a --services").await],
+        ["db web", "db migrate web"]
+    );
     assert!(project.run("exec wbe sh", 1).await.stderr.contains("choose from db, migrate, web"));
 
     let ids = async || {

@@ -42,7 +42,7 @@ pub(crate) struct ListFlags {
     /// Only display task IDs
     #[arg(short, long)]
     quiet: bool,
-    /// Only display the names of the services
+    /// Only display the names of the services that run, or with --all of all services
     #[arg(long = "services")]
     only_services: bool,
 }
@@ -126,17 +126,20 @@ pub(crate) async fn ps(ctx: &Context, args: ServicesArgs<ListFlags>) -> Result<(
     let (project, ListFlags { all, format, no_trunc, quiet, only_services }) =
         (DeployedProject::read(ctx).await?, args.flags);
     let services = project.select(&args.services)?;
-    if only_services {
-        let mut listed = services.iter().filter(|service| all || !service.is_stopped);
-        return listed.try_for_each(|service| ctx.line(short_name(&project.stack, &service.spec.name)));
-    }
     // A stopped service keeps a task that has not started.
     let stopped = services.iter().filter(|service| service.is_stopped).map(|service| &service.id).collect_set();
     let filters = Vec::from_iter(services.iter().map(|service| ("service".to_owned(), service.id.clone())));
     let mut tasks: Vec<Task> = ctx.client.get("/tasks", &opts::filters_query(&filters)).await?;
-    let is_current =
-        |task: &Task| !matches!(task.desired_state.as_str(), "shutdown" | "remove") && tasks::is_alive(task);
-    tasks.retain(|task| all || is_current(task) && !stopped.contains(&task.service_id));
+    if !all {
+        tasks.retain(|task| !stopped.contains(&task.service_id));
+        tasks = tasks::current(tasks);
+    }
+    if only_services {
+        let running =
+            tasks.iter().filter(|task| task.status.state == "running").map(|task| &task.service_id).collect_set();
+        let mut listed = services.iter().filter(|service| all || running.contains(&service.id));
+        return listed.try_for_each(|service| ctx.line(short_name(&project.stack, &service.spec.name)));
+    }
     let flags = PsFlags { filter: Vec::new(), format, no_resolve: false, no_trunc, quiet };
     tasks::show_project(ctx, &flags, &project.stack, tasks).await
 }

@@ -87,6 +87,28 @@ pub(crate) async fn show_project(
     ctx.list(&PROJECT_VIEW, &rows(tasks, &names, flags, ctx.now()), flags.format.as_deref(), flags.quiet)
 }
 
+/// Returns the tasks that should run. One that does not run yet shows the error of its predecessor, so that a crash loop
+/// does not look like a start.
+pub(crate) fn current(mut tasks: Vec<Task>) -> Vec<Task> {
+    tasks.sort_compact_by(|one, other| one.created_at.cmp(&other.created_at));
+    let mut last_errors = BTreeMap::new();
+    for task in &mut tasks {
+        let node = if task.slot == 0 { task.node_id.clone() } else { String::new() };
+        let has_failed = matches!(task.status.state.as_str(), "failed" | "rejected");
+        let error = has_failed.then(|| task.status.err.clone());
+        let earlier = last_errors.insert((task.service_id.clone(), task.slot, node), error).flatten();
+        if task.status.err.is_empty() && task.status.state != "running" {
+            task.status.err = earlier.unwrap_or_default();
+        }
+    }
+    // A task that is rejected during the restart delay is replaced only after that delay.
+    tasks.retain(|task| match task.desired_state.as_str() {
+        "shutdown" | "remove" => false,
+        desired => desired == "ready" || is_alive(task),
+    });
+    tasks
+}
+
 /// Looks up the names. An object that no longer exists is shown by its ID.
 async fn resolve(ctx: &Context, flags: &PsFlags, tasks: &[Task]) -> ObjectNames {
     let mut names = ObjectNames::default();
@@ -223,6 +245,22 @@ mod tests {
 
     fn flags() -> PsFlags {
         PsFlags { filter: vec![], format: None, no_resolve: false, no_trunc: false, quiet: false }
+    }
+
+    #[test]
+    fn current_tasks_show_a_crash_loop() {
+        let tasks = vec![
+            task("b", 1, "n", ("ready", "ready"), "", 2),
+            task("a", 1, "m", ("failed", "shutdown"), "exit 1", 1),
+            task("c", 2, "n", ("failed", "shutdown"), "exit 2", 1),
+            task("d", 2, "n", ("running", "running"), "", 3),
+            task("e", 3, "n", ("rejected", "ready"), "no image", 4),
+            task("f", 0, "n", ("failed", "shutdown"), "exit 3", 1),
+            task("g", 0, "m", ("starting", "running"), "", 5),
+            task("h", 4, "n", ("complete", "complete"), "", 6),
+        ];
+        let shown = Vec::from_iter(current(tasks).iter().map(|task| format!("{}:{}", &task.id[..1], task.status.err)));
+        assert_eq!(shown, ["b:exit 1", "d:", "e:no image", "g:"]);
     }
 
     #[test]

@@ -4,8 +4,9 @@ use super::table;
 
 /// The space between two columns of a table that would not fit otherwise.
 const NARROW_PADDING: usize = 2;
+const TASK_STATE_COLUMN: &str = "CURRENT STATE";
 /// The headers of the columns whose first word is a state.
-const STATE_COLUMNS: &[&str] = &["BACKUPS", "CURRENT STATE", "HEALTH", "SEVERITY", "STATE", "STATUS"];
+const STATE_COLUMNS: &[&str] = &["BACKUPS", TASK_STATE_COLUMN, "HEALTH", "SEVERITY", "STATE", "STATUS"];
 const STATE_COLORS: &[(Color, &[&str])] = &[
     (Color::Green, &["complete", "completed", "healthy", "ok", "ready", "running"]),
     (Color::Yellow, &["degraded", "pending", "preparing", "starting", "warning"]),
@@ -38,8 +39,12 @@ impl Color {
         ALL[index % ALL.len()]
     }
 
-    fn of_state(cell: &str) -> Option<Color> {
-        let word = cell.split(' ').next()?.to_ascii_lowercase();
+    fn of_state(header: &str, cell: &str) -> Option<Color> {
+        let word = cell.split(' ').next().filter(|_| STATE_COLUMNS.contains(&header))?.to_ascii_lowercase();
+        // Unlike a node, a task that is ready does not run.
+        if header == TASK_STATE_COLUMN && word == "ready" {
+            return Some(Color::Yellow);
+        }
         STATE_COLORS.iter().find(|(_, words)| words.contains(&word.as_str())).map(|(color, _)| *color)
     }
 }
@@ -77,7 +82,7 @@ impl Screen {
                 let mut gap = 0;
                 for (column, cell) in cells.iter().enumerate() {
                     let part = cell.get(line).map_or("", String::as_str);
-                    let state = Color::of_state(row[column]).filter(|_| STATE_COLUMNS.contains(&header[column]));
+                    let state = Color::of_state(header[column], row[column]);
                     let color = if number == 0 { Some(Color::Bold) } else { state };
                     if !part.is_empty() {
                         out += &" ".repeat(std::mem::take(&mut gap));
@@ -129,6 +134,12 @@ mod tests {
     use super::*;
 
     const TABLE: &str = "NAME\tHEALTH\tURLS\ndown\tdown (no node fits)\thttp://a.org, http://b.org\nweb\thealthy\t\n";
+
+    #[test]
+    fn ready_is_green_only_for_a_node() {
+        let colors = ["STATUS", "CURRENT STATE", "NAME"].map(|header| Color::of_state(header, "Ready"));
+        assert!(matches!(colors, [Some(Color::Green), Some(Color::Yellow), None]), "{colors:?}");
+    }
 
     #[test]
     fn narrow_table_wraps_between_words() {
