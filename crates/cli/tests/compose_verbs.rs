@@ -169,6 +169,21 @@ async fn named_files_limit_a_command_to_their_services() {
     assert_eq!(project.words("volume ls -q").await, "");
 }
 
+// Promise: cli-compose
+#[tokio::test]
+async fn start_and_up_start_what_the_selected_services_need() {
+    let project = Project::start("127.67.109.6").await;
+    let mut file = shop("web:1");
+    file["services"]["web"]["depends_on"] = json!({"migrate": {"condition": "service_completed_successfully"}});
+    file["services"]["migrate"]["depends_on"] = json!(["db"]);
+    file["services"]["admin"] =
+        json!({"image": "admin:1", "profiles": ["ops"], "deploy": file["services"]["db"]["deploy"]});
+    project.write(&file).run(&format!("--profile ops {UP}"), 0).await;
+    project.run("stop", 0).await;
+    assert_eq!(project.words("start -q web").await, "myshop_db myshop_migrate myshop_web");
+    assert_eq!(project.words("ps --services").await, "db web");
+}
+
 // Promise: cli-terminal
 #[tokio::test]
 async fn terminal_gets_short_changes_color_and_one_offer_of_https() {

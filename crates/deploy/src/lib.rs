@@ -56,7 +56,7 @@ pub use deployment::rollback::rollback;
 pub use deployment::{AppliedStack, LocalImages, Options, Outcome, ResolveImage, deploy};
 pub use error::CommandError;
 pub use inline::{deploy_inline, rollback_inline};
-pub use lookup::is_alive;
+pub use lookup::{dependencies, is_alive};
 pub use record::{DeployedSpecs, RecordedVersion, VersionKind, VersionStamp};
 pub use record::{newly_recorded, record_name, recorded_versions};
 pub use session::StackSession;

@@ -6,7 +6,9 @@ mod in_state;
 use async_trait::async_trait;
 use compact::Collect;
 use docker_api::client::{ClientError, Transport, decode, filters_query};
-use docker_api::{AccessGrant, HostPaths, HostPathsRequest, Network, SecretOrConfig, Service, StackState, Task};
+use docker_api::{
+    AccessGrant, HostPaths, HostPathsRequest, Network, SecretOrConfig, Service, ServiceSpec, StackState, Task,
+};
 use stack::STACK_LABEL;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -91,6 +93,12 @@ pub(crate) fn new(client: &dyn Transport, state: Option<Rc<StackState>>) -> Box<
 /// Returns whether the task may still have a running container.
 pub fn is_alive(task: &Task) -> bool {
     !["complete", "shutdown", "failed", "rejected", "remove", "orphaned"].contains(&task.status.state.as_str())
+}
+
+/// Returns the full names of the services that start before this one.
+pub fn dependencies(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let before = spec.labels.get(labels::DEPENDS_ON).into_iter().flat_map(|label| label.split(','));
+    before.filter_map(|one| one.trim().split(':').next())
 }
 
 pub(crate) fn in_stack(stack: &str) -> Vec<(&'static str, String)> {

@@ -1,5 +1,6 @@
 //! Handles published ports that move from one service of a stack to another.
 
+use crate::lookup::dependencies;
 use compact::Collect;
 use docker_api::{PortConfig, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
@@ -101,11 +102,6 @@ pub(super) fn unpin_released_ports<'a>(spec: &mut ServiceSpec, holders: impl Ite
     spec.edit_ports(|ports| {
         ports.iter_mut().filter(|port| released.conflicts(port)).for_each(|port| port.published_port = 0);
     });
-}
-
-fn dependencies(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
-    let before = spec.labels.get(DEPENDS_ON_LABEL).into_iter().flat_map(|label| label.split(','));
-    before.filter_map(|one| one.trim().split(':').next())
 }
 
 fn has_conflict(a: &ServiceSpec, b: &ServiceSpec) -> bool {

@@ -231,9 +231,13 @@ pub(crate) async fn stop(ctx: &Context, args: &ServicesArgs<StopFlags>) -> Resul
     each!(ctx, &names, async |name: &String| stop::stop(ctx, scope, name, &args.flags).await)
 }
 
-/// Starts the stack, or some of its services.
+/// Starts the stack, or some of its services and those that they depend on.
 pub(crate) async fn start(ctx: &Context, args: &ServicesArgs<StartFlags>) -> Result<(), CliError> {
-    let (scope, names) = DeployedProject::read(ctx).await?.targets(&args.services)?;
+    let project = DeployedProject::read(ctx).await?;
+    let (scope, mut names) = project.targets(&args.services)?;
+    if matches!(scope, Scope::Service) {
+        names = stop::with_stopped_dependencies(&project.services, &names);
+    }
     each!(ctx, &names, async |name: &String| stop::start(ctx, scope, name, &args.flags).await)
 }
 

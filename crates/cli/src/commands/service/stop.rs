@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::error::{CliError, until_interrupted};
 use crate::opts;
 use clap::Args;
+use compact::Collect;
 use docker_api::{GoDuration, Node, Service, StopRequest, Task};
 use futures::{StreamExt as _, future, stream};
 use std::path::PathBuf;
@@ -90,6 +91,23 @@ pub(crate) async fn start(ctx: &Context, scope: Scope, name: &str, args: &StartF
         }
     };
     args.common.run(ctx, (scope, name), "start", &StopRequest::default(), wait).await
+}
+
+/// Returns the named services and the stopped ones that they need, each after its dependencies.
+pub(crate) fn with_stopped_dependencies(services: &[Service], names: &[String]) -> Vec<String> {
+    let mut unvisited = services.iter().map(|service| (service.spec.name.as_str(), service)).collect_map();
+    // Each entry says whether the dependencies of its service are done.
+    let mut pending = Vec::from_iter(names.iter().rev().map(|name| (name.as_str(), false)));
+    let mut order = Vec::new();
+    while let Some((name, is_due)) = pending.pop() {
+        if is_due {
+            order.push(name.to_owned());
+        } else if let Some(service) = unvisited.remove(name) {
+            pending.extend((service.is_stopped || names.contains(&service.spec.name)).then_some((name, true)));
+            pending.extend(deploy::dependencies(&service.spec).map(|dependency| (dependency, false)));
+        }
+    }
+    order
 }
 
 /// Adds the output of the task that failed to the reason why a service did not start.
