@@ -182,6 +182,10 @@ async fn start_and_up_start_what_the_selected_services_need() {
     project.run("stop", 0).await;
     assert_eq!(project.words("start -q web").await, "myshop_db myshop_migrate myshop_web");
     assert_eq!(project.words("ps --services").await, "db web");
+
+    project.run("stop", 0).await;
+    project.run(UP, 0).await;
+    assert_eq!(project.words("ps --services").await, "db web");
 }
 
 // Promise: cli-terminal

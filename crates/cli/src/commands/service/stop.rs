@@ -4,7 +4,7 @@ use crate::client::escape;
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::service::{self, progress};
 use crate::commands::why;
-use crate::context::Context;
+use crate::context::{Context, each};
 use crate::error::{CliError, until_interrupted};
 use crate::opts;
 use clap::Args;
@@ -118,20 +118,27 @@ async fn with_last_lines(ctx: &Context, service: &Service, error: CliError) -> C
     CliError::Text(format!("{reason}\n{}", lines.unwrap_or_else(advice)))
 }
 
-/// Starts the stopped services of a stack, if it has any, and waits for them.
+/// Starts those of the `deployed` services that are stopped, and waits for them. The stack may have other services.
 pub(crate) async fn start_if_stopped(
     ctx: &Context,
     stack: &str,
+    deployed: &[String],
     timeout: GoDuration,
     quiet: bool,
 ) -> Result<(), CliError> {
     let services: Vec<Service> = deploy::list_in_stack(ctx, "/services", stack).await?;
-    if !services.iter().any(|service| service.is_stopped) {
+    let stopped = services.iter().filter(|service| service.is_stopped).map(|service| service.spec.name.clone());
+    let (names, others): (Vec<String>, Vec<String>) = stopped.partition(|name| deployed.contains(name));
+    if names.is_empty() {
         return Ok(());
     }
     ctx.line("Starting the stopped services")?;
-    let common = CommonFlags { detach: false, plan: PlanFlag::default(), timeout };
-    start(ctx, Scope::Stack, stack, &StartFlags { common, quiet }).await
+    let flags = StartFlags { common: CommonFlags { detach: false, plan: PlanFlag::default(), timeout }, quiet };
+    if others.is_empty() {
+        return start(ctx, Scope::Stack, stack, &flags).await;
+    }
+    let names = with_stopped_dependencies(&services, &names);
+    each!(ctx, &names, async |name: &String| start(ctx, Scope::Service, name, &flags).await)
 }
 
 /// Waits until the service runs no task, except on nodes that are down.

@@ -149,6 +149,8 @@ struct Invocation<'a> {
     /// Whether the command may ask the user to turn HTTPS on.
     offers_https: bool,
     is_rollback: bool,
+    /// The full names of the services that the command has deployed.
+    services: Vec<String>,
 }
 
 /// The output of `--format json`.
@@ -211,7 +213,8 @@ pub(crate) async fn up(ctx: &Context, mut args: ProjectArgs<DeployArgs>) -> Resu
     // The start follows the deployment, because the user may have stopped a release that must not run again.
     if result.is_ok() && !args.flags.flags.plan.plan {
         let DeployFlags { timeout, quiet, .. } = args.flags.flags;
-        result = stop::start_if_stopped(&invocation.ctx, &invocation.report.progress.stack, timeout, quiet).await;
+        let stack = &invocation.report.progress.stack;
+        result = stop::start_if_stopped(&invocation.ctx, stack, &invocation.services, timeout, quiet).await;
     }
     invocation.print_json(ctx, result)
 }
@@ -258,6 +261,7 @@ impl<'a> Invocation<'a> {
             report,
             offers_https: false,
             is_rollback: false,
+            services: Vec::new(),
         }
     }
 
@@ -370,6 +374,7 @@ impl<'a> Invocation<'a> {
             }
             Outcome::Applied(stack) => stack,
         };
+        self.services = Vec::from_iter(stack.services.iter().map(|service| service.spec.name.clone()));
         let is_atomic = stack.committed.is_some();
         let CommitResponse { changes, removed_routes, deployment, .. } = *stack.committed.take().unwrap_or_default();
         if self.policy.has_own_output && is_atomic && changes.is_empty() {
