@@ -186,6 +186,13 @@ async fn start_and_up_start_what_the_selected_services_need() {
     project.run("stop", 0).await;
     project.run(UP, 0).await;
     assert_eq!(project.words("ps --services").await, "db web");
+
+    project.run("stop", 0).await;
+    file["services"]["seed"] = json!({"image": "exit:1", "restart": "no", "deploy": {"mode": "replicated-job"}});
+    let failed = project.write(&file).run(&format!("{UP} --format json"), 1).await;
+    let report: Value = serde_json::from_str(&failed.stdout).unwrap();
+    assert_eq!(report["State"], "error");
+    assert!(report["Error"].as_str().unwrap().contains("nothing was rolled back"), "{report}");
 }
 
 // Promise: cli-terminal

@@ -35,6 +35,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use with_data::{DataRollback, ShownBackup};
 
+/// The `State` of `--format json` if the command has failed for another reason than the outcome of its version.
+const ERROR_STATE: &str = "error";
+
 /// Arguments of `stack deploy`.
 #[derive(Args, Debug)]
 pub(crate) struct StackDeployArgs {
@@ -212,9 +215,7 @@ pub(crate) async fn up(ctx: &Context, mut args: ProjectArgs<DeployArgs>) -> Resu
     let mut result = invocation.deploy(&args.flags, None).await;
     // The start follows the deployment, because the user may have stopped a release that must not run again.
     if result.is_ok() && !args.flags.flags.plan.plan {
-        let DeployFlags { timeout, quiet, .. } = args.flags.flags;
-        let stack = &invocation.report.progress.stack;
-        result = stop::start_if_stopped(&invocation.ctx, stack, &invocation.services, timeout, quiet).await;
+        result = invocation.start_stopped_services().await;
     }
     invocation.print_json(ctx, result)
 }
@@ -253,7 +254,7 @@ impl LocalImages for UserImages<'_> {
 impl<'a> Invocation<'a> {
     fn new(ctx: &Context, flags: &'a DeployFlags, policy: DeploymentPolicy, is_json: bool) -> Invocation<'a> {
         let mut report = JsonReport::default();
-        report.progress.state = "error".to_owned();
+        report.progress.state = ERROR_STATE.to_owned();
         Invocation {
             ctx: Context { is_redirected: is_json, ..ctx.clone() },
             flags,
@@ -363,6 +364,23 @@ impl<'a> Invocation<'a> {
         };
         drop(session);
         self.finish(&name, outcome).await
+    }
+
+    /// Starts the deployed services that are stopped. The leader does not judge this, so a failure rolls nothing back.
+    async fn start_stopped_services(&mut self) -> Result<(), CliError> {
+        let (&DeployFlags { timeout, quiet, .. }, progress) = (self.flags, &mut self.report.progress);
+        let started = stop::start_if_stopped(&self.ctx, &progress.stack, &self.services, timeout, quiet).await;
+        started.map_err(|error| {
+            ERROR_STATE.clone_into(&mut progress.state);
+            match error {
+                CliError::Silent(1) => CliError::text(format!(
+                    "not all services of stack {} started, and nothing was rolled back: deploy a fix, or run \
+                     `swarmlite rollback`",
+                    progress.stack
+                )),
+                error => error,
+            }
+        })
     }
 
     /// Prints the plan, or waits as far as the flags ask for that.
