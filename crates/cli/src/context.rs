@@ -201,13 +201,16 @@ pub(crate) fn map_write_error(result: std::io::Result<()>) -> Result<(), CliErro
 
 /// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if any call failed. A
 /// [`CliError::Silent`] sets the exit code only if no other error occurs. `Silent` is not always a failure: `--plan`
-/// returns it to report changes.
+/// returns it to report changes. Ctrl-C skips the remaining names.
 macro_rules! each {
     ($ctx:expr, $names:expr, $one:expr) => {{
         let mut code = 0;
         for name in $names {
             if let Err(error) = $one(name).await {
-                if matches!(error, $crate::error::CliError::Silent(_)) {
+                if matches!(error, $crate::error::CliError::Silent($crate::error::EXIT_INTERRUPTED)) {
+                    code = error.code();
+                    break;
+                } else if matches!(error, $crate::error::CliError::Silent(_)) {
                     code = if code == 0 { error.code() } else { code };
                 } else {
                     $ctx.note(&error);
@@ -219,3 +222,27 @@ macro_rules! each {
     }};
 }
 pub(crate) use each;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Quiet;
+
+    impl Quiet {
+        fn note(&self, error: &CliError) {
+            panic!("printed {error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_ctrl_c_skips_the_remaining_names() {
+        let mut seen = Vec::new();
+        let mut fail = async |code| {
+            seen.push(code);
+            Err::<(), _>(CliError::Silent(code))
+        };
+        let result = each!(Quiet, [1, EXIT_INTERRUPTED, 2], fail);
+        assert_eq!((result.unwrap_err().code(), seen), (EXIT_INTERRUPTED, vec![1, EXIT_INTERRUPTED]));
+    }
+}
