@@ -22,6 +22,8 @@ pub(crate) const EXTENDED_TESTS: [&str; 3] = ["internet", "operations", "package
 /// The settings with which one build takes the least CPU time. Incremental compilation and several codegen units only
 /// shorten a rebuild. They apply to the workspace's crates.
 const SINGLE_BUILD: [(&str, &str); 2] = [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
+/// Makes rustc's allocator, jemalloc, ask for huge pages. Compiling then takes less CPU time, and more memory.
+const HUGE_PAGES: (&str, &str) = ("MALLOC_CONF", "thp:always,metadata_thp:always");
 /// The compiler wrapper that lints the workspace's crates while it compiles them.
 pub(crate) const LINT_WRAPPER: &str = "crates/xtask/compile-and-lint";
 /// The variable that makes [`LINT_WRAPPER`] check executables without generating them.
@@ -87,6 +89,10 @@ pub(crate) fn test_cargo(args: &[&str]) -> Command {
     let mut command = run::cargo(args);
     if !*IS_INCREMENTAL {
         command.envs(SINGLE_BUILD.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+    }
+    // On other systems, jemalloc warns about the setting.
+    if cfg!(target_os = "linux") && std::env::var_os(HUGE_PAGES.0).is_none() {
+        command.envs([HUGE_PAGES]);
     }
     if *BUILD_LINTS {
         command.env(ENV_WRAPPER, run::root().join(LINT_WRAPPER));
