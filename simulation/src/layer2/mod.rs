@@ -17,6 +17,7 @@ mod disk;
 mod faults;
 mod manager;
 mod net;
+mod node_removal;
 mod partial;
 mod route_dns;
 mod run;

@@ -3,6 +3,7 @@
 
 use super::faults::{FaultKind, RELIABLE_NETWORK, Scenario, inject_faults, restore_membership};
 use super::manager::Manager;
+use super::node_removal::{find_task_of_removed_node, remove_node};
 use super::partial::{Topology, majority_recovers};
 use super::route_dns::SimDns;
 use super::runtime::{panic_text, sleep, within};
@@ -262,6 +263,16 @@ async fn run_recovery_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure
     }
     world.run_state.lock().active_faults += 1;
     world.spawn(restore_membership(world.clone(), seed));
+    wait_for_convergence(world).await?;
+    if let Some(lost) = world.workers[..world.scenario.permanently_down].first() {
+        let removed = remove_node(world, lost.id.clone()).await;
+        removed.map_err(|error| liveness_failure(world, "L3", &format!("the removal of {}: {error}", lost.name)))?;
+        wait_for_convergence(world).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for_convergence(world: &World) -> Result<(), Failure> {
     let started = world.elapsed();
     loop {
         sleep(POLL_INTERVAL).await;
@@ -303,6 +314,9 @@ fn first_unmet_condition(world: &World) -> Option<(&'static str, String)> {
     if let Some(misplaced) = find_misplaced_task(&state) {
         return Some((misplaced.invariant, misplaced.message));
     }
+    if let Some(what) = find_task_of_removed_node(&state) {
+        return Some(("node-lost", what));
+    }
     if let Some(what) = find_orphan(world, &state) {
         return Some(("S29", what));
     }
@@ -321,7 +335,8 @@ fn first_unmet_condition(world: &World) -> Option<(&'static str, String)> {
 }
 
 fn nodes_in_wrong_state(world: &World, state: &Snapshot) -> Vec<String> {
-    if state.nodes().len() < world.workers.len() {
+    let removed = state.cluster().map_or(0, |cluster| cluster.removed_nodes.len());
+    if state.nodes().len() + removed < world.workers.len() {
         return vec!["all".into()];
     }
     let gone: BTreeSet<_> = world.workers.iter().filter(|w| w.down_since().is_some()).map(|w| w.id.clone()).collect();

@@ -29,6 +29,13 @@ fn sample_seeds_pass_with_faults_and_operations() {
     assert!(trace::steps() - steps_before > operations as u64, "the watchdog sees too little progress");
 }
 
+/// About every fourth seed orphans a task.
+#[test]
+fn tasks_of_a_removed_node_are_orphaned() {
+    let summary = |seed| run(seed, RunOptions::default()).unwrap_or_else(|f| panic!("seed {seed}: {f}"));
+    assert!((0..50).any(|seed| !summary(seed).coverage.missing().contains(&"task orphaned")));
+}
+
 #[test]
 fn drop_checks_bug_is_caught() {
     let caught = |seed| run(seed, RunOptions { print: false, bug: Some(Bug::DropChecks) }).is_err();
