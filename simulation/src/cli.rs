@@ -47,7 +47,7 @@ pub struct Args {
     #[arg(long, alias = "canary", value_name = "NAME")]
     inject_bug: Option<Bug>,
     /// Run the scenario in which a node is partitioned until its certificate expires.
-    #[arg(long, conflicts_with_all = ["seeds", "inject_bug"])]
+    #[arg(long, conflicts_with = "inject_bug")]
     expiry: bool,
     /// Run the scenario with restored, cloned, missing, damaged, full and hung disks.
     #[arg(long, conflicts_with_all = ["expiry", "inject_bug"])]
@@ -106,6 +106,7 @@ impl Args {
         match (self.disks, self.deployments) {
             (true, _) => "--disks".to_owned(),
             (_, true) => "--deployments".to_owned(),
+            _ if self.expiry => "--expiry".to_owned(),
             _ if self.runs_restores() => "--restores".to_owned(),
             _ => format!("--layer={}", self.layer()),
         }
@@ -278,7 +279,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
         }
     });
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if args.inject_bug.is_none() && !args.disks && !args.restores {
+    if args.inject_bug.is_none() && !args.disks && !args.restores && !args.expiry {
         let coverage = coverage.into_inner().unwrap_or_else(PoisonError::into_inner);
         eprintln!("total {coverage}");
         let count = seeds.end - seeds.start;

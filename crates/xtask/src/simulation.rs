@@ -17,6 +17,16 @@ const LAYER_2_SEEDS: u64 = 200;
 const LAYER_3_SEEDS: u64 = 13;
 /// Any five consecutive seeds of the restore scenario cover its three kinds of disaster.
 const RESTORE_SEEDS: u64 = 10;
+/// The log, the simulator's flag and the number of random seeds for each scenario. Layer 3 and the deployments have too
+/// few seeds for the simulator to require any event, because a short random range can lack one by chance.
+const RANDOM_RUNS: [(&str, &str, u64); 6] = [
+    ("sim-random-2", "--layer=2", LAYER_2_SEEDS / 2),
+    ("sim-random-3", "--layer=3", LAYER_3_SEEDS / 2),
+    ("sim-random-restores", "--restores", 3 * RESTORE_SEEDS),
+    ("sim-random-disks", "--disks", 12),
+    ("sim-random-deployments", "--deployments", 3),
+    ("sim-random-expiry", "--expiry", 2),
+];
 /// How many inputs each fuzz target gets. The limit is a count rather than a duration, so that every host tests the
 /// same inputs.
 const FUZZ_ITERATIONS: &str = "10000";
@@ -26,46 +36,41 @@ const FLEET: [&str; 11] =
     ["fleet", "--nodes", "50", "--zones", "5", "--tasks", "500", "--most-tasks", "0", "--managers", "1"];
 
 pub(crate) fn layer_2(context: Context) -> StepResult {
-    run_seeds(context, "2", 0, LAYER_2_SEEDS)
+    run_seeds(context, "--layer=2", 0, LAYER_2_SEEDS)
 }
 
 pub(crate) fn layer_3(context: Context) -> StepResult {
-    run_seeds(context, "3", 0, LAYER_3_SEEDS)
+    run_seeds(context, "--layer=3", 0, LAYER_3_SEEDS)
 }
 
 /// Runs the disk scenario. Any four consecutive seeds cover all its faults. In seeds 3 and 7, a restored group meets a
 /// manager with the same and with a higher term.
 pub(crate) fn disks(context: Context) -> StepResult {
-    let first = context.seed.unwrap_or(3);
-    let seeds = format!("{first}..{}", first.saturating_add(5));
-    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--disks", "--seeds", &seeds])))
+    run_seeds(context, "--disks", context.seed.unwrap_or(3), 5)
 }
 
 pub(crate) fn restores(context: Context) -> StepResult {
-    run_restores(context, 0, RESTORE_SEEDS)
-}
-
-fn run_restores(context: Context, first: u64, count: u64) -> StepResult {
-    let seeds = format!("{first}..{}", first.saturating_add(count));
-    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--restores", "--seeds", &seeds])))
+    run_seeds(context, "--restores", 0, RESTORE_SEEDS)
 }
 
 /// Runs the deployment scenario. With four seeds, the simulator requires its main events to occur.
 pub(crate) fn deployments(context: Context) -> StepResult {
-    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--deployments", "--seeds", "0..4"])))
+    run_seeds(context, "--deployments", 0, 4)
 }
 
-/// Simulates seeds that the other steps do not cover. The range starts at `context.seed` if that is set.
+/// Simulates every scenario with seeds that the other steps do not cover. The ranges start at `context.seed` if that is
+/// set.
 pub(crate) fn random_seeds(context: Context) -> StepResult {
-    let first = context.seed.unwrap_or(LAYER_2_SEEDS);
-    let layer_2 = run_seeds(context.logging_to("sim-random-2"), "2", first, LAYER_2_SEEDS / 2)?;
-    let layer_3 = run_seeds(context.logging_to("sim-random-3"), "3", first, LAYER_3_SEEDS / 2)?;
-    Ok(layer_2.and(layer_3).and(run_restores(context.logging_to("sim-random-restores"), first, 3 * RESTORE_SEEDS)?))
+    let (first, mut sum) = (context.seed.unwrap_or(LAYER_2_SEEDS), Outcome::default());
+    for (log_name, scenario, count) in RANDOM_RUNS {
+        sum = sum.and(run_seeds(context.logging_to(log_name), scenario, first, count)?);
+    }
+    Ok(sum)
 }
 
-fn run_seeds(context: Context, layer: &str, first: u64, count: u64) -> StepResult {
+fn run_seeds(context: Context, scenario: &str, first: u64, count: u64) -> StepResult {
     let seeds = format!("{first}..{}", first.saturating_add(count));
-    Ok(context.tests(context.binary_command(SIMULATOR)?.args(["--layer", layer, "--seeds", &seeds])))
+    Ok(context.tests(context.binary_command(SIMULATOR)?.args([scenario, "--seeds", &seeds])))
 }
 
 /// Checks that the simulator is deterministic. Otherwise a failing seed could not be replayed.
