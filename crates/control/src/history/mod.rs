@@ -187,9 +187,19 @@ impl HistoryReport {
         self.history.branch_from(&other.history).map(|epoch| epoch.id).filter(|id| *id != 0).collect()
     }
 
-    /// A side that accepts changes gets nothing from a node outside of Raft, so it is about to fork from that node.
+    /// A side that accepts changes gets nothing from a node outside of its Raft group, so it is about to fork from that
+    /// node.
     fn can_catch_up_with(&self, newer: &HistoryReport) -> bool {
-        !self.has_quorum() || newer.votes()
+        !self.has_quorum() || (newer.votes() && self.shares_group_with(newer))
+    }
+
+    /// Returns whether both know a common Raft member. A forced cluster has none with the group that it has left.
+    fn shares_group_with(&self, other: &HistoryReport) -> bool {
+        self.raft_ids().any(|own| other.raft_ids().any(|id| id == own))
+    }
+
+    fn raft_ids(&self) -> impl Iterator<Item = u64> {
+        self.managers.values().map(|(raft_id, _)| *raft_id).chain([self.raft_id])
     }
 
     /// Orders the sides by size. All managers of a side agree on the values up to `managers`.

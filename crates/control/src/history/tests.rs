@@ -24,6 +24,7 @@ fn of_three(node: u64, condition: NodeCondition, log: &str) -> HistoryReport {
 /// Describes manager 1, which has forced a new cluster at this time.
 fn forced(nodes: usize, at: u64) -> HistoryReport {
     let mut report = HistoryReport { raft_id: 9, ..report(1, &[1], Quorum(nodes), "AF") };
+    report.managers.values_mut().for_each(|(raft_id, _)| *raft_id = report.raft_id);
     report.forks.forced = Some((1000, Timestamp(at)));
     report
 }
@@ -44,6 +45,12 @@ fn both_sides_reach_opposite_verdicts() {
     for (case, own, other, expected) in [
         ("equal", of_three(1, Quorum(3), "Aa"), of_three(2, Quorum(3), "Aa"), Verdict::Same),
         ("lagging", of_three(1, Quorum(3), "Aa"), of_three(2, Quorum(3), "AaB"), Verdict::Ancestor),
+        (
+            "lagging behind a manager's join",
+            of_three(1, Quorum(3), "Aa"),
+            report(4, &[1, 2, 3, 4], Quorum(4), "AaA"),
+            Verdict::Ancestor,
+        ),
         ("old worker", worker("Aa"), of_three(1, Quorum(3), "AaB"), Verdict::Ancestor),
         // A mark names only the last change, so it cannot show that the worker has seen the manager's too.
         ("only a worker has the change", worker("AaAa"), of_three(1, Quorum(3), "Aa"), stops),
@@ -63,6 +70,8 @@ fn both_sides_reach_opposite_verdicts() {
         ("forced in a partition", forced(1, 5), of_three(2, Quorum(2), "AB"), stops),
         ("the forced side is larger", of_three(2, Quorum(2), "AB"), forced(3, 5), stops),
         ("the old side has not changed", of_three(2, Quorum(2), "Ab"), forced(1, 5), yields(NoChanges)),
+        ("it has committed nothing at all", of_three(2, Quorum(5), "A"), forced(1, 5), yields(NoChanges)),
+        ("the same without a quorum", of_three(2, NoQuorum, "A"), forced(1, 5), Verdict::Ancestor),
         ("a former manager returns", of_three(2, NoQuorum, "AB"), forced(1, 5), yields(GivenUp)),
         ("it has carried on", of_three(2, NoQuorum, "AbbbbB"), forced(1, 5), stops),
         ("it has conceded", of_three(2, Contested, "AB"), forced(3, 5), stops),
@@ -119,6 +128,7 @@ fn group_is_replaced_only_after_all_managers_have_stopped() {
         ("they have not overruled it", of_three(1, Outdated, "AC"), vec![working.clone()], Wait),
         ("a worker stops nobody", of_three(1, Quorum(3), "A"), vec![worker("AA")], Wait),
         ("no changes", of_three(2, Quorum(2), "Ab"), vec![forced.clone()], Yield(&forced, NoChanges)),
+        ("idle beside a forced cluster", of_three(2, Quorum(5), "A"), vec![forced.clone()], Yield(&forced, NoChanges)),
         ("fewer nodes", of_three(2, Quorum(2), "AB"), vec![forced.clone()], Concede(&forced)),
     ] {
         assert_eq!(next_step(&round(own, &peers)), expected, "{case}");
