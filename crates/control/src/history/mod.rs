@@ -79,7 +79,7 @@ pub enum Verdict {
 pub enum YieldReason {
     /// See [`is_overruled`].
     Overruled,
-    /// See [`has_lost_acknowledged_state`].
+    /// See [`is_restored_without_changes`].
     Restored,
     /// See [`is_given_up`].
     GivenUp,
@@ -93,7 +93,7 @@ type Rule = fn(&HistoryReport, &HistoryReport) -> bool;
 /// The first rule that holds for exactly one side decides.
 const RULES: [(YieldReason, Rule); 5] = [
     (YieldReason::Overruled, is_overruled),
-    (YieldReason::Restored, has_lost_acknowledged_state),
+    (YieldReason::Restored, is_restored_without_changes),
     (YieldReason::GivenUp, is_given_up),
     (YieldReason::NoChanges, has_no_changes),
     (YieldReason::NoChanges, |own, other| has_no_changes(own, other) && is_smaller(own, other)),
@@ -115,7 +115,7 @@ pub fn compare(own: &HistoryReport, other: &HistoryReport) -> Verdict {
     let is_undecided = has_no_changes(own, other) && has_no_changes(other, own);
     decided.unwrap_or(match is_undecided {
         true => Verdict::Same,
-        false => Verdict::Contested { stops: other.has_quorum() && is_smaller(own, other) },
+        false => Verdict::Contested { stops: concedes(own, other) },
     })
 }
 
@@ -127,13 +127,18 @@ fn is_overruled(own: &HistoryReport, other: &HistoryReport) -> bool {
     overruled_at(own, other) > overruled_at(other, own)
 }
 
-/// The manager lacks what it once acknowledged: a floor has proved that, or it is in the Raft group of a manager that
-/// it has never heard of. Its users' changes count unless the other side can supply the state.
+/// The manager lacks what it once acknowledged: a floor has proved that and the other side can supply the state, or it is
+/// in the Raft group of a manager that it has never heard of.
 fn has_lost_acknowledged_state(own: &HistoryReport, other: &HistoryReport) -> bool {
     let is_listed = other.managers.get(&own.node).is_some_and(|(raft_id, _)| *raft_id == own.raft_id);
     let has_forgotten_other = is_listed && !own.managers.contains_key(&other.node);
     let is_proven = matches!(own.condition, NodeCondition::Outdated | NodeCondition::Unreadable);
-    (is_proven && other.has_quorum()) || (has_forgotten_other && (other.has_quorum() || has_no_changes(own, other)))
+    (is_proven && other.has_quorum()) || has_forgotten_other
+}
+
+/// The manager has gone back in time, and has acknowledged no change by a user that would be lost with its branch.
+fn is_restored_without_changes(own: &HistoryReport, other: &HistoryReport) -> bool {
+    has_lost_acknowledged_state(own, other) && has_no_changes(own, other)
 }
 
 /// An administrator has forced the other cluster in place of this one, which has not carried on since.
@@ -154,6 +159,17 @@ fn has_no_changes(own: &HistoryReport, other: &HistoryReport) -> bool {
 fn is_smaller(own: &HistoryReport, other: &HistoryReport) -> bool {
     let is_same_group = own.has_quorum() && other.has_quorum() && own.managers == other.managers;
     !is_same_group && own.rank() < other.rank()
+}
+
+/// The side stops during a contested fork. A restored side counts the nodes of its past, so its size never stops the
+/// swarm that has carried on.
+fn concedes(own: &HistoryReport, other: &HistoryReport) -> bool {
+    let is_outlived = |own, other: &HistoryReport| other.has_quorum() && has_lost_acknowledged_state(own, other);
+    match (is_outlived(own, other), is_outlived(other, own)) {
+        (true, false) => true,
+        (false, true) => false,
+        _ => other.has_quorum() && is_smaller(own, other),
+    }
 }
 
 impl HistoryReport {

@@ -57,13 +57,17 @@ fn both_sides_reach_opposite_verdicts() {
         ("a worker has seen only statuses", worker("Aaa"), of_three(1, Quorum(3), "Ab"), yields(NoChanges)),
         (
             "restored to its time alone",
-            report(1, &[1], Quorum(1), "AB"),
+            report(1, &[1], Quorum(1), "Ab"),
             of_three(2, Quorum(2), "AA"),
             yields(Restored),
         ),
+        ("a user has changed it since", report(1, &[1], Quorum(1), "AB"), of_three(2, Quorum(2), "AA"), stops),
+        ("and it remembers more nodes", report(1, &[1], Quorum(9), "AB"), of_three(2, Quorum(2), "AA"), stops),
         ("the same with two", report(1, &[1], Quorum(1), "Ab"), report(2, &[1, 2], NoQuorum, "Aa"), yields(Restored)),
         ("long after that", report(2, &[1, 2], NoQuorum, "AA"), report(1, &[1], Quorum(1), "AB"), stops),
-        ("below its floor", of_three(1, Outdated, "AB"), of_three(2, Quorum(2), "AA"), yields(Restored)),
+        ("below its floor", of_three(1, Outdated, "Ab"), of_three(2, Quorum(2), "AA"), yields(Restored)),
+        ("below its floor, with a change", of_three(1, Outdated, "AB"), of_three(2, Quorum(2), "AA"), stops),
+        ("only it has a change", of_three(2, Quorum(2), "Ab"), of_three(1, Outdated, "AA"), yields(NoChanges)),
         ("restored majority", of_three(1, Quorum(2), "Abb"), of_three(3, Stopped, "AA"), yields(NoChanges)),
         ("the same with changes", of_three(3, Stopped, "AA"), of_three(1, Quorum(2), "AbB"), stops),
         ("no changes at all", of_three(3, NoQuorum, "Aaaa"), of_three(1, Quorum(2), "Ab"), yields(NoChanges)),
@@ -125,7 +129,7 @@ fn group_is_replaced_only_after_all_managers_have_stopped() {
         ("one was demoted since", of_three(2, Stopped, "AA"), with(&oldest, &worker("AAA")), Wait),
         ("alone", report(1, &[1], Stopped, "A"), vec![], Wait),
         ("the others have a quorum", oldest.clone(), vec![working.clone()], Heal(&working)),
-        ("they have not overruled it", of_three(1, Outdated, "AC"), vec![working.clone()], Wait),
+        ("they have not overruled it", of_three(1, Outdated, "Ac"), vec![working.clone()], Wait),
         ("a worker stops nobody", of_three(1, Quorum(3), "A"), vec![worker("AA")], Wait),
         ("no changes", of_three(2, Quorum(2), "Ab"), vec![forced.clone()], Yield(&forced, NoChanges)),
         ("idle beside a forced cluster", of_three(2, Quorum(5), "A"), vec![forced.clone()], Yield(&forced, NoChanges)),
@@ -148,9 +152,25 @@ fn epoch_is_overruled_only_after_all_its_managers_have_stopped_and_lost() {
         round(of_three(1, Quorum(2), "AA"), peers).update(&mut forks, Timestamp(9));
         (forks.overruled, forks.rivals.len())
     };
-    let outdated = || of_three(3, Outdated, "AB");
+    let outdated = || of_three(3, Outdated, "Ab");
     assert_eq!(forks_after(&[outdated()]), (vec![(b'b'.into(), Timestamp(9))], 0));
     assert_eq!(forks_after(&[outdated(), of_three(2, NoQuorum, "Ab")]), (vec![], 0));
     assert_eq!(forks_after(&[outdated(), of_three(2, Stopped, "ABB")]), (vec![], 1));
     assert_eq!(forks_after(&[of_three(3, Stopped, "Ab")]), (vec![], 0));
+}
+
+// Promise: history-recovers
+#[test]
+fn change_on_a_restored_manager_is_kept_until_an_administrator_chooses() {
+    let (restored, mut swarm) = (report(1, &[1], Quorum(1), "AB"), of_three(2, Quorum(2), "AA"));
+    assert_eq!(next_step(&round(restored.clone(), std::slice::from_ref(&swarm))), Concede(&swarm));
+    for condition in [Contested, Outdated] {
+        let stopped = HistoryReport { condition, ..restored.clone() };
+        swarm.forks = Forks::default();
+        round(swarm.clone(), std::slice::from_ref(&stopped)).update(&mut swarm.forks, Timestamp(9));
+        assert_eq!((swarm.forks.overruled.len(), swarm.forks.rivals.len()), (0, 1), "{condition:?}");
+        assert_eq!(next_step(&round(stopped.clone(), std::slice::from_ref(&swarm))), Wait, "{condition:?}");
+        swarm.forks.overrule_rivals(Timestamp(10));
+        assert_eq!(next_step(&round(stopped, std::slice::from_ref(&swarm))), Heal(&swarm), "{condition:?}");
+    }
 }
