@@ -110,7 +110,8 @@ impl ChunkStore {
         self.index.get_or_try_init(|| self.scan()).await
     }
 
-    /// Verifies a chunk and stores it durably. `claim` runs at the moment at which the chunk becomes visible.
+    /// Verifies a chunk and stores it durably. `claim` runs before the write, because a canceled write may still leave
+    /// the file.
     pub(crate) async fn put(
         &self,
         digest: &Digest,
@@ -126,13 +127,17 @@ impl ChunkStore {
         }
         let (index, _writing) = (self.index().await?, self.writing.lock().await);
         self.check_space(1).await?;
-        index.lock().unconfirmed.insert(digest.clone());
+        {
+            let mut index = index.lock();
+            index.unconfirmed.insert(digest.clone());
+            index.condemned.remove(digest);
+            claim(&mut index.claims);
+        }
         self.disk.write_atomic(&self.path(digest), data, 0o600).await.map_err(|e| self.failed("write", e))?;
         let mut index = index.lock();
         index.unconfirmed.remove(digest);
         index.condemned.remove(digest);
         index.sizes.insert(digest.clone(), size);
-        claim(&mut index.claims);
         Ok(())
     }
 

@@ -42,6 +42,8 @@ struct Swarm {
 struct TestDisk {
     memory: MemoryDisk,
     size: Mutex<Option<u64>>,
+    /// Whether a write never returns once its file exists.
+    hangs_in_sync: Mutex<bool>,
 }
 
 /// An image on the client.
@@ -64,7 +66,9 @@ impl Disk for TestDisk {
         self.memory.read(path).await
     }
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {
-        self.memory.write_atomic(path, bytes, mode).await
+        self.memory.write_atomic(path, bytes, mode).await?;
+        let hangs = *self.hangs_in_sync.lock();
+        if hangs { std::future::pending().await } else { Ok(()) }
     }
     async fn remove(&self, path: &Path) -> io::Result<()> {
         self.memory.remove(path).await

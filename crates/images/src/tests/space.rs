@@ -90,6 +90,22 @@ async fn confirmed_copy_survives_a_restart_a_full_disk_and_the_end_of_an_identic
     }
 }
 
+/// A push cancels the slower copy once it has a majority, and records its image after that manager's read.
+// Promise: S44
+#[tokio::test(start_paused = true)]
+async fn collection_spares_the_chunk_whose_write_was_canceled() {
+    let (swarm, image) = (Swarm::new(), TestImage::new(&[b"app"]));
+    swarm.upload(&image).await.unwrap();
+    *swarm.disks[1].hangs_in_sync.lock() = true;
+    let hold = swarm.replicate(&image).await.unwrap();
+    assert!(swarm.has(1, &image.chunks[&image.manifest]));
+    *swarm.read_delay.lock() = MINUTE;
+    let manager = swarm.manager(1);
+    let (collected, ()) = futures::future::join(manager.collect_garbage(), swarm.record(&image, &hold)).await;
+    collected.unwrap();
+    assert!(swarm.has(1, &image.chunks[&image.manifest]));
+}
+
 #[tokio::test(start_paused = true)]
 async fn hold_of_a_push_that_never_ends_times_out() {
     let (swarm, image) = (Swarm::new(), TestImage::new(&[b"app"]));
