@@ -42,6 +42,8 @@ enum Fault {
     Move {
         of_worker: bool,
     },
+    /// The same with a manager whose copy meets only a manager that has missed the last writes, and so has to lead.
+    MoveBesideLaggard,
     Full,
     Hung,
 }
@@ -53,7 +55,13 @@ const PLANS: [&[Fault]; 4] = [
         Fault::LoseBesideLaggard(Loss::Missing),
         Fault::Move { of_worker: false },
     ],
-    &[Fault::Lose(Loss::Damaged), Fault::Hung, Fault::LoseBesideLaggard(Loss::Restored), Fault::RestoreMajority],
+    &[
+        Fault::Lose(Loss::Damaged),
+        Fault::Hung,
+        Fault::LoseBesideLaggard(Loss::Restored),
+        Fault::RestoreMajority,
+        Fault::MoveBesideLaggard,
+    ],
     &[
         Fault::Lose(Loss::Missing),
         Fault::CloneDuringRestart,
@@ -92,7 +100,8 @@ fn inject(lab: &mut DiskLab, rand: &SeededRand, fault: Fault) -> Result<(), Stri
         Fault::RestoreMajority => return restore_majority(lab, [victim, laggard], intact),
         Fault::Clone { of_worker } => clone(lab, rand, if of_worker { WORKER } else { victim }, false)?,
         Fault::CloneDuringRestart => clone(lab, rand, if rand.chance(500) { WORKER } else { victim }, true)?,
-        Fault::Move { of_worker } => move_disk(lab, rand, if of_worker { WORKER } else { victim })?,
+        Fault::Move { of_worker } => move_disk(lab, rand, if of_worker { WORKER } else { victim }, None)?,
+        Fault::MoveBesideLaggard => move_disk(lab, rand, victim, Some([laggard, intact]))?,
         Fault::Full => {
             disk.set_full(true);
             lab.until("the manager stops", |lab| lab.view(victim).is_none().then_some(()))?;
@@ -217,7 +226,12 @@ fn restore_unwitnessed(
 }
 
 // Promise: disk-clone
-fn move_disk(lab: &mut DiskLab, rand: &SeededRand, old: usize) -> Result<(), String> {
+fn move_disk(lab: &mut DiskLab, rand: &SeededRand, old: usize, others: Option<[usize; 2]>) -> Result<(), String> {
+    if let Some([laggard, intact]) = others {
+        lab.stop(laggard);
+        lab.write()?;
+        lab.stop(intact);
+    }
     for host in [old, SPARE] {
         lab.stop(host);
         lab.hosts[host].engine.faults().stop_engine(true);
@@ -225,6 +239,11 @@ fn move_disk(lab: &mut DiskLab, rand: &SeededRand, old: usize) -> Result<(), Str
     }
     lab.hosts[SPARE].disk.restore(&lab.hosts[old].disk.copy());
     lab.start(SPARE);
+    if let Some([laggard, intact]) = others {
+        lab.start(laggard);
+        lab.until("the copy leads", |lab| lab.leader().filter(|leader| *leader == SPARE))?;
+        lab.start(intact);
+    }
     lab.until("the copy is the node", |lab| lab.record(SPARE).filter(|node| node.status.moved_claim.is_some()))?;
     lab.write()?;
     let (starts, is_new_off) = (lab.hosts[old].engine.starts().len(), rand.chance(500));

@@ -117,8 +117,9 @@ impl DiskLab {
         Some(self.hosts[host].node()?.watch_manager()?.raft.borrow().clone())
     }
 
+    /// Returns the leader's host, which is the spare one if a manager's disk has moved there.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leaders = (0..MANAGERS)
+        let leaders = (0..self.hosts.len())
             .filter_map(|host| Some((self.view(host).filter(|view| view.role == raft::Role::Leader)?.term, host)));
         leaders.max().map(|(_, host)| host)
     }
