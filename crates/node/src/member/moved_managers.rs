@@ -115,12 +115,19 @@ impl Member {
                 }
             }
             // A restored worker may know none of today's managers.
-            if self.identity().role == Role::Worker && is_manager_at(self.channels.manager(&addr.to_string())).await {
+            if self.identity().role == Role::Worker && self.is_any_manager_at(*addr).await {
                 self.link.refer_to(*addr);
                 return true;
             }
         }
         false
+    }
+
+    /// Opens a new connection, because a cached channel reports the failure of an attempt that an earlier call has
+    /// abandoned, however long ago.
+    async fn is_any_manager_at(&self, addr: SocketAddr) -> bool {
+        self.channels.evict(&addr.to_string());
+        is_manager_at(self.channels.manager(&addr.to_string())).await
     }
 
     /// Saves `addr` as the manager's address if the manager answers there. The TLS handshake proves its identity, so
@@ -165,6 +172,34 @@ mod tests {
         let node = Node::open(config, crate::testing::test_context()).await.unwrap();
         node.init(InitOptions::default()).await.unwrap();
         assert!(!node.member().unwrap().find_manager_at(&["127.65.1.3:23977".parse().unwrap()]).await);
+        node.shutdown().await;
+    }
+
+    /// `swarm join` would refuse to name the manager to a worker that has called it while it was down.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn manager_is_found_after_an_abandoned_connection_attempt() {
+        let (dir, context) = (tempfile::tempdir().unwrap(), crate::testing::test_context());
+        let config = NodeConfig { listen_addr: "127.65.1.4:2377".into(), ..NodeConfig::new(dir.path()) };
+        let (net, node) = (context.env.net.clone(), Node::open(config, context).await.unwrap());
+        node.init(InitOptions::default()).await.unwrap();
+        let (member, relay) = (node.member().unwrap(), net.listen("127.65.1.5:0".parse().unwrap()).await.unwrap());
+        let addr = relay.local_addr().unwrap();
+        tokio::select! {
+            biased;
+            accepted = relay.accept() => drop(accepted.unwrap()),
+            _ = member.is_any_manager_at(addr) => panic!("the relay has not answered yet"),
+        }
+        let forward = async {
+            let (mut client, _) = relay.accept().await.unwrap();
+            let mut manager = net.connect(member.membership().advertise_addr).await.unwrap();
+            tokio::io::copy_bidirectional(&mut client, &mut manager).await
+        };
+        tokio::select! {
+            biased;
+            is_found = member.is_any_manager_at(addr) => assert!(is_found),
+            copied = forward => panic!("the connection has ended: {copied:?}"),
+        }
+        drop(member);
         node.shutdown().await;
     }
 }
