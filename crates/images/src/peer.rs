@@ -29,11 +29,6 @@ pub struct Hold {
     pub push: u64,
 }
 
-impl Hold {
-    /// The value of `push` for all pushes through a manager of an earlier release. Such a hold ends only by timeout.
-    pub(crate) const SHARED: u64 = 0;
-}
-
 /// The image operations that a manager offers to other nodes.
 #[async_trait]
 pub trait ImagePeer: Send + Sync + 'static {

@@ -424,8 +424,8 @@ impl ImagePeer for Repository {
     async fn replicate(&self, hold: &Hold) -> Result<(), ImageError> {
         let index = self.chunks.index().await?;
         index.lock().holds.insert(hold.clone(), Instant::now());
-        // An unconfirmed copy counts toward no majority. A shared hold may belong to another push too.
-        let undo = Undo((hold.push != Hold::SHARED).then_some(|| drop_hold(index, hold)));
+        // An unconfirmed copy counts toward no majority.
+        let undo = Undo(Some(|| drop_hold(index, hold)));
         let mut downloader = Downloader::new(self.other_voters());
         self.fetch(&hold.manifest, Some(hold), &mut downloader, &mut SeenLayers::default()).await?;
         self.chunks.save_hold(hold).await?;
@@ -438,9 +438,7 @@ impl ImagePeer for Repository {
         if is_recorded {
             index.lock().claims.remove(&hold.manifest);
         }
-        if hold.push != Hold::SHARED {
-            drop_hold(index, hold);
-        }
+        drop_hold(index, hold);
         self.chunks.delete_ended_holds().await
     }
 

@@ -24,13 +24,14 @@ use crate::state_loss::{StateLoss, check_storage};
 use crate::state_machine::{StateMachine, StateMachineAdapter};
 use crate::types::{Command, Member, Snapshot, TypeConfig, decode, encode};
 use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
-use crate::wire::{decode_vote_request, encode_append_result};
+use crate::wire::encode_append_result;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{Either, select};
 use maintenance::Maintenance;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::network::RaftNetworkFactory;
+use openraft::raft::VoteRequest;
 use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver as _};
 use openraft_rt_tokio::TokioRuntime;
@@ -523,7 +524,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             return Err(stopped(loss));
         }
         let vote_request = |body: &[u8]| {
-            let request = decode_vote_request::<RT>(body, self.with_metrics(|m| m.vote))?;
+            let request: VoteRequest<TypeConfig<RT>> = parse(body)?;
             let may_vote =
                 self.checks.acknowledgments.may_vote::<RT>(request.vote.leader_id.voted_for, request.last_log_id);
             may_vote.then_some(request).ok_or_else(|| PeerError::Failed("the candidate has lost log entries".into()))

@@ -6,7 +6,7 @@ use crate::check_quorum::{CheckQuorum, Lane};
 use crate::config::RaftConfig;
 use crate::disk_monitor::HUNG_AFTER;
 use crate::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
-use crate::wire::{decode_append_result, encode_vote_request};
+use crate::wire::decode_append_result;
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -224,7 +224,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         rpc: VoteRequest<TypeConfig<RT>>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig<RT>>, Rpc<RT>> {
-        let call = PeerCall::Vote(encode_vote_request(rpc).map_err(|e| NetworkError::new(&e))?.into());
+        let call = PeerCall::Vote(encode(&rpc).map_err(|e| NetworkError::new(&e))?.into());
         Ok(self.shared.acknowledgments.screen_vote(self.target, self.exchange(VOTE_TIMEOUT, call).await?))
     }
 
@@ -233,7 +233,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         rpc: VoteRequest<TypeConfig<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig<RT>>, Rpc<RT>> {
-        let call = PeerCall::PreVote(encode_vote_request(rpc).map_err(|e| NetworkError::new(&e))?.into());
+        let call = PeerCall::PreVote(encode(&rpc).map_err(|e| NetworkError::new(&e))?.into());
         Ok(self.shared.acknowledgments.screen_vote(self.target, self.exchange(option.hard_ttl(), call).await?))
     }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Sends a report to a member. Yields its report, or `None` if it is down or runs an earlier release.
+/// Sends a report to a member. Yields its report, or `None` if it is down.
 pub(crate) type ReportSender = Box<dyn Fn(u64, Member, Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
 
 /// The result of the last check of a member.
@@ -42,7 +42,7 @@ struct Report {
     digest: Option<u64>,
     /// The sender's knowledge of the recipient's log.
     testimony: Testimony,
-    /// Whether the sender also compares histories, which releases up to 0.5.0 do not.
+    /// Always true. Without it, release 0.6.0 assumes that the sender compares no histories.
     #[serde(default)]
     has_history: bool,
 }
@@ -151,7 +151,7 @@ impl PeerChecks {
     /// their histories would find that. Terms cannot show it, because a restored group repeats the terms that it has lost.
     fn may_have_forked(&self, view: &RaftView, report: &Report) -> bool {
         // A process that was restored with its memory continues its epoch, so its history hides the fork.
-        let is_comparable = report.has_history && !report.testimony.is_about_run(self.run);
+        let is_comparable = !report.testimony.is_about_run(self.run);
         let is_new = |index: Option<u64>| index > self.started_at;
         let is_same_state = report.digest.is_some() && report.digest == self.machine.digest_at(report.compare_at);
         is_comparable && is_new(view.last_applied) && !(is_new(Some(report.compare_at)) && is_same_state)

@@ -110,7 +110,7 @@ async fn collection_spares_the_chunk_whose_write_was_canceled() {
 async fn hold_of_a_push_that_never_ends_times_out() {
     let (swarm, image) = (Swarm::new(), TestImage::new(&[b"app"]));
     swarm.upload(&image).await.unwrap();
-    swarm.manager(1).replicate(&Hold { manifest: image.manifest, push: Hold::SHARED }).await.unwrap();
+    swarm.manager(1).replicate(&Hold { manifest: image.manifest, push: 1 }).await.unwrap();
     swarm.maintain_after(1, 1).await;
     assert!(swarm.has(1, b"app"));
     swarm.maintain_after(1, 1).await;

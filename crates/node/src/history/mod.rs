@@ -48,16 +48,8 @@ pub(crate) struct LocalHistory {
 #[derive(Default)]
 struct Answers {
     reports: Vec<HistoryReport>,
-    refusals: Refusals,
-}
-
-/// The errors with which managers have denied a comparison.
-#[derive(Default)]
-pub(crate) struct Refusals {
     /// The address of a manager with a quorum that has revoked this node's certificate.
     revoked_by: Option<String>,
-    /// Whether one has denied the call otherwise, as releases up to 0.5.0 do.
-    pub(crate) may_be_earlier_release: bool,
 }
 
 /// A manager that the state does not have to list.
@@ -94,9 +86,10 @@ impl HistoryExchange {
         Arc::new(HistoryExchange { local, membership, channels, heard_of, witnesses, new_caller, last_search })
     }
 
-    /// Asks all managers. Returns `None` while this manager has no report of its own.
-    pub(crate) async fn round(&self) -> Option<(Round, Refusals)> {
-        let Answers { reports: mut peers, refusals } = self.ask_all(false).await;
+    /// Asks all managers. The result includes the address of one with a quorum that has revoked this node. Returns `None`
+    /// while this manager has no report of its own.
+    pub(crate) async fn round(&self) -> Option<(Round, Option<String>)> {
+        let Answers { reports: mut peers, revoked_by } = self.ask_all(false).await;
         // Read last, so that this manager is not behind what it has itself replicated to the others.
         let LocalHistory { report, voters, .. } = (self.local)();
         peers.iter().flat_map(|peer| &peer.managers).for_each(|(node, (_, addr))| _ = self.remember(node, addr, 0));
@@ -105,7 +98,7 @@ impl HistoryExchange {
                 peers.push(HistoryReport::of_witness(node.clone(), *mark));
             }
         }
-        Some((Round { own: report?, voters, peers }, refusals))
+        Some((Round { own: report?, voters, peers }, revoked_by))
     }
 
     /// Returns whether a manager that the state does not list has called. Its node may have a newer copy of a volume.
@@ -185,10 +178,7 @@ impl HistoryExchange {
                         answers.reports.push(HistoryReport { addr, ..report });
                     }
                 }
-                Err(status) if rpc::access::is_revocation(&status) => answers.refusals.revoked_by = Some(addr),
-                Err(status) if status.code() == tonic::Code::PermissionDenied => {
-                    answers.refusals.may_be_earlier_release = true
-                }
+                Err(status) if rpc::access::is_revocation(&status) => answers.revoked_by = Some(addr),
                 Ok(_) | Err(_) => {}
             }
         }

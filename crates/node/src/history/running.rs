@@ -84,8 +84,8 @@ impl RunningHistory {
                     () = self.exchange.new_caller.notified() => {}
                     () = sleep(self.interval()) => {}
                 }
-                if let Some((round, refusals)) = self.exchange.round().await.filter(|_| !bugs.ignore_forks.is_on()) {
-                    self.act(&round, refusals.revoked_by, Timestamp::from_unix(clock.unix_now())).await;
+                if let Some((round, revoked_by)) = self.exchange.round().await.filter(|_| !bugs.ignore_forks.is_on()) {
+                    self.act(&round, revoked_by, Timestamp::from_unix(clock.unix_now())).await;
                 }
             }
         };

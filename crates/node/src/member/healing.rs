@@ -7,7 +7,7 @@ use super::certificate::START_RETRY_DELAY;
 use super::join::new_raft_id;
 use super::{Member, REQUEST_TIMEOUT};
 use crate::context::NodeContext;
-use crate::history::{Refusals, StoppedHistory};
+use crate::history::StoppedHistory;
 use crate::manager::{Manager, ManagerError};
 use crate::recovery::force_new::{ForceNewIntent, GroupOrigin, open_offline};
 use crate::storage::state::{KnownManager, Layout, Membership};
@@ -270,22 +270,16 @@ impl Member {
     pub(super) async fn try_heal(&self) -> bool {
         let Some(loss) = self.state_loss() else { return true };
         self.add_witness(&loss);
-        let (round, refusals) = match self.compare_histories(&loss).await {
-            Ok(answers) => answers,
+        let round = match self.compare_histories(&loss).await {
+            Ok(round) => round,
             Err(error) => {
                 tracing::warn!(%error, "failed to compare this manager's history with the others'; retrying");
                 return false;
             }
         };
-        let is_fork =
-            matches!(loss, StateLoss::Yielded { .. } | StateLoss::Contested { .. } | StateLoss::Revoked { .. });
         let healed = match next_step(&round) {
             ManagerStep::Regroup if !self.injected_bugs.history.never_regroup.is_on() => self.regroup().await,
-            ManagerStep::Heal(supplier) => self.take_state(&loss, Some(supplier)).await,
-            // Managers of release 0.5.0 and earlier report no history.
-            _ if refusals.may_be_earlier_release && !is_fork && !round.peers.iter().any(HistoryReport::votes) => {
-                self.take_state(&loss, None).await
-            }
+            ManagerStep::Heal(supplier) => self.take_state(&loss, supplier).await,
             _ => Ok(false),
         };
         healed.unwrap_or_else(|error| {
@@ -294,7 +288,7 @@ impl Member {
         })
     }
 
-    async fn compare_histories(&self, loss: &StateLoss) -> Result<(Round, Refusals), HealError> {
+    async fn compare_histories(&self, loss: &StateLoss) -> Result<Round, HealError> {
         let history = match self.with_stopped(|stopped| stopped.history.clone()).flatten() {
             Some(history) => history,
             None => {
@@ -304,9 +298,9 @@ impl Member {
             }
         };
         self.with_stopped(|stopped| stopped.history = Some(history.clone()));
-        let (round, refusals) = history.exchange.round().await.ok_or("this manager has no report")?;
+        let (round, _) = history.exchange.round().await.ok_or("this manager has no report")?;
         self.with_stopped(|stopped| stopped.last_round = Some(round.clone()));
-        Ok((round, refusals))
+        Ok(round)
     }
 
     /// Fails if this manager has changes that only an administrator may give up. The other side of a fork may list it as a
@@ -314,7 +308,7 @@ impl Member {
     pub(super) async fn check_may_be_demoted(&self) -> Result<(), String> {
         let round = match (self.manager(), self.state_loss()) {
             (Some(manager), _) => manager.history.round().await.map(|(round, _)| round),
-            (None, Some(loss)) => self.compare_histories(&loss).await.ok().map(|(round, _)| round),
+            (None, Some(loss)) => self.compare_histories(&loss).await.ok(),
             (None, None) => return Ok(()),
         };
         let is_kept = |(peer, verdict): (&HistoryReport, _)| {
@@ -366,18 +360,13 @@ impl Member {
     }
 
     /// Sets this manager's files aside, if the other managers have a quorum without it. Returns whether it did.
-    async fn take_state(&self, loss: &StateLoss, supplier: Option<&HistoryReport>) -> Result<bool, HealError> {
-        if let Some(supplier) = supplier {
-            self.add_manager(supplier.node.as_str(), &supplier.addr);
-        }
+    async fn take_state(&self, loss: &StateLoss, supplier: &HistoryReport) -> Result<bool, HealError> {
+        self.add_manager(supplier.node.as_str(), &supplier.addr);
         // The other side answers no read of a node that is no manager there.
-        let is_manager_there = supplier.is_none_or(|other| other.managers.contains_key(&self.identity().node_id));
+        let is_manager_there = supplier.managers.contains_key(&self.identity().node_id);
         // The log of a clone is outdated too, but a clone must not replace its original.
         if is_manager_there && !self.others_have_quorum().await || self.clone_guard.search().await.is_some() {
             return Ok(false);
-        }
-        if supplier.is_none() && matches!(loss, StateLoss::Outdated { .. } | StateLoss::Diverged) {
-            self.forget_position().await;
         }
         self.stop_comparing().await;
         self.replace_raft_id().await?;

@@ -9,7 +9,6 @@ use crate::config::RaftConfig;
 use crate::peer::{TransportState, VOTE_TIMEOUT};
 use crate::peer_checks::ReportSender;
 use crate::types::{Member, Snapshot, Vote, decode, encode};
-use crate::wire::encode_vote_request;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use openraft::base::{BoxFuture, BoxStream};
@@ -318,16 +317,14 @@ impl RaftNetworkV2<C> for GrpcPeer {
 
     async fn vote(&mut self, rpc: VoteRequest<C>, _option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
-        let request =
-            self.request(proto::VoteRequest { body: encode_vote_request(rpc).map_err(|e| network_error(&e))? });
+        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network_error(&e))? });
         let response = self.unary(VOTE_TIMEOUT, client.vote(request), |r: proto::VoteResponse| r.body).await?;
         Ok(self.shared.acknowledgments.screen_vote(self.target, response))
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
-        let request =
-            self.request(proto::VoteRequest { body: encode_vote_request(rpc).map_err(|e| network_error(&e))? });
+        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network_error(&e))? });
         let response = self.unary(option.hard_ttl(), client.pre_vote(request), |r: proto::VoteResponse| r.body).await?;
         Ok(self.shared.acknowledgments.screen_vote(self.target, response))
     }
