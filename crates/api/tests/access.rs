@@ -14,7 +14,6 @@ mod steps;
 mod visibility;
 
 use crate::support::{self, TestResponse, World, manager_with_engine, minimal, node_id};
-use crate::volume_operations::change_node;
 use base64::Engine as _;
 use bytes::Bytes;
 use docker_api::{AuditRecord, StackDeployResponse, ValidateResponse};
@@ -190,7 +189,6 @@ impl Team {
         world.swarm.engines.lock().insert(node_id(1), agent.clone());
         world.swarm.volume_results.lock().insert(node_id(1), Ok(VolumeResponse::Obstacles(Vec::new())));
         let team = Team { world, engine, agent };
-        team.upgrade(1).await;
         let ingress = json!({"Name": "ingress", "Driver": "overlay", "Ingress": true});
         team.world.post("/networks/create", &ingress).await.ok(201);
         let mut swarm = team.world.swarm_settings().await;
@@ -216,11 +214,6 @@ impl Team {
         team.world.put(image(&format!("{OTHER}-app:1"), "b")).await;
         let (own, other) = (team.start("shop_web", 1).await, team.start(&format!("{OTHER}_web"), 2).await);
         (team, own, other)
-    }
-
-    async fn upgrade(&self, node: usize) {
-        let format = model::persisted::FORMAT;
-        change_node(&self.world, node, |node| node.description.as_mut().unwrap().reads_format = format).await;
     }
 
     async fn grant(&self, user: &str, grant: Value) -> Value {

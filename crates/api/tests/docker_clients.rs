@@ -1,9 +1,9 @@
 //! Tests of what a client that knows only Docker reads and writes back where Swarmlite extends the API.
 
 use crate::networks::{change, with_networks};
-use crate::support::{TestResponse, World, escape, manager, minimal, node_id, task};
+use crate::support::{TestResponse, World, escape, manager, minimal, task};
 use docker_api::HOST_IP_LABEL;
-use model::{Node, Service, Task, TaskState};
+use model::{Service, Task, TaskState};
 use serde_json::{Value, json};
 use store::StoreClient as _;
 
@@ -16,9 +16,6 @@ fn stored(world: &World) -> Service {
 /// Creates the service `web` with a bound port, a bound port whose number the swarm chose, and an unbound port.
 async fn with_bound_ports() -> World {
     let world = with_networks().await;
-    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("a description").reads_format = model::Feature::HostIps.format();
-    change(&world, |tx| _ = tx.update(node)).await;
     let mut spec = minimal("web", 1);
     spec["Labels"] = json!({ HOST_IP_LABEL: LABEL });
     spec["EndpointSpec"]["Ports"] = json!([

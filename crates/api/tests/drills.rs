@@ -1,9 +1,9 @@
 //! Tests of the API for restore drills.
 
-use crate::support::{World, minimal};
-use crate::volume_operations::{change_node, set_repository, swarm};
+use crate::support::World;
+use crate::volume_operations::{set_repository, swarm};
 use control::InjectedBugs;
-use model::{DrillFailure, DrillStatus, LastLines, Role, Volume, testing};
+use model::{DrillFailure, DrillStatus, LastLines, Volume, testing};
 use serde_json::json;
 use store::{StoreClient as _, Transaction};
 
@@ -38,22 +38,6 @@ async fn requested_drill_is_reported_until_it_has_a_result() {
     lead(&world).await;
     let drill = world.get("/swarmlite/volumes/rows").await.ok(200).json()["Drill"].take();
     assert!(drill["Health"] == "failed" && drill["State"].is_null() && drill["Error"].is_string(), "{drill}");
-}
-
-#[tokio::test]
-async fn drills_require_upgraded_managers() {
-    let world = swarm().await;
-    set_repository(&world).await;
-    change_node(&world, 2, |node| {
-        node.spec.role = Role::Manager;
-        node.description.as_mut().expect("a description").reads_format = 3;
-    })
-    .await;
-    let mut spec = minimal("files", 1);
-    spec["Labels"] = json!({"swarmlite.backup.verify-command": "true"});
-    for refused in [world.post(PATH, &json!({})).await, world.post("/services/create", &spec).await] {
-        assert!(refused.message().contains("does not support restore drills"), "{}", refused.message());
-    }
 }
 
 #[tokio::test]

@@ -1,7 +1,6 @@
 //! Tests of the swarm's routes while the local engine hangs or is busy.
 
 use crate::support::{self, World, escape};
-use crate::volume_operations::change_node;
 use async_trait::async_trait;
 use engine::embedded::EngineCall;
 use model::{Task, testing};
@@ -68,8 +67,6 @@ async fn manager() -> (World, SlowEngine) {
     let is_stopped = Arc::new(watch::channel(false).0);
     let engine = SlowEngine { is_stopped, requests: Arc::default(), tasks: Tasks::new() };
     let world = support::manager_with_engine(Some(Arc::new(engine.clone()))).await;
-    let format = model::persisted::FORMAT;
-    change_node(&world, 1, |node| node.description.as_mut().expect("a description").reads_format = format).await;
     world.put(testing::network("front")).await;
     world.get("/_ping").await.ok(200);
     engine.is_stopped.send_replace(true);

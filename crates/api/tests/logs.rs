@@ -37,10 +37,6 @@ fn save(world: &World, service_id: &str, n: usize, line: (u64, &str)) {
     world.swarm.saved_logs.lock().entry(node_id(2)).or_default().push(log);
 }
 
-async fn upgrade(world: &World, node: usize) {
-    change_node(world, node, |node| node.description.as_mut().unwrap().reads_format = model::persisted::FORMAT).await;
-}
-
 async fn read(world: &World, path: &str) -> Vec<String> {
     let mut decoder = Decoder::new();
     decoder.feed(&world.get(path).await.ok(200).body);
@@ -54,8 +50,6 @@ async fn removed_tasks_are_included_once_and_only_for_their_service() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     // Node 1 is not available.
-    upgrade(&world, 1).await;
-    upgrade(&world, 2).await;
     let earlier = world.service("web", 1).await;
     world.delete("/services/web").await.ok(200);
     let web = world.service("web", 1).await;
@@ -86,10 +80,10 @@ async fn removed_tasks_are_included_once_and_only_for_their_service() {
 
 // Promise: logs-filter
 #[tokio::test]
-async fn manager_filters_for_a_node_of_an_earlier_release() {
+async fn filter_is_checked_and_sent_to_the_node() {
     let world = manager().await;
     world.service("web", 1).await;
-    run(&world, "web", 1, &[(1, "error 1"), (2, "error 2"), (3, "fine"), (4, "error 4"), (5, "fine")]).await;
+    run(&world, "web", 1, &[(2, "error 2")]).await;
     let path = "/services/web/logs?stdout=1&grep=err&until=3&tail=1&follow=1";
     assert_eq!(read(&world, path).await, ["error 2"]);
     let sent = world.swarm.log_requests.lock()[0].clone();

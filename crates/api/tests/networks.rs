@@ -1,11 +1,11 @@
 //! Tests of swarm networks, and of the network attachments and published ports of services. The expected output was
 //! captured from a real Docker Swarm.
 
-use crate::support::{World, manager, minimal, node_id};
+use crate::support::{World, manager, minimal};
 use engine::{Networks as _, NewNetwork};
 use ipnet::IpNet;
 use model::testing::{self, id};
-use model::{Attachment, Endpoint, Network, NetworkId, Node, Role, Service, Subnet, Task, VirtualIp, Vni};
+use model::{Attachment, Endpoint, Network, NetworkId, Service, Subnet, Task, VirtualIp, Vni};
 use serde_json::{Value, json};
 use store::{StoreClient as _, Transaction};
 
@@ -23,13 +23,9 @@ fn network(name: &str, id: &str, subnet: &str, vni: u32) -> Network {
     network
 }
 
-/// Creates a manager that supports networks. Adds the three networks from the captured Docker Swarm output: `ingress`,
-/// `private` and `public`.
+/// Creates a manager with the three networks from the captured Docker Swarm output: `ingress`, `private` and `public`.
 pub(crate) async fn with_networks() -> World {
     let world = manager().await;
-    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("a description").reads_format = model::Feature::Networks.format();
-    change(&world, |tx| _ = tx.update(node)).await;
     world.put(network("ingress", "r4f2vs99whvgfqxlnzukaoh7e", "10.0.0.0/24", 4096)).await;
     world.put(network("private", PRIVATE, "10.0.5.0/24", 4104)).await;
     world.put(network("public", PUBLIC, "10.0.6.0/24", 4105)).await;
@@ -244,16 +240,6 @@ async fn invalid_network_returns_docker_error() {
 }
 
 #[tokio::test]
-async fn networks_require_all_managers_upgraded() {
-    let world = with_networks().await;
-    world.add_node(2, Role::Manager).await;
-    let expected_message = "rpc error: code = FailedPrecondition desc = manager host2 runs an earlier release that does not support \
-         overlay networks; upgrade it first";
-    world.post("/services/create", &on("web", json!([{"Target": "private"}]))).await.is(400, expected_message);
-    world.post("/networks/create", &json!({"Name": "n", "Driver": "overlay"})).await.is(400, expected_message);
-}
-
-#[tokio::test]
 async fn duplicate_attachments_are_merged() {
     let world = with_networks().await;
     let twice = json!([{"Target": "private", "Aliases": ["a"]}, {"Target": PRIVATE, "Aliases": ["a", "b"]}]);
@@ -280,14 +266,9 @@ async fn network_is_removable_only_when_unused() {
 
 // Promise: network-allow-from
 #[tokio::test]
-async fn allow_from_label_restricts_ports_once_all_nodes_support_it() {
+async fn allow_from_label_restricts_ports() {
     const LABEL: &str = "swarmlite.publish.allow-from";
     let world = with_networks().await;
-    let set_format = async |format: u32| {
-        let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-        node.description.as_mut().expect("a description").reads_format = format;
-        change(&world, |tx| _ = tx.update(node)).await;
-    };
     let sources = || {
         let state = world.store.local();
         let ports = state.services().flat_map(|service| service.spec.restricted_ports());
@@ -295,16 +276,9 @@ async fn allow_from_label_restricts_ports_once_all_nodes_support_it() {
     };
     let mut spec = publishing("db", json!([{"TargetPort": 80, "PublishedPort": 8080}]));
     spec["Labels"] = json!({ LABEL: "8080=203.0.113.0/24" });
-    set_format(3).await;
-    let message = world.post("/services/create", &spec).await.message();
-    assert!(message.contains("does not support restricting a published port to source addresses"), "{message}");
-    set_format(4).await;
     world.post("/services/create", &spec).await.ok(201);
     assert_eq!(sources(), ["203.0.113.0/24"]);
-    assert!(world.store.local().needs_format_4());
 
-    // An older node that joins later does not prevent a change of the sources.
-    set_format(3).await;
     let mut service = world.get("/services/db").await.ok(200).json();
     let path = format!("/services/db/update?version={}", service["Version"]["Index"]);
     service["Spec"]["Labels"][LABEL] = json!("8080=203.0.113.7");
@@ -320,9 +294,6 @@ async fn allow_from_label_restricts_ports_once_all_nodes_support_it() {
 async fn restricted_port_is_not_opened_silently() {
     const LABEL: &str = "swarmlite.publish.allow-from";
     let world = with_networks().await;
-    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("a description").reads_format = 4;
-    change(&world, |tx| _ = tx.update(node)).await;
     let open = publishing("db", json!([{"TargetPort": 80, "PublishedPort": 8080}]));
     let (mut restricted, mut misplaced) = (open.clone(), open.clone());
     restricted["Labels"] = json!({ LABEL: "8080=203.0.113.7" });
@@ -348,7 +319,7 @@ async fn restricted_port_is_not_opened_silently() {
 
 // Promise: network-host-ip
 #[tokio::test]
-async fn host_ip_label_binds_ports_once_all_nodes_support_it() {
+async fn host_ip_label_binds_ports() {
     let world = with_networks().await;
     let with_label = |label: &str| {
         let mut spec = publishing("db", json!([{"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]));
@@ -356,10 +327,6 @@ async fn host_ip_label_binds_ports_once_all_nodes_support_it() {
         spec
     };
     let rejection = async |spec: Value| world.post("/services/create", &spec).await.message();
-    assert!(rejection(with_label("127.0.0.1:8080")).await.contains("runs an earlier release"));
-    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
-    node.description.as_mut().expect("a description").reads_format = model::Feature::HostIps.format();
-    change(&world, |tx| _ = tx.update(node)).await;
     assert!(rejection(with_label("127.0.0.1:8081")).await.contains("does not publish port 8081/tcp"));
     let with_field = publishing("db", json!([{"TargetPort": 80, "HostIPs": ["127.0.0.1"]}]));
     assert!(rejection(with_field).await.contains("HostIPs is read-only"));

@@ -2,7 +2,7 @@
 
 use crate::support::{TestResponse, World, manager, node_id};
 use base64::Engine as _;
-use model::{Cluster, DnsNode, DnsPhase, Node, NodeState, ProxyFault, PublishedName, Role, Timestamp, persisted};
+use model::{Cluster, DnsNode, DnsPhase, Node, NodeState, ProxyFault, PublishedName, Role, Timestamp};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use store::{Object, StoreClient as _, Transaction};
@@ -26,10 +26,6 @@ async fn change_node(world: &World, n: usize, change: impl FnOnce(&mut Node)) {
     update(world, node).await;
 }
 
-async fn set_format(world: &World, n: usize, format: u32) {
-    change_node(world, n, |node| node.description.as_mut().expect("a description").reads_format = format).await;
-}
-
 async fn set(world: &World, labels: &[(&str, &str)]) -> TestResponse {
     let mut swarm = world.get("/swarm").await.ok(200).json();
     for (label, value) in labels {
@@ -41,7 +37,6 @@ async fn set(world: &World, labels: &[(&str, &str)]) -> TestResponse {
 /// Returns a swarm with a proxy on its manager and a DNS provider, but without an ACME server.
 async fn swarm() -> World {
     let world = manager().await;
-    set_format(&world, 1, persisted::FORMAT).await;
     let data = "CF_DNS_API_TOKEN=token\nRFC2136_NAMESERVER=ns.test\nRFC2136_TSIG_KEY=key\nRFC2136_TSIG_SECRET=a2V5";
     let secret = json!({"Name": "dns", "Data": base64::engine::general_purpose::STANDARD.encode(data)});
     world.post("/secrets/create", &secret).await.ok(201);
@@ -89,15 +84,6 @@ async fn settings_that_cannot_work_are_rejected() {
 }
 
 #[tokio::test]
-async fn settings_wait_for_the_upgrade_of_all_managers() {
-    let world = swarm().await;
-    set_format(&world, 1, 3).await;
-    for label in [(NAMES, EDGE), (TTL, "30s")] {
-        assert!(set(&world, &[label]).await.message().contains("does not support DNS failover"), "{label:?}");
-    }
-}
-
-#[tokio::test]
 async fn only_a_changed_public_address_is_validated() {
     let world = manager().await;
     change_node(&world, 1, |node| node.spec.labels = [(PUBLIC_ADDR.to_owned(), "old".to_owned())].into()).await;
@@ -138,7 +124,6 @@ async fn alerts(world: &World) -> Value {
 async fn status_and_alerts_name_the_records_that_need_attention() {
     let world = swarm().await;
     world.add_node(2, Role::Manager).await;
-    set_format(&world, 2, persisted::FORMAT).await;
     set(&world, &[(NAMES, EDGE)]).await.ok(200);
     let address = |n: u8| IpAddr::from([10, 0, 0, n]);
     let store_records = async |failure: Option<(Timestamp, String)>| {
@@ -182,7 +167,6 @@ async fn status_and_alerts_name_the_records_that_need_attention() {
 async fn status_and_alerts_name_a_node_that_fails_the_probes() {
     let world = swarm().await;
     world.add_node(2, Role::Manager).await;
-    set_format(&world, 2, persisted::FORMAT).await;
     set(&world, &[(NAMES, EDGE)]).await.ok(200);
     let port = SocketAddr::from(([10, 0, 0, 2], 443));
     for (fault, state, text) in [

@@ -82,9 +82,6 @@ async fn swarm_with_service(settings: &[(&str, &str)], labels: Value) -> World {
     let mut ingress = testing::network("ingress");
     ingress.spec.ingress = true;
     world.put(ingress).await;
-    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("a node"));
-    node.description.as_mut().expect("a description").reads_format = 3;
-    update(&world, node).await;
     for (name, value) in [("nodes", "managers")].iter().chain(settings) {
         set_route_setting(&world, name, value).await.ok(200);
     }

@@ -1,7 +1,6 @@
 //! Tests of stack validation: `POST /swarmlite/validate` and its offline variant.
 
 use crate::support::{World, manager, minimal};
-use crate::volume_operations::change_node;
 use serde_json::{Value, json};
 use store::StoreClient as _;
 
@@ -48,7 +47,6 @@ async fn changes_are_checked_against_the_swarm_in_order() {
 #[tokio::test]
 async fn commit_that_validates_first_searches_for_data_once() {
     let world = manager().await;
-    change_node(&world, 1, |node| node.description.as_mut().unwrap().reads_format = model::persisted::FORMAT).await;
     world.post("/secrets/create", &json!({"Name": "key", "Data": "eA=="})).await.ok(201);
     let mut web = minimal("web", 1);
     web["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([{"Type": "volume", "Source": "rows", "Target": "/data"}]);
@@ -60,7 +58,6 @@ async fn commit_that_validates_first_searches_for_data_once() {
 #[tokio::test]
 async fn skipped_canaries_allow_a_change_of_ports() {
     let world = manager().await;
-    change_node(&world, 1, |node| node.description.as_mut().unwrap().reads_format = model::persisted::FORMAT).await;
     let mut web = minimal("web", 1);
     web["Labels"] = json!({"swarmlite.update.canary": "1"});
     world.post("/services/create", &web).await.ok(201);

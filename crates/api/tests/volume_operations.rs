@@ -54,9 +54,6 @@ pub(crate) async fn swarm() -> World {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     world.add_node(3, Role::Worker).await;
-    for n in 1..=3 {
-        change_node(&world, n, |node| node.description.as_mut().expect("a description").reads_format = 1000).await;
-    }
     let mut spec = minimal("db", 1);
     spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([{"Type": "volume", "Source": "rows", "Target": "/data"}]);
     spec["Labels"] = json!({"swarmlite.backup.schedule": "0 3 * * *", "swarmlite.volume.on-node-loss": "restore"});
@@ -304,11 +301,11 @@ async fn volumes_of_a_stack_are_deleted_only_if_nothing_else_uses_them() {
     let world = swarm().await;
     let volumes = ["cache", "rows"].map(|name| (name.parse().expect("a name"), true));
     respond(&world, 1, VolumeResponse::OfStack(volumes.into()));
-    change_node(&world, 2, |node| node.description.as_mut().expect("a description").reads_format = 4).await;
+    change_node(&world, 2, |node| node.status.state = model::NodeState::Down).await;
     let list = world.get("/swarmlite/stacks/shop/volumes").await.ok(200).json();
     assert_eq!(list["Volumes"][0]["KeepReason"], "");
     assert_eq!(list["Volumes"][1]["KeepReason"], "service db also mounts it, and is not in the stack");
-    // host2 is too old, and host3 does not respond.
+    // host2 is down, and host3 does not respond.
     assert_eq!(list["Unsearched"].as_array().map(Vec::len), Some(2), "{list}");
 
     world.swarm.volume_requests.lock().clear();
@@ -456,13 +453,11 @@ async fn repository_setting_requires_a_valid_secret() {
 }
 
 #[tokio::test]
-async fn backup_labels_require_valid_values_and_upgraded_managers() {
+async fn backup_labels_require_valid_values() {
     let world = manager().await;
     for (label, value, part) in [
         ("swarmlite.backup.schedule", "often", "swarmlite.backup.schedule"),
         ("swarmlite.backup.shedule", "0 3 * * *", "unknown service label"),
-        ("swarmlite.backup.schedule", "0 3 * * *", "manager host1 runs an earlier release"),
-        ("swarmlite.volume.on-node-loss", "restore", "manager host1 runs an earlier release"),
     ] {
         let mut spec = minimal("db", 1);
         spec["Labels"] = json!({label: value});
@@ -470,8 +465,6 @@ async fn backup_labels_require_valid_values_and_upgraded_managers() {
         let errors = world.post("/swarmlite/validate", &json!({"Services": [spec]})).await.ok(200).json();
         assert!(errors.to_string().contains(part), "{errors}");
     }
-    let response = set_labels(&world, json!({REPOSITORY: "/srv/backups", SECRET: "backup"})).await;
-    fails(&response, 400, "manager host1 runs an earlier release");
 }
 
 #[tokio::test]

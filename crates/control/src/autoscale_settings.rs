@@ -1,12 +1,11 @@
 //! The autoscaling settings of a service: parsing and validation of the label `swarmlite.autoscale`.
 
 use crate::backup_settings::parse_duration;
-use model::{AUTOSCALE_LABEL, Feature, Mode, Service, ServiceSpec, limits};
+use model::{AUTOSCALE_LABEL, Mode, Service, ServiceSpec, limits};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
-use store::Snapshot;
 
 /// A service is not scaled while its load is within this percentage of the target.
 pub(crate) const TOLERANCE_PERCENT: u64 = 10;
@@ -67,7 +66,7 @@ pub(crate) fn set_bounded_count(spec: &mut ServiceSpec, count: u64) {
 }
 
 /// Checks that a new or updated service can be autoscaled as its label specifies. The error is a message for the user.
-pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String> {
+pub(crate) fn validate(service: &Service) -> Result<(), String> {
     let spec = &service.spec;
     let Some(text) = spec.labels.get(AUTOSCALE_LABEL) else { return Ok(()) };
     let policy: AutoscalePolicy = text.parse()?;
@@ -106,10 +105,7 @@ pub(crate) fn validate(state: &Snapshot, service: &Service) -> Result<(), String
             mount.name
         ));
     }
-    if state.service(&service.id).is_some_and(|old| is_requested(&old.spec)) {
-        return Ok(());
-    }
-    state.require(Feature::Autoscaling).map_err(|error| error.to_string())
+    Ok(())
 }
 
 /// Rejects a target if the resource limit keeps a task's usage from exceeding the scale-up threshold (the target plus

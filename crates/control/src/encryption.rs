@@ -4,7 +4,7 @@
 //! it, even if the user has reversed the direction meanwhile. Turning back earlier would make the reports of the
 //! previous stage look current, although those nodes may be about to apply the abandoned one.
 
-use model::{Cluster, EncryptionStage, Feature, Node, NodeState, Timestamp, UpgradeRequired};
+use model::{Cluster, EncryptionStage, Node, NodeState, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -26,17 +26,6 @@ pub enum Progress {
     TurningOff,
 }
 
-/// Checks that all nodes support the policy, if `cluster` turns it on.
-///
-/// # Errors
-/// Names a node that runs an earlier release.
-pub fn check_policy(state: &Snapshot, cluster: &Cluster) -> Result<(), UpgradeRequired> {
-    if !cluster.spec.policy.encrypts_all || state.cluster().is_some_and(|before| before.spec.policy.encrypts_all) {
-        return Ok(());
-    }
-    state.require(Feature::FullEncryption)
-}
-
 /// Returns the stage that nodes must apply.
 pub fn stage(state: &Snapshot) -> EncryptionStage {
     state.cluster().map(|cluster| cluster.encryption).unwrap_or_default()
@@ -48,10 +37,7 @@ pub fn next_step(state: &Snapshot, now: Timestamp) -> Option<Cluster> {
     let (is_wanted, index) = (cluster.spec.policy.encrypts_all, cluster.encryption as usize);
     let next = *EncryptionStage::ALL.get(if is_wanted { index + 1 } else { index.checked_sub(1)? })?;
     // A node that cannot reach the current stage must not keep the user from turning the policy off.
-    let cannot_follow = |node: &Node| {
-        node.is_known_to_lack(Feature::FullEncryption)
-            || (reported(node) < cluster.encryption && is_stuck(cluster, node, now))
-    };
+    let cannot_follow = |node: &Node| reported(node) < cluster.encryption && is_stuck(cluster, node, now);
     let may_move = if is_wanted {
         !cluster.tunnel_keys.keys.is_empty() && awaited(state).is_empty()
     } else {
@@ -92,20 +78,12 @@ pub fn is_stuck(cluster: &Cluster, node: &Node, now: Timestamp) -> bool {
     now.since(cluster.encryption_since.max(node.status.since).max(node.meta.created_at)) >= STUCK_AFTER
 }
 
-/// Returns true if the node must get no tasks, because its release would send their traffic unencrypted.
-pub fn excludes(state: &Snapshot, node: &Node) -> bool {
-    node.is_known_to_lack(Feature::FullEncryption) && stage(state) != EncryptionStage::Off
-}
-
 fn unconfirmed(state: &Snapshot) -> impl Iterator<Item = &Node> {
     let cluster = state.cluster();
     state.nodes().map(|node| &**node).filter(move |node| cluster.is_some_and(|cluster| !has_confirmed(cluster, node)))
 }
 
 fn has_confirmed(cluster: &Cluster, node: &Node) -> bool {
-    if cluster.spec.policy.encrypts_all && node.is_known_to_lack(Feature::FullEncryption) {
-        return false;
-    }
     // The description of a node without a session may come from a backup.
     if node.status.state == NodeState::Unknown {
         return cluster.encryption == EncryptionStage::Off;

@@ -4,7 +4,7 @@
 //! The name is stored when that replica first starts, and never changes ([`model::ServiceData::hostname`]). Its default
 //! depends only on the service's name, so that a service that is created again finds its data, even in another swarm.
 
-use model::{Feature, Mount, NetworkTarget, NodeId, STACK_LABEL, Service, Task, TaskSpec};
+use model::{Mount, NetworkTarget, STACK_LABEL, Service, Task, TaskSpec};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use store::Snapshot;
@@ -25,8 +25,8 @@ pub fn of_service(snapshot: &Snapshot, service: &Service) -> Option<String> {
     in_use(snapshot, service).or_else(inherited).or_else(|| is_compose.then(|| default_name(name)))
 }
 
-/// Returns the host name of a task that is being assigned to `node`, unless its spec or its container's ID decides.
-pub(crate) fn of_task(snapshot: &Snapshot, service: &Service, task: &Task, node: &NodeId) -> Option<String> {
+/// Returns the host name of a task that is being assigned, unless its spec or its container's ID decides.
+pub(crate) fn of_task(snapshot: &Snapshot, service: &Service, task: &Task) -> Option<String> {
     if !is_first_replica(service, task) || !takes_name(&task.spec) {
         return None;
     }
@@ -39,9 +39,7 @@ pub(crate) fn of_task(snapshot: &Snapshot, service: &Service, task: &Task, node:
     let holds_name =
         |other: &Arc<Task>| other.slot != task.slot && other.is_active() && name_of(other) == Some(name.as_str());
     let is_taken = !service.spec.mode.has_single_slot() && snapshot.tasks_of_service(&service.id).any(holds_name);
-    let is_supported =
-        service.progress.data.hostname.is_some() || snapshot.require_on(Feature::StableHostnames, [node]).is_ok();
-    (is_supported && !is_taken).then_some(name)
+    (!is_taken).then_some(name)
 }
 
 /// Returns the service with the host name that its first replica has started with, if it has stored none yet.
@@ -50,8 +48,6 @@ pub(crate) fn record(snapshot: &Snapshot, service: &Service) -> Option<Service> 
         return None;
     }
     let last = last_started(snapshot, service)?;
-    // A manager of an earlier release would drop the name, and such a node gives each container another one.
-    snapshot.require_on(Feature::StableHostnames, &last.node_id).ok()?;
     let mut service = service.clone();
     service.progress.data.hostname = Some(name_of(last)?.to_owned());
     Some(service)

@@ -13,8 +13,8 @@
 //! `orchestrator::job` starts no scheduled job. The leader, `alerts` and `ca` omit their own requests to the outside.
 
 use model::{
-    Feature, LogDriver, Mount, MountKind, Network, NetworkRequest, NetworkTarget, NodeId, PublishMode, Service, Task,
-    TaskSpec, TaskState,
+    LogDriver, Mount, MountKind, Network, NetworkRequest, NetworkTarget, PublishMode, Service, Task, TaskSpec,
+    TaskState,
 };
 use std::sync::Arc;
 use store::Snapshot;
@@ -62,11 +62,6 @@ pub fn obstacle(snapshot: &Snapshot, spec: &TaskSpec) -> Option<Obstacle> {
 /// Returns true for a scheduled job of a rehearsal. It starts no run, and does not resume one from the backup.
 pub fn suspends_schedule(snapshot: &Snapshot, service: &Service) -> bool {
     service.spec.cron.is_some() && snapshot.is_rehearsal()
-}
-
-/// Returns true if the swarm is a rehearsal, and the node was downgraded to a release that cannot isolate containers.
-pub fn excludes(snapshot: &Snapshot, node: &NodeId) -> bool {
-    snapshot.is_rehearsal() && snapshot.node(node).is_some_and(|node| node.is_known_to_lack(Feature::Rehearsals))
 }
 
 /// Returns true if the service's tasks join the ingress network in place of one of the engine's bridges.
@@ -121,7 +116,6 @@ fn writes_shared_path(snapshot: &Snapshot, mount: &Mount) -> bool {
 fn must_not_run(snapshot: &Snapshot, task: &Task) -> bool {
     obstacle(snapshot, &task.spec).is_some()
         || snapshot.service(&task.service_id).is_some_and(|service| suspends_schedule(snapshot, service))
-        || task.node_id.as_ref().is_some_and(|node| excludes(snapshot, node))
 }
 
 /// The engine queries a container's own name servers from inside the container, so those need no change.

@@ -445,13 +445,6 @@ fn failing_webhook_is_listed_but_not_sent() {
 }
 
 #[test]
-fn muting_data_that_was_left_behind_needs_format_6() {
-    let labels = [("swarmlite.alert.mute".to_owned(), "job-failed, data-left-behind:db".to_owned())].into();
-    let found = store::newer_alert_setting(&ClusterSpec { labels, ..ClusterSpec::default() });
-    assert_eq!(found, Some(("mute data-left-behind".to_owned(), Feature::DataAlerts)));
-}
-
-#[test]
 fn settings_that_release_0_2_rejects_are_detected() {
     for (setting, value, is_new) in [
         ("mute", "disk-full,service-degraded:web", false),

@@ -143,18 +143,9 @@ fn use_config(world: &mut World, text: &str, defaults: &[&str]) -> Result<Depend
     Ok(config)
 }
 
-/// Creates a swarm whose node supports this version of the state format. Route settings require version 3.
-fn world_with_format(format: u32) -> World {
-    let mut world = world();
-    let mut node = Node::clone(world.snapshot().nodes().next().unwrap());
-    node.description.as_mut().unwrap().reads_format = format;
-    world.commit(|tx| _ = tx.update(node));
-    world
-}
-
 #[test]
 fn services_of_file_middlewares_join_the_ingress_network() {
-    let mut world = world_with_format(3);
+    let mut world = world();
     let gate = deploy(&mut world, "sso_gate", "a", |_| {});
     let pages = deploy(&mut world, "shop_pages", "a", |spec| {
         spec.labels.insert("traefik.http.services.pages.loadbalancer.server.port".into(), "80".into());
@@ -168,24 +159,22 @@ fn services_of_file_middlewares_join_the_ingress_network() {
 // Promise: route-defaults
 #[test]
 fn unusable_route_settings_are_rejected() {
-    for (format, file, expected) in [
-        (2, "[http.middlewares.m.compress]", "runs an earlier release"),
-        (3, "[http", "cannot use config dynamic"),
-        (3, "[http.middlewares.other.compress]", "`m@file` is not defined"),
+    for (file, expected) in [
+        ("[http", "cannot use config dynamic"),
+        ("[http.middlewares.other.compress]", "`m@file` is not defined"),
         (
-            3,
             "http.middlewares.m.forwardAuth.address = 'http://gate'",
             "authentication service gate is unknown or ambiguous",
         ),
     ] {
-        let error = use_config(&mut world_with_format(format), file, &["m@file"]).unwrap_err();
+        let error = use_config(&mut world(), file, &["m@file"]).unwrap_err();
         assert!(error.contains(expected), "{file}: {error}");
     }
 }
 
 #[test]
 fn new_config_data_applies_unless_it_breaks_a_route() {
-    let mut world = world_with_format(3);
+    let mut world = world();
     deploy(&mut world, "web", "a", |spec| {
         spec.labels.insert("traefik.http.routers.site.rule".into(), "Host(`a.org`)".into());
         spec.labels.insert("traefik.http.routers.site.middlewares".into(), "m@file".into());

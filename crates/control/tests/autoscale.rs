@@ -169,7 +169,7 @@ fn service_sleeps_after_the_clock_was_set_back() {
 #[test]
 fn service_wakes_once_when_its_volume_reaches_another_node() {
     for rejoins in [true, false] {
-        let (mut world, id, a) = volume_holds::database();
+        let (mut world, id, a) = volumes::database();
         enable_proxy(&mut world);
         let ServiceSpec { labels, routes, .. } = routed("min=0,max=1,idle=10s");
         world.change_service(&id, |spec| (spec.labels, spec.routes) = (labels, routes));
@@ -180,8 +180,7 @@ fn service_wakes_once_when_its_volume_reaches_another_node() {
             db.world.node_down(&a);
             db.world.remove_node(&a);
             assert_eq!(db.run(10, None, None), [0]);
-            let again = volumes::join(&mut db.world, "a", "a");
-            db.world.change_node(&again, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
+            volumes::join(&mut db.world, "a", "a");
         } else {
             let moving = volume_holds::hold(&mut db.world, Some("b"));
             volume_holds::release(&mut db.world, &moving, OperationOutcome::Succeeded);
@@ -364,9 +363,6 @@ fn unsuitable_settings_are_rejected() {
 fn scale_down_keeps_the_busy_task() {
     for (busy_slot, nano_cpus, in_flight_micros) in [(3, 50_000_000, 0), (2, 0, 1_000_000)] {
         let mut fixture = Fixture::new(routed("min=3,max=3,requests=2"));
-        for node in fixture.world.node_ids() {
-            fixture.world.change_node(&node, |node| node.description.as_mut().unwrap().reads_format = 4);
-        }
         fixture.send(fixture.update(routed("min=1,max=3,requests=2,down-after=10s")));
         let tasks = fixture.world.running(&fixture.id);
         let busy = &tasks.iter().find(|task| task.slot_key().slot == SlotId::Number(busy_slot)).unwrap().id;

@@ -1,7 +1,7 @@
 //! Tests of the backups of restored and new swarms that share a repository, and of the swarm's default backups.
 
 use crate::volume_operations::{MINUTE, assert_failed, back_up, database, restore};
-use crate::volume_operations_swarm::{Swarm, name, node};
+use crate::volume_operations_swarm::{Swarm, name};
 use features::volume_operations::*;
 use model::OperationOutcome::Succeeded;
 use model::*;
@@ -48,7 +48,6 @@ async fn restored_swarm_continues_its_original_only_up_to_the_fork() {
     assert_eq!(restored(&swarm).await.id, "before");
     assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
     assert_eq!(restored(&swarm).await.swarm, fork.as_str());
-    assert!(swarm.snapshot().protecting_features().any(|feature| feature == Feature::BackupHistories));
 }
 
 // Promise: backup-history
@@ -86,16 +85,6 @@ async fn default_schedule_and_method_yield_to_labels() {
     assert_eq!(methods(&swarm, "rows").pop(), Some(OperationKind::Backup(BackupMethod::Freeze)));
     assert_eq!(methods(&swarm, "files").pop(), Some(OperationKind::Backup(BackupMethod::Stop)));
     assert_eq!((methods(&swarm, "pages"), methods(&swarm, "archive")), (vec![], vec![]));
-}
-
-#[tokio::test(start_paused = true)]
-async fn node_of_an_earlier_release_keeps_the_method_stop() {
-    let swarm = database(&[]).await;
-    swarm.change_node("a", |node| node.description.as_mut().unwrap().reads_format = 6).await;
-    set_default_schedule(&swarm).await;
-    swarm.finish(&back_up(&swarm).await).await;
-    assert_eq!(methods(&swarm, "rows")[0], OperationKind::Backup(BackupMethod::Stop));
-    swarm.assert_intact("db", "rows", &node("a"));
 }
 
 // Promise: backup-defaults

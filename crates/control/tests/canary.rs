@@ -635,13 +635,8 @@ fn unsuitable_settings_are_rejected() {
     for (edit, text) in cases {
         assert_rejected(web.request(false, edit), text);
     }
-    let mut web = Fixture::new(1, |_| {});
+    let web = Fixture::new(1, |_| {});
     assert_rejected(web.request(false, |spec| spec.endpoint = Some(host_port(80))), "host port 80");
-    web.world.change_node(&web.world.node_ids()[0], |node| {
-        node.spec.role = Role::Manager;
-        node.description.as_mut().unwrap().reads_format = 0;
-    });
-    assert_rejected(web.request(false, |_| {}), "earlier release");
     assert_rejected(Fixture::new(1, |spec| spec.mode = Mode::Global).request(false, |_| {}), "replicated");
 }
 

@@ -11,8 +11,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Transaction;
 use swarmlite_control::anonymous_volumes::operation_warnings;
-use swarmlite_control::change::Rejection;
-use swarmlite_control::change::node::{NodeUpdate, update as update_node};
 use swarmlite_control::planning::ties::first_replica_node;
 use tokio::time::sleep;
 
@@ -439,14 +437,6 @@ async fn backup_fails_if_an_image_volume_around_the_named_one_has_data() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backup_does_not_stop_a_task_on_a_node_that_cannot_pass_its_volumes_on() {
-    let database = Database::start(Place::ImageVolume, true, PATH).await;
-    let swarm = &database.swarm;
-    swarm.change_node("a", |node| node.description.as_mut().unwrap().reads_format = 3).await;
-    assert_failed(&swarm.finish(&back_up(swarm).await).await, "runs an earlier release");
-}
-
-#[tokio::test(start_paused = true)]
 async fn volume_that_was_left_behind_is_kept_but_not_used_again() {
     let mut database = Database::start(Place::ImageVolume, false, PATH).await;
     let first = database.running().remove(0);
@@ -595,22 +585,6 @@ async fn paused_update_keeps_the_volume_of_the_old_version() {
     database.swarm.update(service).await;
     database.perform(Action::Crashes).await;
     assert_eq!(database.running()[0].inherited_volumes, original);
-}
-
-#[tokio::test(start_paused = true)]
-async fn node_of_an_earlier_release_is_not_promoted_while_a_task_is_parked() {
-    let mut database = Database::start(Place::ImageVolume, false, PATH).await;
-    database.change_node("c", |node| node.description.as_mut().unwrap().reads_format = 3).await;
-    let promote = |swarm: &Swarm| {
-        let snapshot = swarm.snapshot();
-        let old = snapshot.node(&node("c")).unwrap();
-        let request =
-            NodeUpdate { version: old.meta.version, spec: NodeSpec { role: Role::Manager, ..old.spec.clone() } };
-        update_node(&snapshot, old, request, None, swarm.now()).err()
-    };
-    assert_eq!(promote(&database.swarm), None);
-    database.scale(0).await;
-    assert_eq!(promote(&database.swarm), Some(Rejection::TooOldToManage(node("c"))));
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,9 +24,6 @@ fn mount(source: &str) -> Mount {
 /// Returns a swarm with a backup repository and one node.
 fn swarm() -> World {
     let mut world = World::with_nodes(1);
-    for id in world.node_ids() {
-        world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
-    }
     world.change_cluster(|cluster| {
         cluster.spec.labels.insert(REPOSITORY_LABEL.into(), "/backups".into());
         cluster.spec.labels.insert(SECRET_LABEL.into(), "backup".into());

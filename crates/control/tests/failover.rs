@@ -200,29 +200,6 @@ fn replacement_with_another_copy_of_the_volume_wins_once_it_has_a_node() {
 }
 
 #[test]
-fn stop_is_final_while_a_manager_runs_an_earlier_release() {
-    let add_manager = |world: &mut World| {
-        let manager = world.add_node();
-        world.change_node(&manager, |node| {
-            (node.spec.role, node.spec.availability) = (Role::Manager, Availability::Drain);
-            node.description.as_mut().unwrap().reads_format = 3;
-        });
-    };
-    for joins_meanwhile in [false, true] {
-        let mut world = world(1);
-        let id = world.create_service("web", 1, image("v1"));
-        let task = started(&mut world, &id);
-        if joins_meanwhile {
-            hiccup(&mut world, &task, add_manager);
-        } else {
-            add_manager(&mut world);
-            hiccup(&mut world, &task, |_| {});
-        }
-        assert_stopped(&world, &task);
-    }
-}
-
-#[test]
 #[should_panic(expected = "S47")]
 fn invariant_catches_the_injected_bug() {
     let mut world = world(2);

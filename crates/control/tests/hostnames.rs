@@ -37,22 +37,10 @@ fn report_container(world: &mut World, id: &ServiceId, container: &str) {
     world.commit(|tx| _ = tx.update(task));
 }
 
-fn set_format(world: &mut World, format: u32) {
-    for id in world.node_ids() {
-        world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = format);
-    }
-}
-
-fn upgraded_world() -> World {
-    let mut world = World::with_nodes(2);
-    set_format(&mut world, persisted::FORMAT);
-    world
-}
-
 // Promise: S52
 #[test]
 fn name_outlasts_crashes_updates_failovers_scaling_and_the_service() {
-    let mut world = upgraded_world();
+    let mut world = World::with_nodes(2);
     let id = create(&mut world, "shop", true, image("queue"));
     assert_eq!(names(&mut world, &id), [DEFAULT]);
     crash(&mut world, &id);
@@ -75,15 +63,18 @@ fn name_outlasts_crashes_updates_failovers_scaling_and_the_service() {
 #[test]
 fn task_of_an_earlier_release_keeps_running_and_passes_its_name_on() {
     let mut world = World::with_nodes(1);
-    set_format(&mut world, Feature::StableHostnames.format() - 1);
     let id = create(&mut world, "shop", true, image("queue"));
-    assert_eq!(names(&mut world, &id), ["-"]);
-    report_container(&mut world, &id, "1111111111111111");
-    crash(&mut world, &id);
-    assert_eq!(names(&mut world, &id), ["-"]);
+    world.settle();
     report_container(&mut world, &id, "0123456789abcdef");
+    // Releases up to 0.5.0 stored no host name, so the container had its ID.
+    let mut task = Task::clone(&world.running(&id)[0]);
+    let data = TaskData { hostname: None, ..task.data().clone() };
+    task.set_data(data);
+    let (mut service, mut tx) = (world.service(&id), store::Transaction::new(world.now));
+    service.progress.data.hostname = None;
+    tx.update(task).update(service);
+    world.apply_unchecked(&tx);
     let running = world.running(&id);
-    set_format(&mut world, persisted::FORMAT);
     world.settle();
     assert_eq!(world.running(&id), running);
     for replicas in [0, 1] {
@@ -110,7 +101,7 @@ fn spec_and_other_clients_keep_their_names() {
         }),
     ];
     for (is_compose, edit) in edits {
-        let (mut world, mut spec) = (upgraded_world(), image("queue"));
+        let (mut world, mut spec) = (World::with_nodes(2), image("queue"));
         edit(&mut spec);
         let id = create(&mut world, "shop", is_compose, spec);
         assert_eq!(names(&mut world, &id), ["-"]);
@@ -120,7 +111,7 @@ fn spec_and_other_clients_keep_their_names() {
 
 #[test]
 fn only_replica_in_another_slot_shares_its_name_with_no_other() {
-    let mut world = upgraded_world();
+    let mut world = World::with_nodes(2);
     let id = create(&mut world, "shop", true, image("queue"));
     world.scale(&id, 2);
     world.settle();
@@ -137,7 +128,7 @@ fn only_replica_in_another_slot_shares_its_name_with_no_other() {
 #[test]
 fn copy_has_the_name_of_its_original_except_on_a_shared_network() {
     for (is_compose, is_shared) in [(true, false), (false, false), (true, true), (false, true)] {
-        let (mut world, mut spec) = (upgraded_world(), image("queue"));
+        let (mut world, mut spec) = (World::with_nodes(2), image("queue"));
         let original = create(&mut world, "shop", true, image("queue"));
         world.edit_service(&original, |service| service.progress.data.hostname = Some("taken-over".into()));
         let copy = StackCopy { source: "shop".into(), phase: CopyPhase::Deployed, ..StackCopy::default() };

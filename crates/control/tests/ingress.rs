@@ -7,24 +7,16 @@ use store::Store;
 use swarmlite_control::change::{Rejection, network};
 use swarmlite_control::{Budget, reconcile_services};
 
-/// Creates two nodes that run the current release, and an ingress network with the `configured` subnets. If that list
+/// Creates two nodes, and an ingress network with the `configured` subnets. If that list
 /// is empty, the subnet is allocated from `pool`.
 fn swarm(pool: &str, subnet_size: u32, configured: &[&str]) -> World {
     let mut world = World::with_nodes(2);
     world.change_cluster(|c| (c.default_addr_pool, c.subnet_size) = (vec![pool.into()], subnet_size));
-    for node in world.node_ids() {
-        set_format(&mut world, &node, persisted::FORMAT);
-    }
     let subnets = configured.iter().map(|s| SubnetSpec { subnet: s.parse().ok(), ..SubnetSpec::default() }).collect();
     let spec = NetworkSpec { ingress: true, subnets, ..NetworkSpec::named("ingress".parse().unwrap()) };
     let id = world.id().parse().unwrap();
     world.apply(&network::create(&world.snapshot(), id, spec, world.now).unwrap()).unwrap();
     world
-}
-
-/// Sets the newest state format that the node can read. An older format simulates an earlier release.
-fn set_format(world: &mut World, node: &NodeId, format: u32) {
-    world.change_node(node, |n| n.description.as_mut().unwrap().reads_format = format);
 }
 
 fn routed(world: &mut World, name: &str, replicas: u64) -> ServiceId {
@@ -77,23 +69,6 @@ fn five_thousand_routed_services_get_addresses() {
     assert_eq!(state.tasks().filter(|t| t.node_id.is_some() && t.attachments.len() == 1).count(), 5_000);
     assert_eq!(subnets(&state), ["10.0.0.0/24", "10.255.252.0/22", "10.255.208.0/20", "10.255.64.0/18"]);
     assert_eq!(invariants::check_state(&state), []);
-}
-
-// Promise: network-growth
-#[test]
-fn growth_waits_for_upgrades_and_keeps_running_tasks() {
-    let mut world = swarm("10.0.0.0/8", 28, &[]);
-    let old = world.node_ids()[0].clone();
-    set_format(&mut world, &old, model::Feature::Networks.format());
-    let web = routed(&mut world, "web", 20);
-    world.run();
-    let before = world.running(&web);
-    assert_eq!((before.len(), subnets(&world.snapshot()).len()), (12, 1));
-    set_format(&mut world, &old, persisted::FORMAT);
-    world.run();
-    let after = world.running(&web);
-    assert_eq!(after.len(), 20);
-    assert!(before.iter().all(|task| after.contains(task)));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests the job of a one-off command: its start, its volumes and its lease.
 use crate::common::*;
 use crate::stop::stop;
-use crate::volume_holds::database;
+use crate::volumes::database;
 use crate::volumes::{hosts, mounting};
 use features::one_off::{self, Command};
 use model::*;

@@ -118,13 +118,10 @@ fn images_run_on_their_platforms_only() {
 // Promise: image-platforms
 #[test]
 fn pushed_image_runs_only_on_nodes_that_can_load_a_variant() {
-    let mut world = World::with_nodes(4);
+    let mut world = World::with_nodes(3);
     let nodes = world.node_ids();
-    for (id, (architecture, format)) in nodes.iter().zip([("x86_64", 4), ("aarch64", 4), ("s390x", 4), ("x86_64", 3)]) {
-        world.change_node(id, |node| {
-            let description = node.description.as_mut().unwrap();
-            (description.platform.architecture, description.reads_format) = (architecture.into(), format);
-        });
+    for (id, architecture) in nodes.iter().zip(["x86_64", "aarch64", "s390x"]) {
+        world.change_node(id, |node| node.description.as_mut().unwrap().platform.architecture = architecture.into());
     }
     let id: Digest = format!("sha256:{}", "a".repeat(64)).parse().unwrap();
     let mut task = image(&format!("web:1@{id}"));
@@ -137,7 +134,7 @@ fn pushed_image_runs_only_on_nodes_that_can_load_a_variant() {
     world.run();
     let running = world.running(&web);
     let tasks_on = |id: &NodeId| running.iter().filter(|task| task.node_id.as_ref() == Some(id)).count();
-    assert_eq!(nodes.iter().map(tasks_on).collect::<Vec<_>>(), [2, 2, 0, 0]);
+    assert_eq!(nodes.iter().map(tasks_on).collect::<Vec<_>>(), [2, 2, 0]);
 }
 
 // Promise: place-spread

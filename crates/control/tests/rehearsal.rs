@@ -8,8 +8,6 @@ use swarmlite_control::rehearsal::{Obstacle, isolate_network, isolate_task};
 /// Returns a swarm with the overlay network `back` and an ingress network.
 fn swarm(is_rehearsal: bool) -> (World, NetworkId, NetworkId) {
     let mut world = World::with_nodes(1);
-    let node = world.node_ids().remove(0);
-    world.change_node(&node, |node| node.description.as_mut().unwrap().reads_format = Feature::Rehearsals.format());
     world.change_cluster(|cluster| cluster.is_rehearsal = is_rehearsal);
     let [back, ingress] = [(1, "back"), (2, "ingress")].map(|(number, name)| {
         let (subnet, gateway) = (format!("10.0.{number}.0/24"), format!("10.0.{number}.1"));

@@ -55,7 +55,7 @@ async fn scheduled_checks_read_all_parts_in_turn() {
     swarm.finish(&back_up(&swarm).await).await;
     sleep(36 * MINUTE).await;
     assert_eq!(checks(&swarm), [1, 2, 3, 4, 5, 6, 7, 1].map(|part| (part, 7)));
-    assert!(status(&swarm).last_success.is_some() && swarm.snapshot().needs_format_4());
+    assert!(status(&swarm).last_success.is_some());
 }
 
 #[tokio::test(start_paused = true)]

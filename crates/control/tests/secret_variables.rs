@@ -1,4 +1,4 @@
-//! Tests of secrets that services receive as environment variables: validation, updates and nodes of earlier releases.
+//! Tests of secrets that services receive as environment variables: validation and updates.
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
@@ -6,16 +6,9 @@ use swarmlite_control::change::Rejection;
 use swarmlite_control::change::secret::{self, SecretUpdate};
 use swarmlite_control::change::service::{self, ServiceUpdate};
 
-fn set_format(world: &mut World, node: &NodeId, format: u32) {
-    world.change_node(node, |n| n.description.as_mut().unwrap().reads_format = format);
-}
-
-/// Returns a swarm of two upgraded nodes with the secret `db`.
+/// Returns a swarm of two nodes with the secret `db`.
 fn with_secret(data: &[u8], edit: impl FnOnce(&mut DependencySpec)) -> World {
     let mut world = World::with_nodes(2);
-    for node in world.node_ids() {
-        set_format(&mut world, &node, persisted::FORMAT);
-    }
     let Secret { id, mut spec, .. } = testing::secret("db");
     edit(&mut spec);
     let new = Dependency::new(DependencyId::Secret(id), spec);
@@ -123,42 +116,10 @@ fn changing_the_variables_replaces_tasks() {
     let mut world = with_secret(b"one", |_| {});
     let id = world.create_service("web", 1, receiving(0));
     world.settle();
-    assert!(!world.snapshot().needs_format_4());
     for (variables, is_replaced) in [(1, true), (1, false), (2, true), (0, true)] {
         let before = world.running(&id)[0].id.clone();
         update_service(&mut world, &id, receiving(variables)).unwrap();
         world.settle();
         assert_eq!(world.running(&id)[0].id != before, is_replaced, "{variables}");
-        assert!(world.snapshot().needs_format_4(), "the current or the previous spec has variables");
     }
-}
-
-// Promise: secret-env
-#[test]
-fn node_of_an_earlier_release_gets_no_task() {
-    let mut world = with_secret(b"one", |_| {});
-    let old = world.node_ids()[0].clone();
-    set_format(&mut world, &old, 3);
-    assert_eq!(check_create(&world, receiving(1)), Ok(()));
-    let id = world.create_service("web", 4, receiving(1));
-    world.settle();
-    assert_eq!(world.running(&id).len(), 4);
-    assert!(world.tasks(&id).iter().all(|task| task.node_id.as_ref() != Some(&old)));
-
-    let plain = world.create_service("plain", 2, receiving(0));
-    world.settle();
-    assert!(world.running(&plain).iter().any(|task| task.node_id.as_ref() == Some(&old)));
-    assert!(matches!(update_service(&mut world, &plain, receiving(1)), Err(Rejection::UpgradeRequired(_))));
-}
-
-// Promise: secret-env
-#[test]
-fn manager_of_an_earlier_release_blocks_variables() {
-    let mut world = with_secret(b"one", |_| {});
-    let manager = world.node_ids()[0].clone();
-    world.change_node(&manager, |node| node.spec.role = Role::Manager);
-    assert_eq!(check_create(&world, receiving(1)), Ok(()));
-    set_format(&mut world, &manager, 3);
-    assert!(matches!(check_create(&world, receiving(1)), Err(Rejection::UpgradeRequired(_))));
-    assert_eq!(check_create(&world, receiving(0)), Ok(()));
 }

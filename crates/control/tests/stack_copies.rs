@@ -358,7 +358,7 @@ async fn sleeping_service_wakes_with_its_data() {
 
 // Promise: copy-isolation
 #[test]
-fn shared_network_needs_upgraded_nodes_and_all_services_of_the_copy() {
+fn shared_network_needs_all_services_of_the_copy() {
     let mut world = World::with_nodes(1);
     let (subnet, gateway) = ("10.1.0.0/24".parse().unwrap(), "10.1.0.1".parse().unwrap());
     let subnets = vec![Subnet { subnet, range: None, gateway, reserved: Vec::new() }];
@@ -375,16 +375,8 @@ fn shared_network_needs_upgraded_nodes_and_all_services_of_the_copy() {
         world.apply(&transaction).unwrap();
         Ok::<_, String>(id)
     };
-    let set_format = |world: &mut World, format: u32| {
-        for id in world.node_ids() {
-            world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = format);
-        }
-    };
-    set_format(&mut world, 4);
     create(&mut world, "shop_db", vec!["db".into()]).unwrap();
     let app = create(&mut world, "pr_app", Vec::new()).unwrap();
-    assert!(create(&mut world, "pr_db", Vec::new()).unwrap_err().contains("would lead outside the copy"));
-    set_format(&mut world, persisted::FORMAT);
     world.run();
     assert!(world.running(&app).is_empty());
 
@@ -450,9 +442,4 @@ async fn existing_data_never_becomes_part_of_a_copy() {
     create(&swarm, spec("pr_db", 1, &["rows"])).await;
     swarm.create("squatter", &["pr_rows"], &[]).await;
     assert!(start(&swarm, true).await.unwrap_err().to_string().contains("the copy did not create it"));
-
-    swarm.change_node("a", |node| node.spec.role = Role::Manager).await;
-    swarm.change_node("a", |node| node.description.as_mut().unwrap().reads_format = 3).await;
-    let error = stack_copies::prepare(&swarm.snapshot(), "new", &request(""), None, swarm.now()).unwrap_err();
-    assert!(error.to_string().contains("stack copies"), "{error}");
 }

@@ -225,24 +225,3 @@ fn retries_after_a_registry_outage_respect_the_parallelism() {
     }
     assert_eq!(world.images(&id), ["reject"; 4]);
 }
-
-#[test]
-fn no_standby_is_created_until_managers_are_upgraded() {
-    for (format, serving) in [(model::Feature::Networks.format(), 0), (persisted::FORMAT, 1)] {
-        let mut world = World::with_nodes(2);
-        // Make the first node a manager. `format` is the newest state format that its release can read. The second node
-        // stays a worker on an older release, because only managers need to support standbys.
-        world.change_node(&world.node_ids()[0], |n| {
-            (n.spec.role, n.manager) =
-                (Role::Manager, Some(ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() }));
-            n.description.as_mut().unwrap().reads_format = format;
-        });
-        let id = world.create_service("web", 1, image("v1"));
-        world.settle();
-        world.set_image(&id, "slow/60s");
-        world.run();
-        assert_eq!(world.running(&id).len(), serving, "format {format}");
-        world.settle();
-        assert_eq!(world.images(&id), ["slow/60s"]);
-    }
-}

@@ -11,7 +11,7 @@ use swarmlite_control::change;
 pub(crate) fn stop(world: &mut World, ids: &[&ServiceId]) {
     let snapshot = world.snapshot();
     let services: Vec<&Service> = ids.iter().map(|id| &**snapshot.service(id).unwrap()).collect();
-    world.apply(&change::stop::stop(&snapshot, &services, None, world.now).unwrap()).unwrap();
+    world.apply(&change::stop::stop(&services, None, world.now).unwrap()).unwrap();
 }
 
 pub(crate) fn start(world: &mut World, ids: &[&ServiceId]) {
@@ -160,7 +160,7 @@ fn start_order_passes_through_a_job_even_if_its_last_run_failed() {
 }
 
 async fn stop_in(swarm: &Swarm, service: &str) {
-    swarm.commit(change::stop::stop(&swarm.snapshot(), &[&swarm.service(service)], None, swarm.now()).unwrap()).await;
+    swarm.commit(change::stop::stop(&[&swarm.service(service)], None, swarm.now()).unwrap()).await;
     tokio::time::sleep(SECOND * 10).await;
 }
 

@@ -83,9 +83,6 @@ fn replicas_avoid_the_nodes_without_their_path() {
 
 /// Records that these nodes have files at `/srv/site`.
 fn find_site_on(world: &mut World, id: &ServiceId, found: &[&NodeId]) {
-    for id in world.node_ids() {
-        world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
-    }
     let (state, content) = (world.snapshot(), PathContent { has_files: true, is_remote: false });
     let nodes = Vec::from_iter(state.nodes().map(AsRef::as_ref));
     let presence = Some(PathPresence::new(content, &nodes, |node| found.contains(&&node.id)).into());

@@ -60,11 +60,6 @@ fn tasks_stay_with_their_volumes_under_random_faults() {
         let (mut world, mut rng) = (World::with_nodes(3), Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         world.withholds_provisional_stops = seed % 3 != 0;
         let nodes = world.node_ids();
-        // Even seeds simulate the current release, where a task with a volume keeps running on a drained node. Odd
-        // seeds simulate an earlier release, where the task stops and its replacement stays pending.
-        for node in nodes.iter().filter(|_| seed % 2 == 0) {
-            world.change_node(node, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
-        }
         for _ in 0..80 {
             let node = rng.pick(&nodes);
             match rng.below(16) {

@@ -2,7 +2,7 @@
 //! the volume: service tasks that mount the volume are stopped, and none may start until the hold is released. The
 //! tests write the operation records directly to the store instead of running real operations.
 use crate::common::*;
-use crate::volumes::{self, assert_pending, explain, hosts, mounting, node, only_on, set_label, warnings};
+use crate::volumes::{assert_pending, database, explain, hosts, mounting, node, only_on, set_label, warnings};
 use diagnostics::dry_run::{DryRunOptions, DryRunOutcome, simulate, what_if};
 use features::backup_health::{self, BackupHealth, OVERDUE_AFTER};
 use model::*;
@@ -11,16 +11,6 @@ use store::Transaction;
 use swarmlite_control::backup_settings::{self, REPOSITORY_LABEL, SCHEDULE_LABEL, SECRET_LABEL};
 use swarmlite_control::change::{self, Rejection};
 use swarmlite_control::volume_moves::{Targets, group::Group};
-
-/// Creates a cluster in which a database service runs on node `a` with the volume `rows`. Unlike in
-/// [`volumes::database`], all nodes run a release that can move volumes.
-pub(crate) fn database() -> (World, ServiceId, NodeId) {
-    let (mut world, db, a) = volumes::database();
-    for id in world.node_ids() {
-        world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
-    }
-    (world, db, a)
-}
 
 fn rows(world: &World) -> Volume {
     Volume::clone(world.snapshot().volume(&"rows".parse().unwrap()).unwrap())

@@ -272,11 +272,6 @@ async fn invalid_moves_are_rejected() {
     };
     rejects("other", "b", "volume other not found");
     rejects("rows", "a", "already on node a");
-    swarm.change_node("c", |node| node.description.as_mut().unwrap().reads_format = 0).await;
-    rejects("rows", "c", "earlier release");
-    swarm.change_node("c", |node| node.spec.role = Role::Manager).await;
-    rejects("rows", "b", "manager c runs an earlier release");
-    swarm.change_node("c", |node| node.spec.role = Role::Worker).await;
 
     let late: Transaction = plan("rows", "b").unwrap().transaction;
     let id = back_up(&swarm).await;

@@ -98,9 +98,7 @@ impl Swarm {
         let mut swarm = Swarm { store, hosts: Arc::new(hosts), tasks: Tasks::new(), leader: Tasks::new() };
         let mut transaction = Transaction::new(swarm.now());
         for hostname in ["a", "b", "c"] {
-            let mut node = testing::node(hostname);
-            node.description.as_mut().unwrap().reads_format = persisted::FORMAT;
-            transaction.create(node);
+            transaction.create(testing::node(hostname));
         }
         let mut cluster = testing::cluster();
         cluster.spec.initial_on_node_loss = OnNodeLoss::Wait;

@@ -108,9 +108,6 @@ async fn unsafe_options_are_rejected() {
     assert!(error(by_id("latest")).contains("hexadecimal"));
     assert!(error(RestoreOptions { at: Some(Timestamp(1)), ..by_id("a") }).contains("not both"));
     assert!(error(for_copy(&[("index", None)])).contains("also replace the data of volume rows"));
-    swarm.change_node("c", |node| node.description.as_mut().unwrap().reads_format = 3).await;
-    swarm.change_node("c", |node| node.spec.role = Role::Manager).await;
-    assert!(error(by_id("a")).contains("manager c runs an earlier release"));
 }
 
 #[tokio::test(start_paused = true)]

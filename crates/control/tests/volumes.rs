@@ -147,8 +147,8 @@ fn task_waits_for_a_down_or_drained_node() {
     world.node_up(&a);
     world.settle();
     assert_eq!(hosts(&world, &db), "a");
-    // By default, `World` simulates nodes of an earlier release that cannot move volumes. The drain therefore leaves
-    // the volume on `a`.
+    // No other node can take the volume.
+    ["b", "c"].into_iter().for_each(|name| world.node_down(&node(&world, name)));
     world.set_availability(&a, Availability::Drain);
     world.settle();
     assert_pending(&world, &db, "which is drained; run `swarmlite node update --availability active a`");
@@ -489,34 +489,6 @@ fn host_that_rejoins_before_it_is_down_is_recognized_but_a_clone_is_not() {
         world.settle();
         assert_eq!(world.active(&db)[0].node_id, is_recognized.then_some(again));
     }
-}
-
-fn set_release(world: &mut World, id: &NodeId, format: u32) {
-    world.change_node(id, |n| (n.spec.role, n.description.as_mut().unwrap().reads_format) = (Role::Manager, format));
-}
-
-// Promise: volume-record
-#[test]
-fn records_wait_for_all_managers_and_history_fills_the_gap() {
-    let mut world = world();
-    let (a, c) = (node(&world, "a"), node(&world, "c"));
-    set_release(&mut world, &c, 2);
-    let db = world.create_service("db", 1, mounting(&["rows"]));
-    world.settle();
-    world.set_availability(&a, Availability::Drain);
-    world.settle();
-    assert_pending(&world, &db, "volume rows is on node a");
-    assert_eq!(world.snapshot().volumes().len(), 0);
-    assert!(volumes::swarm_warnings(&world.snapshot())[0].contains("manager c runs an earlier release"));
-    set_release(&mut world, &c, persisted::FORMAT);
-    world.control();
-    assert_eq!(world.snapshot().volumes().next().unwrap().copies[0].node, a);
-
-    let snapshot = world.snapshot();
-    let old = snapshot.node(&a).unwrap();
-    let spec = NodeSpec { role: Role::Manager, ..old.spec.clone() };
-    let request = change::node::NodeUpdate { version: old.meta.version, spec };
-    assert_eq!(change::node::update(&snapshot, old, request, None, world.now), Err(Rejection::TooOldToManage(a)));
 }
 
 // Promise: volume-record

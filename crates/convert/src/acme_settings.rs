@@ -2,21 +2,22 @@
 //! settings, and the referenced secrets must be valid. The checks run only when a setting changes, so that they never
 //! block an unrelated update.
 
-use super::backup_settings::{check_managers, is_new};
+use super::backup_settings::is_new;
 use control::acme_settings::{AcmeSettings, DNS_SECRET_LABEL, LABELS, PROVIDER_LABEL};
 use docker_api::Failure;
-use model::{Cluster, Data, Dependency, DependencyKind, Feature};
+use model::{Cluster, Data, Dependency, DependencyKind};
 use store::{Check, Kind, Snapshot, Transaction};
 
-/// Checks changed ACME settings: every manager must support them, and the referenced secrets must be valid. Makes
+/// Checks changed ACME settings: the referenced secrets must be valid. Makes
 /// `transaction` fail if a secret changes before the commit.
 ///
 /// # Errors
 /// Returns the error with which the API rejects the request.
 pub fn check_acme_settings(state: &Snapshot, cluster: &Cluster, transaction: &mut Transaction) -> Result<(), Failure> {
     let (before, labels) = (state.cluster().map(|cluster| &cluster.spec.labels), &cluster.spec.labels);
-    let Some(label) = LABELS.into_iter().find(|label| is_new(before, labels, label)) else { return Ok(()) };
-    check_managers(state, Feature::Acme, Some(label.to_owned()))?;
+    if !LABELS.into_iter().any(|label| is_new(before, labels, label)) {
+        return Ok(());
+    }
     let settings = AcmeSettings::from_labels(labels).map_err(Failure::invalid)?;
     settings.dns_credentials(state).map_err(Failure::invalid)?;
     if is_new(before, labels, PROVIDER_LABEL) || is_new(before, labels, DNS_SECRET_LABEL) {

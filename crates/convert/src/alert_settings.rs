@@ -1,14 +1,12 @@
-//! Validates alert settings against the swarm's managers and secrets. The checks run only when a setting changes, so
+//! Validates alert settings against the swarm's secrets. The checks run only when a setting changes, so
 //! that they never block an unrelated update.
 
-use super::backup_settings::{check_managers, is_new};
-use diagnostics::alerts::{AlertSettings, LABELS, parse_url};
+use diagnostics::alerts::{AlertSettings, parse_url};
 use docker_api::Failure;
-use docker_api::errors::Code;
-use model::{Cluster, Data, Dependency, DependencyKind, Feature};
+use model::{Cluster, Data, Dependency, DependencyKind};
 use store::Snapshot;
 
-/// Checks changed alert settings: every manager must support them, and their secrets must contain URLs.
+/// Checks changed alert settings: their secrets must contain URLs.
 ///
 /// # Errors
 /// Returns the error with which the API rejects the request.
@@ -16,14 +14,6 @@ pub fn check_alert_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), F
     let settings = AlertSettings::from_labels(&cluster.spec.labels).map_err(Failure::invalid)?;
     if settings == AlertSettings::of(state) || settings == AlertSettings::default() {
         return Ok(());
-    }
-    let before = state.cluster().map(|cluster| &cluster.spec.labels);
-    let changed = LABELS.into_iter().find(|label| is_new(before, &cluster.spec.labels, label));
-    check_managers(state, Feature::Alerts, changed.map(str::to_owned))?;
-    if let Some((setting, feature)) = store::newer_alert_setting(&cluster.spec)
-        && let Err(error) = state.require(feature)
-    {
-        return Err(Failure::rpc(Code::FailedPrecondition, format_args!("cannot {setting}: {error}")));
     }
     let mut urls = settings.webhook(state).map(|webhook| webhook.url).into_iter().chain(settings.heartbeat_url(state));
     urls.try_for_each(|url| url.map(drop).map_err(Failure::invalid))

@@ -5,7 +5,7 @@ use compact::Collect;
 use control::backup_settings::{Credentials, RecoveryFile, SwarmBackup, assignment};
 use control::change::secret::{self, SecretUpdate};
 use docker_api::{BackupSetupRequest, Failure, Secret};
-use model::{Cluster, Data, Dependency, DependencyKind, DependencySpec, Feature, Timestamp};
+use model::{Cluster, Data, Dependency, DependencyKind, DependencySpec, Timestamp};
 use seal::{Key, KeyFormat};
 use std::collections::BTreeMap;
 use store::{Check, Kind, Snapshot, Transaction};
@@ -111,13 +111,11 @@ impl Setup {
     /// Combines a request with the swarm's settings.
     ///
     /// # Errors
-    /// Fails if the location is invalid, if a node needs an upgrade, or if the request has another password or key
-    /// than the swarm.
+    /// Fails if the location is invalid, or if the request has another password or key than the swarm.
     pub fn new(state: &Snapshot, request: &BackupSetupRequest) -> Result<Setup, Failure> {
         let mut cluster = state.cluster().ok_or_else(no_cluster)?.as_ref().clone();
         let refuse =
             |reason: &dyn std::fmt::Display| Failure::new(409, format_args!("cannot set up backups: {reason}"));
-        state.require(Feature::DefaultBackups).map_err(|error| refuse(&error))?;
         if state.is_rehearsal() {
             return Err(refuse(&"this swarm is a rehearsal, which never writes to a repository"));
         }

@@ -111,12 +111,6 @@ fn to_docker_error(reason: Rejection) -> Failure {
             Failure::rpc(Code::FailedPrecondition, format_args!("network {network} is in use by {by}{name}"))
         }
         Rejection::UpgradeRequired(reason) => Failure::rpc(Code::FailedPrecondition, reason),
-        Rejection::TooOldToManage(node) => Failure::rpc(
-            Code::FailedPrecondition,
-            format_args!(
-                "cannot promote node {node}: its release cannot read the swarm's volume records or settings; upgrade it first"
-            ),
-        ),
         Rejection::TooManyTokens => Failure::rpc(
             Code::FailedPrecondition,
             format_args!("the limit of {JOIN_TOKENS_MAX} join tokens has been reached; revoke an unused token first"),

@@ -47,8 +47,8 @@ pub fn removed_route_warning(route: &str) -> String {
 /// Returns the error of a `swarmlite rollback` that changes a job, if no leader can skip the job's run.
 pub fn old_job_error(job: &str) -> String {
     format!(
-        "the old version of job {job} would run again, because a manager runs an earlier release or the stack is too \
-         large: to allow that, use `swarmlite stack rollback`"
+        "the old version of job {job} would run again, because the managers cannot judge this deployment: to allow \
+         that, use `swarmlite stack rollback`"
     )
 }
 

@@ -1,13 +1,12 @@
 //! Parses and validates the settings of DNS failover: the swarm's names and TTL, and the public addresses of nodes.
 
-use super::backup_settings::{check_managers, is_new};
 use super::labels::{Labels, list};
 use control::acme_credentials::{HOOK_WITHOUT_ADDRESSES, ProviderKind};
 use control::acme_settings::AcmeSettings;
 use docker_api::{Failure, GoDuration};
 use features::route_dns::{PUBLIC_ADDR_LABEL, parse_public_addresses};
 use labels::{ROUTE_DNS, ROUTE_DNS_TTL};
-use model::{Cluster, Feature, Node, NodeSpec, RouteDnsPolicy};
+use model::{Cluster, Node, NodeSpec, RouteDnsPolicy};
 use routes::Host;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -67,14 +66,12 @@ fn name(text: &str) -> Result<String, String> {
     })
 }
 
-/// Checks changed settings of DNS failover: every manager must support them, and the provider must accept the TTL.
+/// Checks changed settings of DNS failover: the provider must accept the TTL.
 ///
 /// # Errors
 /// Returns the error with which the API rejects the request.
 pub fn check_route_dns_settings(state: &Snapshot, cluster: &Cluster) -> Result<(), Failure> {
     let (before, labels) = (state.cluster().map(|cluster| &cluster.spec), &cluster.spec.labels);
-    let changed = LABELS.into_iter().find(|label| is_new(before.map(|spec| &spec.labels), labels, label));
-    check_managers(state, Feature::DnsFailover, changed.map(str::to_owned))?;
     let Some(policy) = &cluster.spec.policy.route_dns else { return Ok(()) };
     let settings = AcmeSettings::from_labels(labels).map_err(Failure::invalid)?;
     if before.and_then(|spec| spec.policy.route_dns.as_ref()) == Some(policy) && settings == AcmeSettings::of(state) {

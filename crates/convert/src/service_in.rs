@@ -1,7 +1,6 @@
 //! Validation and conversion of a service spec from Docker's JSON to the model. The order of the checks and their
 //! messages follow SwarmKit.
 
-use super::backup_settings::check_service_settings;
 use super::container_in::{container, not_negative};
 use super::labels::{check_update_label, extensions};
 use super::network::{check_requests, requests_in};
@@ -50,7 +49,6 @@ pub fn service_spec(
         Runtime::Plugin(_) => mode(&plugin::mode(spec.mode)?)?,
     };
     let extensions = extensions(&spec.labels, &mode, state.cluster().map(|cluster| &cluster.spec.policy))?;
-    check_service_settings(state, &name, &spec.labels)?;
     let update = spec.update_config.map(|config| update_config(config, "update")).transpose()?;
     if mode.is_job() && update.is_some() {
         return Err(Failure::invalid("Jobs may not have an update config").into());

@@ -125,7 +125,7 @@ async fn send(ctx: &dyn Context, path: &str, objects: &[&StackObject]) -> Result
         ..StackChanges::default()
     };
     let CommitResponse { errors, is_too_large, .. } = match ctx.client().post(path, &[], &request).await {
-        // Docker has neither endpoint, and releases up to 0.4.0 cannot commit.
+        // Docker has neither endpoint.
         Err(ClientError::Daemon { status: 404, .. }) => return Ok(false),
         response => decode(&format!("POST {path}"), &response?)?,
     };
@@ -188,7 +188,7 @@ impl Removal<'_> {
         is_forced: bool,
     ) -> Result<Vec<StackVolume>, ClientError> {
         let Some(mut kept) = self.volumes.kept.clone() else { return Ok(Vec::new()) };
-        let mut found = unrecorded::search(ctx, self.stack, &mut kept).await?.unwrap_or_default();
+        let mut found = unrecorded::search(ctx, self.stack, &mut kept).await?;
         for volume in found.iter_mut().filter(|volume| volume.keep_reason.is_empty()) {
             if !is_forced && !self.volumes.names.contains(&volume.name) {
                 volume.keep_reason = "it appeared after the confirmation; to delete it, repeat the command".to_owned();

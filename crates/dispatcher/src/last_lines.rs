@@ -3,7 +3,7 @@
 //! A task gets its lines in the commit that records its failure, and loses them only when it is deleted. Removing them
 //! earlier would change the task's version and time, from which the control loops tell when it ended.
 
-use model::{Feature, ServiceId, Task, TaskStatus, Timestamp};
+use model::{ServiceId, Task, TaskStatus, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
@@ -20,15 +20,13 @@ const RECENT_PERIOD: Duration = Duration::from_secs(60);
 pub(crate) struct LastLinesQuota<'a> {
     snapshot: &'a Snapshot,
     now: Timestamp,
-    /// Whether all managers know the lines. The state of a manager that drops them would differ. Computed on first use.
-    can_store: Option<bool>,
     /// For each service seen so far, the spec version and the time of its tasks that have lines.
     stored: BTreeMap<ServiceId, Vec<(u64, Timestamp)>>,
 }
 
 impl<'a> LastLinesQuota<'a> {
     pub(crate) fn new(snapshot: &'a Snapshot, now: Timestamp) -> LastLinesQuota<'a> {
-        LastLinesQuota { snapshot, now, can_store: None, stored: BTreeMap::new() }
+        LastLinesQuota { snapshot, now, stored: BTreeMap::new() }
     }
 
     /// Replaces the lines in a status that was reported for `current` with those to store.
@@ -44,9 +42,6 @@ impl<'a> LastLinesQuota<'a> {
 
     fn admit(&mut self, task: &Task) -> bool {
         let (snapshot, now) = (self.snapshot, self.now);
-        if !*self.can_store.get_or_insert_with(|| snapshot.supports(Feature::SavedLogs)) {
-            return false;
-        }
         let stored = self.stored.entry(task.service_id.clone()).or_insert_with(|| {
             let with_lines = snapshot.tasks_of_service(&task.service_id).filter(|t| t.status.last_lines().is_some());
             with_lines.map(|t| (t.spec_version, t.meta.updated_at)).collect()

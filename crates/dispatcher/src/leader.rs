@@ -143,13 +143,22 @@ impl LeaderReports {
         let mut sessions = leader_state.sessions.lock();
         for report in &request.sessions {
             // Reject nodes that are not in the swarm, so that `sessions` cannot grow without bound.
-            let Some(node) = report.node_id.parse().ok().filter(|id| snapshot.node(id).is_some()) else {
+            let Some(stored) = report.node_id.parse::<NodeId>().ok().and_then(|id| snapshot.node(&id)) else {
                 rejected += 1;
                 continue;
             };
             let readable = (1..=MAX_DESCRIPTION_BYTES).contains(&report.description.len());
             let description: Option<NodeDescription> =
                 readable.then(|| model::persisted::decode(&report.description).ok()).flatten();
+            // A manager of the previous release gives a session to a node of any release.
+            let (node, is_described) = (stored.id.clone(), description.is_some());
+            let recorded = sessions.get(&node).and_then(|session| session.description.as_ref());
+            let newest = description.as_ref().or(recorded).or(stored.description.as_ref());
+            if newest.is_some_and(|newest| stored.check_format(newest.reads_format).is_err()) {
+                rejected += 1;
+                needs_description.extend((!is_described).then(|| report.node_id.clone()));
+                continue;
+            }
             if !sessions.record(&node, report, description, now) {
                 needs_description.push(report.node_id.clone());
             }

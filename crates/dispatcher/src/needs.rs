@@ -17,9 +17,9 @@ use compact::Collect;
 use control::rehearsal;
 use control::routing::is_users_file;
 use model::{
-    Cluster, EncryptionStage, EndpointRecord, Feature, KeysRecord, Network, NetworkAttachment, NetworkId,
-    NetworkTarget, Node, NodeId, NodeRecord, NodeState, Payload, PayloadId, PublishMode, STACK_LABEL, Secret, Service,
-    ServiceRecord, SharedKey, Task, TaskId, TaskState,
+    Cluster, EndpointRecord, KeysRecord, Network, NetworkAttachment, NetworkId, NetworkTarget, Node, NodeId,
+    NodeRecord, NodeState, Payload, PayloadId, PublishMode, STACK_LABEL, Secret, Service, ServiceRecord, SharedKey,
+    Task, TaskId, TaskState,
 };
 use ring::hmac;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,12 +50,7 @@ pub(crate) type NodeAssignments = BTreeMap<AssignmentId, Assignment>;
 /// routes also gets the TLS certificates and the users files (password lists for basic authentication).
 pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAssignments {
     let assigned = snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
-    let mut tasks: Vec<Arc<Task>> = assigned.cloned().collect();
-    // A manager of an earlier release may be the leader. It would never make a provisional stop final.
-    if tasks.iter().any(|t| t.is_stop_provisional()) && snapshot.supports(Feature::KeptTasks) {
-        tasks = tasks.iter().map(Task::for_agent).collect();
-    }
-    let tasks: Vec<Arc<Task>> = tasks.into_iter().map(|task| rehearsal::isolate_task(snapshot, task)).collect();
+    let tasks: Vec<Arc<Task>> = assigned.map(|task| rehearsal::isolate_task(snapshot, Task::for_agent(task))).collect();
     // A task that is stopping no longer needs its payloads.
     let payloads = tasks.iter().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
     let payloads = payloads.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
@@ -89,14 +84,6 @@ pub(crate) fn required_networks(
     node: &NodeId,
     everywhere: &BTreeSet<NetworkId>,
 ) -> BTreeSet<NetworkId> {
-    // A node that was downgraded would send unencrypted packets, which all other nodes drop.
-    let is_required = control::encryption::stage(snapshot) == EncryptionStage::Required;
-    if is_required && snapshot.node(node).is_some_and(|node| node.is_known_to_lack(Feature::FullEncryption)) {
-        return BTreeSet::new();
-    }
-    if rehearsal::excludes(snapshot, node) {
-        return BTreeSet::new();
-    }
     let tasks = snapshot.tasks_on_node(node).filter(|t| !t.status.state.is_terminal());
     tasks.flat_map(|t| &t.attachments).map(|a| &a.network).chain(everywhere).cloned().collect_set()
 }
@@ -368,44 +355,26 @@ mod tests {
     }
 
     #[test]
-    fn provisional_stop_reaches_the_node_if_a_manager_runs_an_earlier_release() {
-        for (admitted, format, expected) in [
-            (0, Some(3), TaskState::Shutdown),
-            (0, Some(4), TaskState::Running),
-            (4, None, TaskState::Running),
-            (0, None, TaskState::Shutdown),
-        ] {
-            let failover = model::Failover { lost_at: Some(Timestamp(1)), ..model::Failover::default() };
-            let mut manager = testing::node("manager");
-            manager.spec.role = model::Role::Manager;
-            manager.status.admitted_format = admitted;
-            manager.description =
-                format.map(|reads_format| model::NodeDescription { reads_format, ..Default::default() });
-            let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
-            tx.create(manager);
-            tx.create(Task { node_id: Some(id(1)), desired: TaskState::Shutdown, failover, ..testing::task() });
-            store.apply(1, &tx).unwrap();
-            let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
-            assert!(matches!(&sent[..], [Assignment::Task(task)] if task.desired == expected), "{format:?}: {sent:?}");
-        }
+    fn provisional_stop_does_not_reach_the_node() {
+        let failover = model::Failover { lost_at: Some(Timestamp(1)), ..model::Failover::default() };
+        let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
+        tx.create(Task { node_id: Some(id(1)), desired: TaskState::Shutdown, failover, ..testing::task() });
+        store.apply(1, &tx).unwrap();
+        let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
+        assert!(matches!(&sent[..], [Assignment::Task(task)] if task.desired == TaskState::Running), "{sent:?}");
     }
 
     #[test]
-    fn node_of_an_earlier_release_gets_nothing_to_run_in_a_rehearsal() {
-        let current = Feature::Rehearsals.format();
-        for (is_rehearsal, reads_format, runs) in
-            [(false, current - 1, true), (true, current, true), (true, current - 1, false)]
-        {
-            let description = Some(model::NodeDescription { reads_format, ..Default::default() });
+    fn node_gets_the_isolated_form_of_a_task_in_a_rehearsal() {
+        for is_rehearsal in [false, true] {
             let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
             tx.create(Cluster { is_rehearsal, ..testing::cluster() });
-            tx.create(Node { id: id(1), description, ..testing::node("spare") });
+            tx.create(Node { id: id(1), ..testing::node("spare") });
             tx.create(Task { desired: TaskState::Running, ..task(10, Some(1), TaskState::Assigned, 50) });
             store.apply(1, &tx).unwrap();
             let sent: Vec<Assignment> = required_assignments(&store.snapshot(), &id(1)).into_values().collect();
             let [Assignment::Task(task)] = &sent[..] else { panic!("{sent:?}") };
-            assert_eq!((task.should_run(), task.spec.networks.is_empty()), (runs, !is_rehearsal));
-            assert_eq!(required_networks(&store.snapshot(), &id(1), &[id(9)].into()).is_empty(), !runs);
+            assert_eq!((task.should_run(), task.spec.networks.is_empty()), (true, !is_rehearsal));
         }
     }
 

@@ -3,6 +3,7 @@
 
 use crate::DispatcherBugs;
 use control::outdated_state::{self, Witness};
+use model::persisted::{FORMAT, PREVIOUS_FORMAT};
 use model::{History, HistoryMark, NewerState, Node, NodeDescription, NodeId, NodeStatus, TaskSummary, Timestamp};
 use ring::hmac;
 use rpc::proto::dispatcher::Position;
@@ -147,10 +148,13 @@ impl PositionCheck<'_> {
         if !is_lost(&self.store.local()) {
             return Ok(());
         }
-        if is_lost(&self.current().await?) {
-            let (meta, spec, status) =
-                (Default::default(), Default::default(), NodeStatus::admitted(model::persisted::FORMAT));
+        let state = self.current().await?;
+        if is_lost(&state) {
+            // The node's release is unknown, and must neither complete the swarm's upgrade nor undo it.
+            let format = if state.is_upgraded() { FORMAT } else { PREVIOUS_FORMAT };
+            let (meta, spec, status) = (Default::default(), Default::default(), NodeStatus::admitted(format));
             let mut tx = Transaction::new(self.now);
+            state.admit_format(id.as_str(), format, &mut tx).map_err(|e| Status::failed_precondition(e.to_string()))?;
             tx.create(Node { id: id.clone(), meta, spec, description: None, status, manager: None });
             self.store.propose(tx).await.map_err(|error| unconfirmed(&error))?;
             tracing::warn!("added node {id} as a worker, because it had joined in a history that this swarm lacks");

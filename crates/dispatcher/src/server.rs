@@ -16,7 +16,7 @@ use crate::{
 use crate::{positions, session_update};
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use model::{Feature, NodeDescription, NodeId, ServiceId};
+use model::{NodeDescription, NodeId, ServiceId};
 use parking_lot::Mutex;
 use rpc::proto::dispatcher::dispatcher_server::Dispatcher as Service;
 use rpc::proto::dispatcher::session_request::Body;
@@ -371,7 +371,7 @@ impl Shared {
         let Some(Body::Description(bytes)) = body else {
             return Err(Status::invalid_argument("protocol error: the node connected without sending host details"));
         };
-        let description = decode_description(&bytes, &self.store.local())?;
+        let description = decode_description(&bytes, &caller.node, &self.store.local())?;
         let id = self.rand.id25();
         let node = caller.node;
         // An outdated session would change the node's role and routes, and let it delete images and logs.
@@ -488,7 +488,7 @@ impl Shared {
                 self.sessions.lock().heartbeat(node, id, now);
             }
             Some(Body::Description(bytes)) => {
-                let description = decode_description(&bytes, &self.store.local())?;
+                let description = decode_description(&bytes, node, &self.store.local())?;
                 let mut sessions = self.sessions.lock();
                 sessions.describe(node, id, description, now);
                 if sessions.has_urgent_changes() {
@@ -626,7 +626,8 @@ async fn sleep_until(at: Option<Instant>) {
     }
 }
 
-fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescription, Status> {
+/// Decodes and cleans the description of a node. Fails if the swarm refuses the node's release.
+fn decode_description(bytes: &[u8], node: &NodeId, snapshot: &Snapshot) -> Result<NodeDescription, Status> {
     if bytes.len() > MAX_DESCRIPTION_BYTES {
         return Err(Status::invalid_argument(format!(
             "the node description (engine labels, plugins, resources and other host details) is too large: {} bytes, \
@@ -641,17 +642,13 @@ fn decode_description(bytes: &[u8], snapshot: &Snapshot) -> Result<NodeDescripti
     for error in description.proxy_error.iter_mut().chain(&mut description.last_fault) {
         error.retain(|c| !c.is_control());
     }
-    // A manager of an earlier release would drop these fields, and its state would then differ.
-    let can_store = |feature: Feature| snapshot.supports(feature);
-    description.start_failures.take_if(|_| !can_store(Feature::StartFailures));
-    description.last_fault.take_if(|_| !can_store(Feature::InternalErrors));
-    description.is_proxy_port_published = description.is_proxy_port_published && can_store(Feature::ProxyPortConflicts);
+    let format = description.reads_format;
+    match snapshot.node(node) {
+        Some(stored) => stored.check_format(format),
+        None => model::OutdatedRelease::check(node.as_str(), format, 0),
+    }
+    .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
     description.limit_foreign_use();
-    description.compose_projects.retain(|_| can_store(Feature::ForeignUse));
-    description.foreign_ports.retain(|_| can_store(Feature::ForeignUse));
-    description.ssh_listeners.retain(|_| can_store(Feature::ForeignUse));
-    description.proxy_ports.take_if(|_| !can_store(Feature::ForeignUse));
-    description.second_writers.retain(|_| can_store(Feature::SecondWriters));
     Ok(description)
 }
 

@@ -7,7 +7,7 @@ use crate::liveness::{gossips, heartbeat_interval};
 use crate::needs;
 use control::canary::traffic_percent;
 use control::routing;
-use model::{Feature, NodeId, RoutePolicy};
+use model::{NodeId, RoutePolicy};
 use rpc::proto::dispatcher::{GossipKey, Manager, RoutedService, Routing, SessionMessage};
 use store::{Delta, Object, Snapshot};
 
@@ -47,8 +47,7 @@ fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
             .flat_map(|policy| &policy.trusted_proxies)
             .map(ToString::to_string)
             .collect(),
-        // The proxy of an earlier release would lose a sticky session whose cookie is keyed.
-        keyed_cookies: snapshot.supports(Feature::KeyedCookies),
+        keyed_cookies: true,
     }
 }
 
@@ -83,12 +82,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
 /// Returns whether a change may affect every node's session message.
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     match (&delta.before, &delta.after) {
-        (Some(Object::Node(before)), Some(Object::Node(after))) => {
-            let keyed_cookies = |node: &model::Node| {
-                (node.supports(Feature::KeyedCookies), node.is_known_to_lack(Feature::KeyedCookies))
-            };
-            before.manager != after.manager || keyed_cookies(before) != keyed_cookies(after)
-        }
+        (Some(Object::Node(before)), Some(Object::Node(after))) => before.manager != after.manager,
         // Adding or removing a node affects the other nodes, because the swarm's size determines which nodes take part
         // in gossip.
         (Some(Object::Node(_) | Object::Cluster(_)), _) | (_, Some(Object::Node(_) | Object::Cluster(_))) => true,
@@ -165,19 +159,6 @@ mod tests {
         let changes = vec![Change::Put(cluster.into()), node(1, |_| {}), node(2, |_| {})];
         store.apply(1, &Transaction { changes, ..Transaction::new(Timestamp(1)) }).unwrap();
         assert_eq!([1, 2].map(|n| for_member(&store.snapshot(), &id(n), "s").unwrap().unreachable), [true, false]);
-    }
-
-    #[test]
-    fn cookies_are_keyed_once_all_nodes_are_upgraded() {
-        let store = Store::new();
-        let mut changes = store.changes();
-        for (index, format, expected) in [(1, 3, false), (2, 4, true)] {
-            let change = node(1, |n| n.description.as_mut().unwrap().reads_format = format);
-            store.apply(index, &Transaction { changes: vec![change], ..Transaction::new(Timestamp(index)) }).unwrap();
-            let Some(Event::Commit(commit)) = changes.try_next() else { panic!("expected a commit event") };
-            assert!(commit.deltas.iter().any(affects_all));
-            assert_eq!(routing(&store.snapshot(), &id(1)).keyed_cookies, expected);
-        }
     }
 
     // Promise: agent-many

@@ -14,7 +14,8 @@ use tonic::Code;
 /// Opens a session for a node that has a data path address, which overlay networks require.
 async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     let data_path = Some([10, 0, 0, n].into());
-    let description = NodeDescription { data_path, ..NodeDescription::default() };
+    let description =
+        NodeDescription { data_path, reads_format: model::persisted::FORMAT, ..NodeDescription::default() };
     let description = model::persisted::encode(&description).expect("encodes");
     let (requests, receiver) = mpsc::channel(16);
     let first = SessionRequest { body: Some(Body::Description(description)), ..Default::default() };

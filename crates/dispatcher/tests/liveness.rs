@@ -428,19 +428,14 @@ struct Swarm {
 impl Swarm {
     /// Creates a swarm in which every node sends a heartbeat at second 0.
     fn new(size: usize) -> Swarm {
-        Swarm::with_format(size, model::persisted::FORMAT)
-    }
-
-    /// Like [`Swarm::new`], but every node reports `reads_format` as its store format. An older format simulates an
-    /// earlier release.
-    fn with_format(size: usize, reads_format: u32) -> Swarm {
         let rank = |n: usize| if n.is_multiple_of(2) { "00000000" } else { "zzzzzzzz" };
         let ids: Vec<NodeId> = (0..size).map(|n| format!("{n:017}{}", rank(n)).parse().expect("a valid ID")).collect();
         let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(0)));
         tx.create(cluster());
         for (n, id) in ids.iter().enumerate() {
             let manager = (n == 0).then(|| model::ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() });
-            let description = Some(NodeDescription { reads_format, ..NodeDescription::default() });
+            let description =
+                Some(NodeDescription { reads_format: model::persisted::FORMAT, ..NodeDescription::default() });
             tx.create(Node { id: id.clone(), manager, description, ..node(1, NodeState::Ready) });
         }
         store.apply(1, &tx).expect("the initial state commits");
@@ -596,14 +591,9 @@ async fn outage_is_unconfirmed_while_a_manager_is_overdue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn crash_timeout_spares_majorities_and_earlier_releases() {
-    use model::persisted::FORMAT;
-    for (name, format, first_crashed, expected) in [
-        ("one worker", FORMAT, 4, 1),
-        ("a majority, a few milliseconds apart", FORMAT, 2, 0),
-        ("a worker of the earlier release", model::Feature::Networks.format(), 4, 0),
-    ] {
-        let mut swarm = Swarm::with_format(5, format);
+async fn crash_timeout_spares_majorities() {
+    for (name, first_crashed, expected) in [("one worker", 4, 1), ("a majority, a few milliseconds apart", 2, 0)] {
+        let mut swarm = Swarm::new(5);
         swarm.heartbeats(0..5, 1..=3);
         swarm.heartbeats(0..first_crashed, 4..=5);
         let report = SessionReport { aborted: true, ..SessionReport::default() };

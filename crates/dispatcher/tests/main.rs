@@ -12,6 +12,7 @@ mod leader;
 mod liveness;
 mod logs;
 mod networks;
+mod releases;
 mod routes;
 mod statuses;
 mod streams;

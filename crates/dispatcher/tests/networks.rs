@@ -6,7 +6,7 @@ use agent::{Agent, AgentConfig, ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use engine::embedded::{EmbeddedEngine, EmbeddedOptions, TokioClock};
 use hyper_util::rt::TokioIo;
-use model::{Attachment, Feature, Network, Task, TaskId, TaskState, testing};
+use model::{Attachment, Network, Task, TaskId, TaskState, testing};
 use network::DesiredNetworks;
 use parking_lot::Mutex;
 use rpc::proto::dispatcher::dispatcher_server::DispatcherServer;
@@ -137,7 +137,7 @@ async fn network_state_survives_restart_without_manager() {
     let manager = Manager::start().await;
     let (mut first, second) = (TestNode::start(&manager, 1).await, TestNode::start(&manager, 2).await);
     let outsider = TestNode::start(&manager, 3).await;
-    manager.until(|s| s.nodes().all(|n| n.data_path().is_some() && n.supports(Feature::Networks))).await;
+    manager.until(|s| s.nodes().all(|n| n.description.as_ref().is_some_and(|own| own.data_path.is_some()))).await;
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes =
         vec![Change::Put(front().into()), Change::Put(on_front(5, 1).into()), Change::Put(on_front(6, 2).into())];

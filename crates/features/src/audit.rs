@@ -6,8 +6,8 @@
 use crate::access::stack_of;
 use compact::Collect;
 use model::{
-    Cluster, ContainerSpec, CopyPhase, DataSelection, EndpointSpec, Feature, Grant, Node, Service, ServiceSpec,
-    StackCopy, TaskSpec, are_same_ports,
+    Cluster, ContainerSpec, CopyPhase, DataSelection, EndpointSpec, Grant, Node, Service, ServiceSpec, StackCopy,
+    TaskSpec, are_same_ports,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, Snapshot, Transaction};
@@ -28,12 +28,6 @@ pub struct Subject {
     pub stack: String,
     /// The changes.
     pub detail: String,
-}
-
-/// Returns true if the managers keep an audit log. A manager of an earlier release would ignore the entries, and would
-/// then differ from the others even after its upgrade.
-pub fn is_kept(state: &Snapshot) -> bool {
-    !state.managers().any(|(node, _)| node.is_known_to_lack(Feature::AccessControl))
 }
 
 /// Returns the objects that a user changes with a transaction. Side effects on other objects are left out. If there are
@@ -365,8 +359,7 @@ mod tests {
     // Promise: audit-log
     #[test]
     fn removal_of_a_volume_does_not_name_its_node() {
-        let (mut node, name) = (testing::node("h1"), "shop_data".parse::<VolumeName>().unwrap());
-        node.description.as_mut().unwrap().reads_format = Feature::AccessControl.format();
+        let (node, name) = (testing::node("h1"), "shop_data".parse::<VolumeName>().unwrap());
         let (id, hostname, services) = (node.id.clone(), "h1".to_owned(), ["gone".parse().unwrap()].into());
         let copy = VolumeCopy {
             node: id.clone(),

@@ -1,7 +1,7 @@
 //! Selects the pushed images that are backed up together with the swarm's state.
 
 use compact::Collect;
-use model::{Digest, Feature, Image, STACK_LABEL, Service};
+use model::{Digest, Image, STACK_LABEL, Service};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
@@ -17,12 +17,8 @@ pub fn select(snapshot: &Snapshot) -> Vec<&Arc<Image>> {
     ids.iter().filter_map(|id| snapshot.image(id)).collect()
 }
 
-/// Returns a number that changes with the result of [`select`]. It is 0 if no image is selected, or if a manager could
-/// not store it in [`model::BackupStatus::images`].
+/// Returns a number that changes with the result of [`select`]. It is 0 if no image is selected.
 pub fn checksum(snapshot: &Snapshot) -> u64 {
-    if !snapshot.supports(Feature::BackupChecks) {
-        return 0;
-    }
     let start = |image: &Arc<Image>| u64::from_str_radix(image.manifest.hex().get(..16)?, 16).ok();
     select(snapshot).into_iter().filter_map(start).fold(0, u64::wrapping_add)
 }

@@ -12,7 +12,7 @@ mod tests;
 pub use decision::ChangeQuestion;
 
 use crate::access::Denial;
-use model::{DataFindings, DataQuery, Feature, Grant, NodeId, Service, ServiceName, Volume, VolumeName};
+use model::{DataFindings, DataQuery, Grant, NodeId, Service, ServiceName, Volume, VolumeName};
 use mounts::ServiceMounts;
 use std::collections::BTreeMap;
 use store::{Change, Object, Snapshot, Transaction};
@@ -27,7 +27,7 @@ pub struct Deployment<'a> {
     pub stack: &'a str,
     /// The policy of the command.
     pub policy: model::DeploymentPolicy,
-    /// Whether the client learns from the route table which routes other stacks hold. The CLI of 0.5.0 does not.
+    /// Whether the client learns from the route table which routes other stacks hold. It does if it sends `Accepted`.
     pub checks_held_routes: bool,
     /// The directories in which a node may have the data of each volume.
     pub directories: &'a BTreeMap<String, Vec<String>>,
@@ -102,7 +102,7 @@ impl<'a> Search<'a> {
         let services =
             changed.iter().filter_map(|service| ServiceMounts::of(before, service, directories, grant.is_none()));
         let search = Search { before, services: services.collect(), changed, deployment, grant };
-        (!search.services.is_empty() && before.supports(Feature::DataSearch)).then_some(search)
+        (!search.services.is_empty()).then_some(search)
     }
 
     /// Returns the question for the nodes.

@@ -10,7 +10,7 @@ mod tests;
 
 use compact::Collect;
 use control::volume_location::known_presence;
-use model::{DataFindings, Feature, FoundData, Node, NodeId, NodeState, PathContent, PathPresence, Service, TaskSpec};
+use model::{DataFindings, FoundData, Node, NodeId, NodeState, PathContent, PathPresence, Service, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
@@ -18,7 +18,7 @@ use store::Snapshot;
 /// Returns the paths about which to ask each node.
 pub fn questions(snapshot: &Snapshot) -> BTreeMap<NodeId, BTreeSet<String>> {
     let mut all: BTreeMap<&NodeId, BTreeSet<&str>> = BTreeMap::new();
-    let can_answer = |node: &&Arc<Node>| node.status.state == NodeState::Ready && node.supports(Feature::DataSearch);
+    let can_answer = |node: &&Arc<Node>| node.status.state == NodeState::Ready;
     for service in snapshot.services() {
         for (path, known) in watched(snapshot, service) {
             let is_open = |node: &&Arc<Node>| {
@@ -70,9 +70,6 @@ fn watched<'a>(snapshot: &'a Snapshot, service: &'a Service) -> Vec<(&'a str, Op
     let spec = &service.spec.task;
     let paths = spec.bind_sources().filter(|_| !service.spec.mode.is_global() && service.progress.one_off.is_none());
     let paths = paths.collect_set();
-    if paths.is_empty() || !snapshot.supports(Feature::HostPaths) {
-        return Vec::new();
-    }
     let watch = |path: &'a str| {
         let known = known_presence(snapshot, service, spec, path).map(AsRef::as_ref);
         // A directory for sockets, such as `/run/php`, can be created again on any node.

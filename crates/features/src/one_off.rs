@@ -12,9 +12,9 @@ use control::inactivity::Inactivity;
 use control::orchestrator::one_off::LEASE;
 use control::planning::ties::first_replica_node;
 use model::{
-    ContainerSpec, Feature, Healthcheck, LogDriver, Mode, Mount, MountKind, NodeId, OneOffJob, OneOffTask,
-    RestartCondition, RestartPolicy, STACK_LABEL, Service, ServiceId, ServiceName, ServiceSpec, TaskSpec,
-    TemplateValue, Timestamp, limits,
+    ContainerSpec, Healthcheck, LogDriver, Mode, Mount, MountKind, NodeId, OneOffJob, OneOffTask, RestartCondition,
+    RestartPolicy, STACK_LABEL, Service, ServiceId, ServiceName, ServiceSpec, TaskSpec, TemplateValue, Timestamp,
+    limits,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,9 +64,6 @@ pub fn create(
     command: &Command,
     now: Timestamp,
 ) -> Result<(Transaction, Vec<String>), CommandError> {
-    state
-        .require(Feature::OneOffCommands)
-        .map_err(|error| CommandError::Rejected(Rejection::UpgradeRequired(error)))?;
     let spec = source.active_canary().map_or(source.effective_spec(), |canary| &canary.stable);
     let unsuitable =
         |reason: String| CommandError::Unsuitable(format!("cannot run a command of service {}: {reason}", spec.name));

@@ -5,7 +5,7 @@ use crate::signers::{CertificateSigner, SignError};
 use crate::tokens::{self, JoinTokenVerifier};
 use crate::withdrawal::{PendingJoins, TokenUse};
 use ca::{CertificateGrant, Csr, JoinGrant, Signer};
-use model::{Availability, Cluster, Feature, NodeId, Role, Timestamp};
+use model::{Availability, Cluster, NodeId, Role, Timestamp};
 use rpc::proto::ca as pb;
 use rpc::proto::ca::node_ca_server::NodeCa;
 use seams::{Env, RandExt as _, Tasks};
@@ -102,19 +102,22 @@ impl CaService {
         let derived_id = tokens::joining_node_id(&request.joiner, &state)?;
         let existing = derived_id.as_ref().and_then(|id| state.node(id));
         let grant = self.verifier.admit(remote, &request.token, cluster, now, existing.map(|node| &**node))?;
-        check_release(&state, grant.role, request.reads_format)?;
         let csr = Csr::parse(&request.csr_pem).map_err(|e| Status::invalid_argument(e.to_string()))?;
         let availability = parse_availability(&request.availability)?;
         let id = derived_id.unwrap_or_else(|| self.seams.rand.id25().parse().expect("id25 makes ids"));
         // Do not create a node if its certificate cannot be signed.
         Signer::for_cluster(cluster).map_err(internal)?;
-        let tx = match existing {
+        let mut tx = match existing {
             Some(node) => tokens::readmission_transaction(cluster, node, availability, now),
             None => {
                 let node = tokens::NewNode { id: id.clone(), availability, reads_format: request.reads_format };
                 tokens::admission_transaction(&state, cluster, &grant, node, remote, now)?
             }
         };
+        // With this status code, every release shows the message and tries no other manager.
+        state
+            .admit_format(&remote.to_canonical().to_string(), request.reads_format, &mut tx)
+            .map_err(|refusal| Status::invalid_argument(format!("cannot join the swarm: {refusal}")))?;
         let index = match self.store.propose(tx).await {
             Err(ProposeError::Conflict(Conflict::Changed { .. } | Conflict::Exists(_) | Conflict::Missing(_))) => {
                 return Err(IssueFailure::Conflict);
@@ -310,31 +313,6 @@ pub(crate) async fn renew(
     })
 }
 
-/// Rejects a new node whose release cannot encrypt or isolate its traffic as the swarm requires, and a new manager
-/// whose release would drop fields that the state needs. With this status code, every release shows the message and
-/// tries no other manager.
-fn check_release(state: &Snapshot, role: Role, reads_format: u32) -> Result<(), Status> {
-    if reads_format < Feature::FullEncryption.format() && state.cluster().is_some_and(|c| c.uses_full_encryption()) {
-        return Err(Status::invalid_argument(
-            "cannot join the swarm: this node runs an earlier release that does not support the swarm's policy \
-             encryption=all; upgrade it first",
-        ));
-    }
-    if reads_format < Feature::Rehearsals.format() && state.is_rehearsal() {
-        return Err(Status::invalid_argument(
-            "cannot join the swarm: it is a rehearsal, and this node runs an earlier release that cannot keep its \
-             tasks from reaching the outside; upgrade it first",
-        ));
-    }
-    if role == Role::Manager && state.protecting_features().any(|feature| reads_format < feature.format()) {
-        return Err(Status::invalid_argument(
-            "cannot join as a manager: this node runs an earlier release, which would drop the swarm's grants or other \
-             newer settings; upgrade it first, or use the worker token",
-        ));
-    }
-    Ok(())
-}
-
 /// Returns the unlock key if `role` is manager. This reveals nothing new, because a manager's Raft log contains the key
 /// anyway.
 fn unlock_key(cluster: &Cluster, role: Role) -> Option<pb::UnlockKey> {
@@ -402,23 +380,5 @@ fn not_committed(e: ProposeError) -> Status {
         // retry gets a new node ID. If this attempt did create a node object, that object stays unused.
         ProposeError::Unknown { .. } => Status::unavailable(e.to_string()),
         ProposeError::TooLarge(_) => Status::internal(e.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn earlier_release_cannot_join_a_rehearsal() {
-        let current = Feature::Rehearsals.format();
-        for (is_rehearsal, format, joins) in
-            [(false, current - 1, true), (true, current - 1, false), (true, current, true)]
-        {
-            let (store, mut tx) = (store::Store::new(), store::Transaction::default());
-            tx.create(model::Cluster { is_rehearsal, ..model::testing::cluster() });
-            store.apply(1, &tx).unwrap();
-            assert_eq!(check_release(&store.snapshot(), Role::Worker, format).is_ok(), joins);
-        }
     }
 }

@@ -160,7 +160,7 @@ pub(crate) fn admission_transaction(
     let token = grant.token_id.as_ref().map_or_else(|| "permanent token".to_owned(), |id| format!("token {id}"));
     let detail = format!("{}, ID {id}, {token}", grant.role.as_str());
     let (from, action) = (format!("join-token {}", remote.to_canonical()), features::audit::JOIN.to_owned());
-    audit(state, &mut tx, AuditEntry { from, action, object: id.to_string(), detail, ..AuditEntry::default() });
+    audit(&mut tx, AuditEntry { from, action, object: id.to_string(), detail, ..AuditEntry::default() });
     tx.create(Node {
         id,
         meta: Meta::default(),
@@ -173,10 +173,8 @@ pub(crate) fn admission_transaction(
 }
 
 /// Adds an entry to the audit log. It counts as a command, so that the holder of a token cannot displace the changes.
-fn audit(state: &Snapshot, tx: &mut Transaction, entry: AuditEntry) {
-    if features::audit::is_kept(state) {
-        tx.audit.push(AuditEntry { at: tx.at, section: AuditSection::Commands, ..entry }.pack());
-    }
+fn audit(tx: &mut Transaction, entry: AuditEntry) {
+    tx.audit.push(AuditEntry { at: tx.at, section: AuditSection::Commands, ..entry }.pack());
 }
 
 /// Builds the transaction that rolls back a join: it removes the node and refunds the token use. `admitted_at` is the
@@ -192,7 +190,7 @@ pub(crate) fn rollback_transaction(
     let mut tx = Transaction::new(now);
     tx.remove(id, node.meta.version);
     let (action, detail) = ("node remove".to_owned(), "its join was not completed".to_owned());
-    audit(state, &mut tx, AuditEntry { action, object: id.to_string(), detail, ..AuditEntry::default() });
+    audit(&mut tx, AuditEntry { action, object: id.to_string(), detail, ..AuditEntry::default() });
     if let (Some(token), Some(cluster)) = (token_id, state.cluster()) {
         let mut cluster = Cluster::clone(cluster);
         if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
@@ -362,39 +360,28 @@ mod tests {
         }
     }
 
+    // Promise: upgrade-refusal
     #[tokio::test]
-    async fn manager_without_a_session_blocks_only_the_features_that_it_lacks() {
-        for (reads_format, is_supported) in [(model::persisted::FORMAT, true), (4, false), (0, false)] {
-            let fixture = Fixture { reads_format, ..Fixture::new().await };
-            fixture.join(1, &fixture.cluster().join_tokens.manager).await.expect("the node joins");
-            assert_eq!(fixture.store.local().supports(model::Feature::ServiceStops), is_supported);
+    async fn previous_release_joins_only_until_the_swarm_is_upgraded() {
+        use model::persisted::{FORMAT, PREVIOUS_FORMAT};
+        for (member, reads_format, refusal) in [
+            (PREVIOUS_FORMAT, PREVIOUS_FORMAT, None),
+            (PREVIOUS_FORMAT, FORMAT, None),
+            (PREVIOUS_FORMAT - 1, PREVIOUS_FORMAT - 1, Some("a release before 0.6.0")),
+            (FORMAT, PREVIOUS_FORMAT, Some("an upgrade cannot be undone")),
+        ] {
+            let (fixture, mut tx) = (Fixture { reads_format, ..Fixture::new().await }, Transaction::new(Timestamp(1)));
+            tx.create(Node { description: None, status: NodeStatus::admitted(member), ..model::testing::node("a") });
+            fixture.store.propose(tx).await.expect("a member");
+            let joined = fixture.join(1, &fixture.cluster().join_tokens.worker).await;
+            let state = fixture.store.local();
+            assert_eq!((state.nodes().len(), state.oldest_format()), (1 + usize::from(refusal.is_none()), member));
+            if let Some(reason) = refusal {
+                let (code, text) = rejection(joined);
+                assert!(code == Code::InvalidArgument && text.contains("node 10.0.0.1 is refused"), "{text}");
+                assert!(text.contains(reason), "{text}");
+            }
         }
-    }
-
-    // Promise: encryption-releases
-    #[tokio::test]
-    async fn earlier_release_cannot_join_while_all_traffic_is_encrypted() {
-        let mut fixture = Fixture { reads_format: 3, ..Fixture::new().await };
-        let tokens = fixture.cluster().join_tokens;
-        fixture.change(|c| c.encryption = model::EncryptionStage::Accepting).await;
-        let (code, text) = rejection(fixture.join(1, &tokens.worker).await);
-        assert!(code == Code::InvalidArgument && text.contains("encryption=all"), "{text}");
-        fixture.reads_format = model::persisted::FORMAT;
-        fixture.join(1, &tokens.worker).await.expect("this release joins");
-    }
-
-    #[tokio::test]
-    async fn earlier_release_cannot_join_as_a_manager_while_there_are_grants() {
-        let mut fixture = Fixture { reads_format: 0, ..Fixture::new().await };
-        let tokens = fixture.cluster().join_tokens;
-        fixture.join(1, &tokens.manager).await.expect("the state has nothing that it would drop");
-        fixture.change(|c| c.security.access = [("ci".to_owned(), model::Grant::default())].into()).await;
-        let (code, text) = rejection(fixture.join(1, &tokens.manager).await);
-        assert!(code == Code::InvalidArgument && text.contains("upgrade it first"), "{text}");
-        assert_eq!(fixture.store.local().nodes().len(), 1);
-        fixture.join(1, &tokens.worker).await.expect("a worker stores no grants");
-        fixture.reads_format = model::persisted::FORMAT;
-        fixture.join(1, &tokens.manager).await.expect("this release joins");
     }
 
     // Promise: join-token

@@ -1,9 +1,7 @@
 //! Checks invariant S54: a drain keeps a service without local data running, if its tasks can run elsewhere.
 
 use crate::Violation;
-use model::{
-    Availability, Feature, NodeState, OnNodeLoss, RestartCondition, ServiceId, Task, TaskState, UpdateOrder, limits,
-};
+use model::{Availability, NodeState, OnNodeLoss, RestartCondition, ServiceId, Task, TaskState, UpdateOrder, limits};
 use std::collections::BTreeMap;
 use store::{Commit, Object, Snapshot};
 
@@ -53,5 +51,4 @@ fn could_have_waited(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
         && after
             .tasks_of_slot(task)
             .any(|t| t.should_run() && t.node_id.is_some() && t.status.state < TaskState::Running)
-        && before.supports(Feature::OrderedDrains)
 }

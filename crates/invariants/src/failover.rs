@@ -2,7 +2,7 @@
 //! keeps it otherwise.
 
 use crate::Violation;
-use model::{Availability, Feature, Node, NodeState, Service, Task, TaskState};
+use model::{Availability, Node, NodeState, Service, Task, TaskState};
 use store::{Commit, Object, Snapshot};
 
 // Promise: S47
@@ -54,7 +54,6 @@ fn fails_over(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
     matches!(replacements[..], [new] if new.desired == TaskState::Running && before.task(&new.id).is_none())
         && node_of(before, task).is_some_and(|node| node.status.state == NodeState::Down)
         && before.service(&task.service_id).is_some_and(|service| service.progress.canary.is_none())
-        && before.supports(Feature::KeptTasks)
 }
 
 /// Returns true if nothing speaks against keeping the task. Jobs, canaries, volumes and limits per node give further
@@ -72,7 +71,6 @@ fn could_stay(before: &Snapshot, after: &Snapshot, task: &Task) -> bool {
     // A node that fails during a start-first update has two tasks of the slot, and keeps only one.
     let is_kept = |other: &Task| other.is_stop_provisional() && after.task(&other.id).is_some_and(|t| t.should_run());
     [before, after].iter().all(|state| state.service(&task.service_id).is_some_and(|service| is_plain(service)))
-        && before.supports(Feature::KeptTasks)
         && task.job_iteration.is_none()
         && !task.has_local_volumes()
         && task.spec.placement.as_ref().is_none_or(|placement| placement.max_replicas == 0)

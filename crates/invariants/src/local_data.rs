@@ -5,8 +5,8 @@
 //! was pruned too far. [`crate::VolumeChecker`] checks S51 for pinned volumes.
 
 use crate::Violation;
-use model::{DataSource, Feature, Mode, Mount, NodeId, OnNodeLoss, Service, ServiceId, Task, TaskState};
-use std::collections::{BTreeMap, BTreeSet};
+use model::{DataSource, Mode, Mount, NodeId, OnNodeLoss, Service, ServiceId, Task, TaskState};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Commit, Object, Snapshot};
 
@@ -23,7 +23,6 @@ impl LocalDataChecker {
     pub fn observe(&mut self, before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
         let mut violations = Vec::new();
         self.holders.retain(|(id, _), _| after.service(id).is_some_and(|service| needs_data(service)));
-        self.holders.retain(|_, holder| !is_scaled_away_on_old_node(before, after, holder));
         for delta in &commit.deltas {
             let Some(Object::Task(task)) = &delta.after else { continue };
             let service = after.service(&task.service_id).filter(|service| needs_data(service));
@@ -32,7 +31,7 @@ impl LocalDataChecker {
                 self.on_changed(service, old, task);
                 self.on_failed_replacement(after, service, task);
             } else if let Some(holder) = self.holders.get(&(service.id.clone(), task.slot)) {
-                check_assignment(before, service, holder, task, &mut violations);
+                check_assignment(service, holder, task, &mut violations);
                 violations.extend(check_hostname(before, service, holder, task));
             }
         }
@@ -77,19 +76,6 @@ pub(crate) fn left_silently(task: &Task, node: &NodeId, source: &DataSource) -> 
     Violation::new("S51", format!("task {name} was assigned away from {source} on node {node} without a record"))
 }
 
-/// Returns true if a scale-down has deleted the holder's slot, and its node's release cannot keep a parked task. A task
-/// that has already ended is deleted at once, so no commit shows it as discarded.
-fn is_scaled_away_on_old_node(before: &Snapshot, after: &Snapshot, holder: &Task) -> bool {
-    let node = holder.node_id.as_ref().and_then(|id| before.node(id));
-    let slots = || before.tasks_of_service(&holder.service_id).map(|task| task.slot).collect::<BTreeSet<u64>>();
-    let replicas = after.service(&holder.service_id).and_then(|service| service.spec.replicas());
-    before.task(&holder.id).is_some()
-        && after.task(&holder.id).is_none()
-        && after.tasks_of_slot(holder).all(|task| task.desired == TaskState::Remove)
-        && node.is_some_and(|node| !node.supports(Feature::AnonymousVolumes))
-        && replicas.is_some_and(|replicas| slots().len() as u64 > replicas)
-}
-
 fn needs_data(service: &Service) -> bool {
     matches!(service.spec.mode, Mode::Replicated { .. })
         && OnNodeLoss::from_labels(Some(&service.spec), None) != Some(OnNodeLoss::StartEmpty)
@@ -108,8 +94,8 @@ fn check_hostname(before: &Snapshot, service: &Service, holder: &Task, task: &Ta
     })
 }
 
-fn check_assignment(before: &Snapshot, service: &Service, holder: &Task, task: &Task, out: &mut Vec<Violation>) {
-    let Some(node) = holder.node_id.as_ref().filter(|_| before.supports(Feature::DataAlerts)) else { return };
+fn check_assignment(service: &Service, holder: &Task, task: &Task, out: &mut Vec<Violation>) {
+    let Some(node) = &holder.node_id else { return };
     let (data, has_moved) = (&service.progress.data, holder.node_id != task.node_id);
     for path in holder.spec.data_binds().filter(|path| task.spec.data_binds().any(|own| own == *path)) {
         let is_shared = data.paths.get(path).is_some_and(|location| location.is_shared);

@@ -88,7 +88,7 @@ fn missing_path(commit: &Commit, state: &Snapshot, task: &Task, node: &Node) -> 
     let starts_empty = OnNodeLoss::from_labels(Some(&service.spec), None) == Some(OnNodeLoss::StartEmpty);
     let is_missing = |path: &&str| {
         let presence = service.progress.data.paths.get(*path).and_then(|location| location.presence.as_ref());
-        presence.filter(|presence| !presence.admits(node)).is_some_and(|presence| {
+        presence.filter(|presence| !presence.includes(node)).is_some_and(|presence| {
             state.nodes().any(|other| presence.includes(other) && task.spec.is_allowed_on(other))
         })
     };

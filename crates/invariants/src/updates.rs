@@ -2,8 +2,8 @@
 
 use crate::Violation;
 use model::{
-    Availability, Feature, NodeState, Service, ServiceId, SlotKey, Task, TaskSpec, TaskState, UpdateConfig,
-    UpdateState, UpdateStatus, are_same_ports,
+    Availability, NodeState, Service, ServiceId, SlotKey, Task, TaskSpec, TaskState, UpdateConfig, UpdateState,
+    UpdateStatus, are_same_ports,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
@@ -46,7 +46,7 @@ fn check_stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<
         && is_outdated(service, old)
         && is_well_placed(before, service, old)
         && !was_evicted(after, old);
-    if !is_updated || !before.supports(Feature::StandbyTasks) {
+    if !is_updated {
         return;
     }
     let key = old.slot_key();

@@ -9,8 +9,8 @@ use crate::Violation;
 use crate::local_data::{is_recorded, left_silently};
 use crate::volume_operations::succeeded;
 use model::{
-    DataSource, Feature, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, Timestamp,
-    VolumeName, VolumeOperation,
+    DataSource, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, Timestamp, VolumeName,
+    VolumeOperation,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Commit, Object, Snapshot};
@@ -105,15 +105,14 @@ impl VolumeChecker {
         // start without the data of at least one volume. A `start-empty` task is therefore checked only if it has a
         // single volume.
         let has_one_volume = task.local_mounts().count() == 1;
-        let needs_record = matches!(service.spec.mode, Mode::Replicated { .. }) && before.supports(Feature::DataAlerts);
+        let needs_record = matches!(service.spec.mode, Mode::Replicated { .. });
         let mut violations = Vec::new();
         for mount in task.local_mounts() {
             let history = self.volumes.entry(mount.name.clone()).or_default();
             let is_first_visit = history.visited.insert(node.clone());
             // Using a stale copy is a violation only for a pinned task. Any other task may use the copy, which makes
-            // the copy current again. So may a `start-empty` task while nodes of earlier releases take part.
-            let is_upgraded = || before.nodes().all(|node| node.supports(Feature::SettingCopiesAside));
-            if history.stale.remove(node) && (waits || is_upgraded()) && mount.is_pinned_in(&service.spec.mode) {
+            // the copy current again.
+            if history.stale.remove(node) && mount.is_pinned_in(&service.spec.mode) {
                 let message =
                     format!("task {} was placed on node {node}, whose copy of volume {} is stale", task.id, mount.name);
                 violations.push(Violation::new("S37", message));
@@ -149,14 +148,11 @@ impl VolumeChecker {
     fn on_started(&mut self, after: &Snapshot, task: &Task) {
         let node = task.node_id.as_ref().and_then(|id| after.node(id));
         let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
-        // The swarm writes no volume records while any manager runs a release that cannot read them. The swarm cannot
-        // be expected to remember the location in that case, so the checker does not remember it either.
-        let is_recorded = after.supports(Feature::Volumes);
         for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {
             let locations = &mut self.volumes.entry(mount.name.clone()).or_default().locations;
             locations.retain(|_, location| location.node == node.id);
             let is_contested = after.tasks_mounting(&mount.name).any(|t| t.is_active() && t.node_id != task.node_id);
-            if task.should_run() && is_recorded && !is_contested {
+            if task.should_run() && !is_contested {
                 let hostname = node.description.as_ref().map(|d| d.hostname.clone()).unwrap_or_default();
                 locations.insert(
                     task.service_name.clone(),

@@ -31,13 +31,7 @@ fn update(task: &mut Task) {
 /// Runs a task with the mount on the drained node `a`, deletes it, and assigns its successor to node `b`. `edit`
 /// changes the service and the successor first. Returns the violated invariants.
 fn violated(mount: &Mount, edit: impl FnOnce(&mut Service, &mut Task)) -> Vec<&'static str> {
-    violated_on_format(1, mount, edit)
-}
-
-/// Like [`violated`], with the data format that node `a` reads.
-fn violated_on_format(format: u32, mount: &Mount, edit: impl FnOnce(&mut Service, &mut Task)) -> Vec<&'static str> {
     let (mut a, b, mut service) = (testing::node("a"), testing::node("b"), testing::service("db"));
-    a.description.get_or_insert_default().reads_format = format;
     a.spec.availability = Availability::Drain;
     Arc::make_mut(&mut service.spec.task).container_mut().unwrap().mounts = vec![mount.clone()];
     let first = Task {
@@ -84,12 +78,10 @@ fn task_leaves_a_bind_mount() {
 }
 
 #[test]
-fn only_an_old_node_forgets_its_data_in_a_scale_down() {
-    for (format, replicas, expected) in [(1, 0, &NONE[..]), (1, 1, &["S51"]), (persisted::FORMAT, 0, &["S51"])] {
-        let found = violated_on_format(format, &mount(MountKind::Bind, "/srv/db"), |service, _| {
-            service.spec.mode = Mode::Replicated { replicas };
-        });
-        assert_eq!(found, expected, "format {format}, {replicas} replicas");
+fn scale_down_does_not_excuse_data_that_is_left_behind() {
+    for replicas in [0, 1] {
+        let scale = |service: &mut Service, _: &mut Task| service.spec.mode = Mode::Replicated { replicas };
+        assert_eq!(violated(&mount(MountKind::Bind, "/srv/db"), scale), ["S51"], "{replicas} replicas");
     }
 }
 

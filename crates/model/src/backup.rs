@@ -37,8 +37,7 @@ pub enum BackupMethod {
     },
     /// Copies the volume while the tasks run.
     Live,
-    /// Freezes the tasks for the last pass of a copy, which then has the files that a power cut would leave. Needs
-    /// [`crate::Feature::FrozenBackups`].
+    /// Freezes the tasks for the last pass of a copy, which then has the files that a power cut would leave.
     Freeze,
 }
 

@@ -1,7 +1,7 @@
 //! Records of images that were pushed to the swarm, and the keys by which images are compared.
 
 use crate::text::checked_text;
-use crate::{ContainerSpec, Feature, ImageReference, Meta, Node, Platform, Timestamp};
+use crate::{ContainerSpec, ImageReference, Meta, Node, Platform, Timestamp};
 use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -71,13 +71,8 @@ impl Image {
     }
 
     /// Returns true if the image has a platform that the node can run.
-    pub fn has_platform_of(&self, node: &Node) -> bool {
-        node.description.as_ref().is_some_and(|d| self.platforms().any(|platform| platform.runs_on(&d.platform)))
-    }
-
-    /// Returns true if the image has the node's platform, and the node's release can load it.
     pub fn runs_on(&self, node: &Node) -> bool {
-        self.has_platform_of(node) && (!self.is_multi_platform() || node.supports(Feature::MultiPlatformImages))
+        node.description.as_ref().is_some_and(|d| self.platforms().any(|platform| platform.runs_on(&d.platform)))
     }
 }
 

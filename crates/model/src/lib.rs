@@ -42,7 +42,6 @@ mod docker_socket;
 mod drill;
 mod encryption;
 mod expand;
-mod feature;
 mod foreign_use;
 mod generic;
 mod history;
@@ -75,6 +74,7 @@ mod proxy_probe;
 mod raft_settings;
 mod recovery;
 mod reference;
+mod release;
 mod released_update;
 mod rollout;
 mod route_dns;
@@ -140,7 +140,6 @@ pub use docker_socket::DockerSocket;
 pub use drill::{DrillCheck, DrillFailure, DrillStatus, DrillSuccess, RunningDrill};
 pub use encryption::{EncryptionStage, is_internet_address, is_private_address};
 pub use expand::ExpandError;
-pub use feature::{Feature, FeatureScope, UpgradeRequired};
 pub use foreign_use::{ForeignPort, ForeignUse, SecondWriter};
 pub use generic::InvalidGenericResource;
 pub use history::{Epoch, Forks, History, HistoryMark, Rival};
@@ -188,6 +187,7 @@ pub use reference::{
     ConfigReference, ConfigTarget, DataSelection, DependencyFile, DependencyRef, FileMode, FileTarget, InvalidFileMode,
     InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
 };
+pub use release::{OutdatedRelease, UpgradeRequired};
 pub use released_update::ReleasedUpdate;
 pub use rollout::{
     KeptReason, RestorePoint, Rollout, RolloutFailure, RolloutState, ServiceChange, ServiceRollout, StackRollouts,

@@ -1,6 +1,6 @@
 //! The node object: its spec, description and status.
 
-use crate::{Feature, GenericResource, Meta, NodeId, StartFailures, Timestamp};
+use crate::{GenericResource, Meta, NodeId, StartFailures, Timestamp};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -291,29 +291,13 @@ impl Node {
         self.spec.labels.get(crate::SPARE_MANAGER_LABEL).is_some_and(|value| value == "true")
     }
 
-    /// Returns true if the node has reported a release that has the feature.
-    pub fn supports(&self, feature: Feature) -> bool {
-        self.format().is_some_and(|format| format >= feature.format())
-    }
-
-    /// Returns true if the node has reported a release without the feature.
-    pub fn is_known_to_lack(&self, feature: Feature) -> bool {
-        self.format().is_some_and(|format| format < feature.format())
-    }
-
-    fn format(&self) -> Option<u32> {
-        let admitted = Some(self.status.admitted_format).filter(|format| *format > 0);
-        self.description.as_ref().map(|description| description.reads_format).or(admitted)
-    }
-
     /// Returns true if the node is in the Raft group, or is being promoted.
     pub fn is_or_becomes_manager(&self) -> bool {
         self.manager.is_some() || self.spec.role == Role::Manager
     }
 
-    /// Returns the address at which the node receives overlay traffic. The node reports this address, but managers that
-    /// run the previous release do not store it. If it is missing, returns the source address of the node's session
-    /// instead. The two addresses are usually the same.
+    /// Returns the address at which the node receives overlay traffic. If the node has not reported it, returns
+    /// the source address of the node's session instead. The two addresses are usually the same.
     pub fn data_path(&self) -> Option<IpAddr> {
         let reported = self.description.as_ref().and_then(|d| d.data_path);
         reported.or_else(|| self.status.addr.parse().ok())

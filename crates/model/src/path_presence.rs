@@ -1,6 +1,6 @@
 //! The nodes that are known to have a host path, and the rule that keeps tasks on them.
 
-use crate::{Feature, FoundData, Node, NodeId, Timestamp};
+use crate::{FoundData, Node, NodeId, Timestamp};
 use compact::Collect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -51,11 +51,6 @@ impl PathPresence {
     /// Returns true if the node is known to have the path.
     pub fn includes(&self, node: &Node) -> bool {
         self.joined_by.is_some_and(|at| node.meta.created_at <= at) != self.exceptions.contains(&node.id)
-    }
-
-    /// Returns true if a task may start on the node. A node that cannot be searched rejects a missing path itself.
-    pub fn admits(&self, node: &Node) -> bool {
-        self.includes(node) || node.is_known_to_lack(Feature::DataSearch)
     }
 
     /// Returns all nodes that have the path, unless most nodes do.

@@ -4,7 +4,13 @@
 pub use msgpack::{DEPTH_MAX, Error, decode, encode, encoded_len};
 
 /// The newest store format that this release can read. The first release used format 1.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
+
+/// The format of [`PREVIOUS_RELEASE`]. Data of every older format still opens.
+pub const PREVIOUS_FORMAT: u32 = 7;
+
+/// The only earlier release that can run beside this one, during a rolling upgrade.
+pub const PREVIOUS_RELEASE: &str = "0.6.0";
 
 #[cfg(test)]
 mod tests {

@@ -55,15 +55,6 @@ impl RouteLimits {
     }
 }
 
-// === impl RouteSettings ===
-
-impl RouteSettings {
-    /// Returns true if these settings require an up-to-date proxy. Proxies of earlier releases then serve no routes.
-    pub fn needs_current_proxy(&self) -> bool {
-        !self.middlewares.is_empty() || !self.file.is_empty()
-    }
-}
-
 /// Omits the dynamic configuration, which can contain credentials.
 impl fmt::Debug for RouteSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -65,9 +65,10 @@ pub fn node(hostname: &str) -> Node {
             hostname: hostname.into(),
             platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
             resources: Resources { nano_cpus: 4_000_000_000, memory_bytes: 8 << 30 },
+            reads_format: crate::persisted::FORMAT,
             ..NodeDescription::default()
         }),
-        status: NodeStatus { state: NodeState::Ready, ..NodeStatus::default() },
+        status: NodeStatus { state: NodeState::Ready, ..NodeStatus::admitted(crate::persisted::FORMAT) },
         manager: None,
     }
 }

@@ -47,19 +47,19 @@ pub enum VolumeRequest {
         allow_partial: bool,
     },
     /// Looks for reasons why tasks could not start on the node, without changing anything. Returns
-    /// [`VolumeResponse::Obstacles`]. Only nodes that read format 4 understand it.
+    /// [`VolumeResponse::Obstacles`].
     CheckTasks {
         /// Tasks like those that the node would receive.
         tasks: Vec<Task>,
     },
-    /// Returns the [`VolumeResponse::Paths`] that a container could bind. Only nodes that read format 5 understand it.
+    /// Returns the [`VolumeResponse::Paths`] that a container could bind.
     FindPaths {
         /// Absolute paths on the engine's host.
         paths: Vec<String>,
     },
-    /// Returns [`VolumeResponse::Data`], without changing anything. Needs [`crate::Feature::DataSearch`].
+    /// Returns [`VolumeResponse::Data`], without changing anything.
     FindData(crate::DataQuery),
-    /// Returns [`VolumeResponse::Files`], without changing anything. Needs [`crate::Feature::ProjectFiles`].
+    /// Returns [`VolumeResponse::Files`], without changing anything.
     HashFiles {
         /// Absolute paths on the engine's host.
         paths: Vec<String>,
@@ -126,7 +126,7 @@ pub enum VolumeRequest {
         directory_id: Option<String>,
     },
     /// Makes a volume bind the directory of a [`crate::CopyOrigin::Directory`], unless it does. Fails if the volume has
-    /// other data. Returns [`VolumeResponse::Done`]. Needs [`crate::Feature::DataSearch`].
+    /// other data. Returns [`VolumeResponse::Done`].
     Bind {
         /// The volume, which need not exist.
         volume: VolumeName,
@@ -162,7 +162,7 @@ pub enum VolumeRequest {
         create_repository: bool,
     },
     /// Backs up linked volumes as they were at one moment, for which their writers are frozen briefly. Returns
-    /// [`VolumeResponse::Backups`], in the order of `volumes`. Needs [`crate::Feature::FrozenBackups`].
+    /// [`VolumeResponse::Backups`], in the order of `volumes`.
     BackUpFrozen {
         /// The volumes.
         volumes: Vec<VolumeName>,
@@ -175,8 +175,7 @@ pub enum VolumeRequest {
         /// Whether to create the repository if it does not exist.
         create_repository: bool,
     },
-    /// Opens the repository, and writes a lock to it. Returns [`VolumeResponse::Repository`]. Needs
-    /// [`crate::Feature::DefaultBackups`].
+    /// Opens the repository, and writes a lock to it. Returns [`VolumeResponse::Repository`].
     ProbeRepository {
         /// The repository.
         repository: BackupRepository,
@@ -212,22 +211,20 @@ pub enum VolumeRequest {
         swarm: ClusterId,
         /// The retention policy.
         retention: BackupRetention,
-        /// Whether to read the latest backup first, and to delete nothing if that fails. Only nodes that read format 4
-        /// do so.
+        /// Whether to read the latest backup first, and to delete nothing if that fails.
         #[serde(default)]
         verify: bool,
-        /// The times of the backups that stay in any case. Needs [`crate::Feature::SparedBackups`].
+        /// The times of the backups that stay in any case.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         spared: Vec<Timestamp>,
     },
-    /// Lists the volumes that have a stack's label. Returns [`VolumeResponse::OfStack`]. Needs
-    /// [`crate::Feature::StackVolumes`].
+    /// Lists the volumes that have a stack's label. Returns [`VolumeResponse::OfStack`].
     ListOfStack {
         /// The stack.
         stack: String,
     },
     /// Like [`VolumeRequest::Remove`], but fails unless the volume has the stack's label and is plain (see
-    /// [`VolumeResponse::OfStack`]). Needs [`crate::Feature::StackVolumes`].
+    /// [`VolumeResponse::OfStack`]).
     RemoveOfStack {
         /// The stack.
         stack: String,

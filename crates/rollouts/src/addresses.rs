@@ -1,7 +1,7 @@
 //! Gives a service that is created again its old virtual IPs. A client such as nginx resolves a name only once.
 
 use control::change::stop::services_of;
-use model::{EndpointMode, Feature, Service, ServiceName, VirtualIp};
+use model::{EndpointMode, Service, ServiceName, VirtualIp};
 use store::{Check, Snapshot, Transaction};
 
 /// The maximum number of removed services whose addresses a stack remembers.
@@ -29,7 +29,7 @@ pub(crate) fn remember<'a>(removed: &mut Removed, gone: impl Iterator<Item = &'a
 pub(crate) fn reuse(removed: &Removed, state: &Snapshot, service: &mut Service, tx: &mut Transaction) {
     let spec = &service.spec;
     let has_vips = spec.endpoint.as_ref().is_none_or(|own| own.mode == EndpointMode::Vip) && !spec.mode.is_job();
-    let old = removed.iter().find(|(name, _)| *name == spec.name && has_vips && state.supports(Feature::ReleaseChecks));
+    let old = removed.iter().find(|(name, _)| *name == spec.name && has_vips);
     let Some((_, old)) = old else { return };
     let is_taken = |own: &VirtualIp| state.is_held(&own.network, own.address.addr());
     // A service has one address of each family on a network, or none yet.

@@ -17,8 +17,8 @@ use control::change::stop::services_of;
 use control::stack_record;
 use control::traffic_ports::{entrances, is_exposed};
 use model::{
-    Config, Dependency, DependencyKind, Feature, RestorePoint, Rollout, RolloutState, RouteAnswer, Service,
-    ServiceChange, ServiceName, ServiceSpec, StackRollouts, Timestamp, VersionOutcome,
+    Config, Dependency, DependencyKind, RestorePoint, Rollout, RolloutState, RouteAnswer, Service, ServiceChange,
+    ServiceName, ServiceSpec, StackRollouts, Timestamp, VersionOutcome,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,10 +62,10 @@ fn data_of<'a>(snapshot: &'a Snapshot, stack: &'a str) -> impl Iterator<Item = D
 }
 
 /// Returns the last step of the deployment that turns `before` into `after`. It is empty if there is nothing new to
-/// judge. Returns `None` if the leader cannot judge the deployment.
+/// judge. Returns `None` if the stack has no record.
 pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, now: Timestamp) -> Option<Transaction> {
     let stack = request.stack;
-    let record = stack_record(after, stack).filter(|_| after.supports(Feature::Rollouts))?;
+    let record = stack_record(after, stack)?;
     let mut all = record.rollouts.as_deref().cloned().unwrap_or_default();
     let mut rollout = Rollout {
         version: request.version,

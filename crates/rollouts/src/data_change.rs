@@ -5,8 +5,8 @@
 
 use compact::Collect;
 use model::{
-    DataChangeQuery, Feature, MountKind, NodeId, RestorePoint, Service, ServiceName, ServiceSpec, Task, TaskCause,
-    TaskSpec, TaskState, Timestamp,
+    DataChangeQuery, MountKind, NodeId, RestorePoint, Service, ServiceName, ServiceSpec, Task, TaskCause, TaskSpec,
+    TaskState, Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -103,17 +103,11 @@ pub(crate) fn new_handovers(state: &Snapshot, point: &RestorePoint) -> BTreeMap<
 }
 
 /// Adds a task's data to the question for its node. Returns `None` if the node could not give a reliable answer.
-fn add_task(
-    state: &Snapshot,
-    task: &Task,
-    queries: &mut BTreeMap<NodeId, DataChangeQuery>,
-    now: Timestamp,
-) -> Option<()> {
+fn add_task(task: &Task, queries: &mut BTreeMap<NodeId, DataChangeQuery>, now: Timestamp) -> Option<()> {
     let has_had_time = task.failures > 0
         || task.status.state.is_terminal()
         || task.has_started() && now.since(task.meta.created_at.max(task.status.at)) >= FIRST_WRITE_TIME;
     let node = task.node_id.as_ref().filter(|_| has_had_time)?;
-    state.require_on(Feature::ReleaseChecks, [node]).ok()?;
     let local = task.local_mounts().filter(|mount| !mount.read_only).map(|mount| mount.name).collect_set();
     let kept = task.data().kept_volumes.values().filter(|name| local.contains(name)).count();
     let named = task.spec.mounts().iter().filter(|mount| mount.kind == MountKind::Volume && !mount.read_only);
@@ -134,7 +128,7 @@ impl DataPlan {
         for (name, good) in &point.services {
             let (Some(service), Some(good)) = (state.service_named(name), good) else { continue };
             let (tasks, mut queries) = (possible_converters(state, service, good, point.index), BTreeMap::new());
-            if tasks.into_iter().all(|task| add_task(state, task, &mut queries, now).is_some()) {
+            if tasks.into_iter().all(|task| add_task(task, &mut queries, now).is_some()) {
                 let since = point.handed_over_at.get(name).copied().unwrap_or(point.at);
                 plan.services.extend(queries.keys().map(|_| name.clone()));
                 plan.calls.extend(queries.into_iter().map(|(node, query)| (node, DataChangeQuery { since, ..query })));

@@ -8,7 +8,7 @@ use crate::kept::Return;
 use crate::phase::Phase;
 use compact::Collect;
 use control::change::stop::services_of;
-use model::{Feature, KeptReason, RolloutFailure, ServiceName, ServiceSpec, Task, TaskState};
+use model::{KeptReason, RolloutFailure, ServiceName, ServiceSpec, Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -58,9 +58,7 @@ pub fn rollback_warnings(before: &Snapshot, after: &Snapshot, stack: &str) -> Ve
         }
         let reason = Return { state: before, service, good, since: 0, is_data_safe: false }.hazard()?;
         let remedy = match reason {
-            KeptReason::ConvertedData if before.supports(Feature::ReleaseChecks) => {
-                "; if the earlier image does not start, the newer one returns"
-            }
+            KeptReason::ConvertedData => "; if the earlier image does not start, the newer one returns",
             // Every deployment that removes them says so.
             KeptReason::AnonymousVolumes => return None,
             _ => "",

@@ -5,9 +5,7 @@ use control::change::stack_copy::is_in_stack;
 use control::inactivity::Inactivity;
 use control::routing;
 use control::traffic_ports::serving_tasks;
-use model::{
-    Feature, NodeId, RouteAnswer, RouteId, RouteProbe, RouteProbeRequest, RouteRecord, Service, Task, Timestamp,
-};
+use model::{NodeId, RouteAnswer, RouteId, RouteProbe, RouteProbeRequest, RouteRecord, Service, Task, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
@@ -66,9 +64,7 @@ pub(crate) fn routes_of<'a>(state: &'a Snapshot, stack: &str) -> Vec<(&'a Servic
 
 /// Returns the newest task that gets the service's requests, and that its node can probe.
 pub(crate) fn probed_task<'a>(state: &'a Snapshot, service: &'a Service) -> Option<&'a Task> {
-    let can_be_probed = |task: &&Task| {
-        task.status.listeners.is_some() && state.require_on(Feature::ReleaseChecks, &task.node_id).is_ok()
-    };
+    let can_be_probed = |task: &&Task| task.status.listeners.is_some();
     serving_tasks(state, service).filter(can_be_probed).max_by_key(|task| task.meta.created_at)
 }
 

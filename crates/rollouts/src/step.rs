@@ -14,7 +14,7 @@ use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{
-    Config, DependencyKind, DeploymentPolicy, Feature, KeptReason, PayloadId, Rollout, RolloutFailure, RolloutState,
+    Config, DependencyKind, DeploymentPolicy, KeptReason, PayloadId, Rollout, RolloutFailure, RolloutState,
     RouteAnswer, STACK_LABEL, Service, ServiceChange, ServiceId, ServiceName, ServiceSpec, StackRollouts, Timestamp,
 };
 use std::collections::BTreeSet;
@@ -111,7 +111,7 @@ pub fn next_step(
         return probe_if(route_watch::is_due(state, &stored.routes, round, &observed.load, now));
     }
     let handovers = rollout.restore.as_ref().map(|point| new_handovers(state, point)).unwrap_or_default();
-    if !handovers.is_empty() && rollout.policy.rolls_back_stack && state.supports(Feature::ReleaseChecks) {
+    if !handovers.is_empty() && rollout.policy.rolls_back_stack {
         let mut all = stored.clone();
         all.latest.restore.iter_mut().for_each(|point| point.handed_over_at.extend(handovers.clone()));
         return Some(Step::Commit(update_record(&record, all, Vec::new(), now), None));

@@ -192,13 +192,6 @@ impl MiddlewareChain {
         self.steps.iter().any(|step| matches!(step, MiddlewareStep::RedirectToHttps(_)))
     }
 
-    /// Returns true if a basic auth step still needs the users from a secret. [`read`] has no access to secret data, so
-    /// it stores the secret's ID in place of the users.
-    pub fn needs_users_file(&self) -> bool {
-        let is_id = |user: &Sensitive| !user.expose().contains(':');
-        self.steps.iter().any(|step| matches!(step, MiddlewareStep::BasicAuth(users) if users.iter().any(is_id)))
-    }
-
     fn access_checks(&self) -> impl Iterator<Item = &MiddlewareStep> {
         self.steps.iter().filter(|step| step.is_access_check())
     }

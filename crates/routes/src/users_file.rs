@@ -129,7 +129,7 @@ mod tests {
         for (middleware, from) in [("m", 0), ("m@file", 1)] {
             let input = input(middleware, Some(data));
             let route = read_with_users(&input, Some(&BTreeMap::from([("id", data)]))).remove(0).routes.remove(0);
-            assert!(route.is_open && read(&input)[0].routes[0].middlewares.needs_users_file());
+            assert!(route.is_open);
             assert_eq!(route.middlewares.steps, [MiddlewareStep::BasicAuth(users[from..].to_vec())]);
             assert!(!read_with_users(&input, Some(&BTreeMap::new()))[0].routes[0].is_open);
         }

@@ -41,6 +41,8 @@ pub struct Snapshot {
     waiting: Index<ServiceName>,
     /// The members of the Raft group, and the nodes that are being promoted.
     managers: Map<NodeId, ()>,
+    /// The nodes, ordered by the store format that they read.
+    formats: Map<(u32, NodeId), ()>,
     /// The nodes that accept tasks, ordered by the time at which they became schedulable.
     schedulable_nodes: Map<(Timestamp, NodeId), ()>,
     /// The versions of secret and config data that are no longer current.
@@ -97,9 +99,15 @@ impl Snapshot {
         self.objects.clusters.values().next()
     }
 
-    /// Returns the managers, including the nodes that are being promoted.
-    pub(crate) fn current_and_future_managers(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.managers.keys().filter_map(|id| self.node(id))
+    /// Returns the nodes, starting with the one that reads the oldest format.
+    pub fn nodes_by_format(&self) -> impl DoubleEndedIterator<Item = &Arc<Node>> {
+        self.formats.keys().filter_map(|(_, id)| self.node(id))
+    }
+
+    /// Returns the backups that `deploy --backup` took for the recorded versions of all stacks.
+    pub fn deployment_backups(&self) -> impl Iterator<Item = (&VolumeName, &model::BackupInfo)> {
+        let rollouts = self.configs().filter_map(|config| config.rollouts.as_ref());
+        rollouts.flat_map(|rollouts| rollouts.versions.values()).flat_map(|version| &version.backups)
     }
 
     /// Returns the object of this kind with this name. If there are several, returns the one with the lowest ID.
@@ -304,6 +312,7 @@ impl Snapshot {
             objects: Objects { clusters, nodes, ..Objects::default() },
             usage: self.usage.clone(),
             managers: self.managers.clone(),
+            formats: self.formats.clone(),
             schedulable_nodes: self.schedulable_nodes.clone(),
             is_restricted: true,
             ..Snapshot::default()
@@ -420,6 +429,7 @@ impl Snapshot {
         object.addresses().into_iter().for_each(|held| index_insert(&mut self.addresses, held, &id));
         match object {
             Object::Node(o) => {
+                self.formats.insert_mut((o.format(), o.id.clone()), ());
                 if o.is_or_becomes_manager() {
                     self.managers.insert_mut(o.id.clone(), ());
                 }
@@ -453,6 +463,7 @@ impl Snapshot {
         match object {
             Object::Node(o) => {
                 self.managers.remove_mut(&o.id);
+                self.formats.remove_mut(&(o.format(), o.id.clone()));
                 self.schedulable_nodes.remove_mut(&(o.status.takes_tasks_since, o.id.clone()));
             }
             Object::Service(o) => {

@@ -4,8 +4,8 @@
 use crate::changes::{ChangeFeed, Changes, Commit, Delta};
 use crate::checkpoints::{Checkpoint, Checkpoints};
 use crate::{Change, Check, Conflict, DecodeError, Object, Snapshot, Transaction};
-use model::persisted::FORMAT;
-use model::{Feature, History, Meta, NetworkId, PackedAuditEntry, Role};
+use model::persisted::{FORMAT, PREVIOUS_FORMAT};
+use model::{History, Meta, NetworkId, PackedAuditEntry, Role};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -137,19 +137,9 @@ impl Store {
 
     /// Encodes the whole state. Equal states produce equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
-        // The oldest format that can hold the state, so that managers of earlier releases can install the snapshot.
-        let protecting = snapshot.protecting_features().find(|feature| snapshot.supports(*feature));
-        let format = if let Some(feature) = protecting {
-            feature.format()
-        } else if snapshot.volumes().len() + snapshot.volume_operations().len() + snapshot.images().len() > 0 {
-            Feature::Volumes.format()
-        } else if snapshot.networks().len() > 0 {
-            Feature::Networks.format()
-        } else {
-            1
-        };
         let persisted = PersistedState {
-            format,
+            // A node of the previous release may become a manager, and must then be able to install the snapshot.
+            format: if snapshot.is_upgraded() { FORMAT } else { PREVIOUS_FORMAT },
             index: snapshot.index(),
             objects: snapshot.objects().collect(),
             newest_addresses: snapshot

@@ -157,7 +157,7 @@ fn old_snapshots_still_restore() {
     }
 }
 
-/// Managers of earlier releases must read the data that this release writes. The fields of secrets and configs
+/// Managers of the previous release must read the data that this release writes. The fields of secrets and configs
 /// have never changed, so their encoding must match the golden files byte for byte.
 // Promise: store-old
 #[test]
@@ -176,43 +176,15 @@ fn secret_and_config_encoding_is_unchanged() {
     }
 }
 
-// Promise: store-old
+// Promise: store-old, upgrade-fact
 #[test]
-fn snapshot_has_format_3_only_with_volume_records() {
-    assert_eq!(snapshot()[8], 1);
-    assert_eq!(snapshot_of(sample::volumes::objects())[8], 3);
-}
-
-// Promise: store-old
-#[test]
-fn snapshot_has_a_newer_format_only_if_needed_and_every_manager_reads_it() {
-    let format = |objects: Vec<Object>, reads_format| {
-        let mut manager = sample::node();
-        manager.description.as_mut().expect("the sample has a description").reads_format = reads_format;
-        snapshot_of([objects, vec![manager.into()]].concat())[8]
+fn snapshot_has_the_previous_format_until_all_nodes_are_upgraded() {
+    let format = |reads_format| {
+        let mut node = sample::node();
+        node.description.as_mut().expect("the sample has a description").reads_format = reads_format;
+        snapshot_of(vec![node.into()])[8]
     };
-    assert_eq!(format(sample::volumes::objects_with_operation(), 5), 3);
-    assert_eq!([3, 4, 5].map(|reads| format(sample::faults::objects(), reads)), [3, 4, 5]);
-
-    for object in sample::existing_data::objects()
-        .into_iter()
-        .filter(|object| matches!(object, Object::Service(_) | Object::Volume(_)))
-    {
-        assert_eq!(format(vec![object], 6), 6);
-    }
-
-    let with_copies = |is_shared: bool, has_expired: bool, has_stop: bool| {
-        let mut objects = sample::faults::objects();
-        objects.retain(|object| has_stop || !matches!(object, Object::Service(_)));
-        for object in &mut objects {
-            let Object::Cluster(cluster) = object else { continue };
-            let cluster = std::sync::Arc::make_mut(cluster);
-            cluster.stack_copies.values_mut().for_each(|copy| copy.shared.retain(|_| is_shared));
-            cluster.expired_copies.retain(|_| has_expired);
-        }
-        format(objects, 5)
-    };
-    assert_eq!([0, 1, 2, 3].map(|case| with_copies(case == 1, case == 2, case == 3)), [4, 5, 5, 5]);
+    assert_eq!([0, 6, 7, 8, 9].map(format), [7, 7, 7, 8, 8]);
 }
 
 #[test]
@@ -268,11 +240,11 @@ fn invalid_snapshot_is_rejected_without_changes() {
     store.restore(&snapshot()).expect("valid encoding");
     let before = Store::encode(&store.snapshot());
     let mut newer_format = snapshot();
-    // `{"format": 1, ...}`: a map with three entries, a six-byte string, and the integer 1.
-    assert_eq!(&newer_format[..9], b"\x83\xa6format\x01");
-    newer_format[8] = 8;
-    let error = store.restore(&newer_format).expect_err("format 8 is unknown");
-    assert!(matches!(error, RestoreError::Format { found: 8 }), "{error}");
+    // `{"format": 7, ...}`: a map with three entries, a six-byte string, and the integer 7.
+    assert_eq!(&newer_format[..9], b"\x83\xa6format\x07");
+    newer_format[8] = 9;
+    let error = store.restore(&newer_format).expect_err("format 9 is unknown");
+    assert!(matches!(error, RestoreError::Format { found: 9 }), "{error}");
     assert!(error.to_string().contains("upgrade this manager"));
     for cut in [0, 1, 20, before.len() / 2, before.len() - 1] {
         assert!(matches!(store.restore(&before[..cut]), Err(RestoreError::Decode(_))), "cut at {cut}");

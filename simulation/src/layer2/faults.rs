@@ -47,8 +47,6 @@ pub(super) struct Scenario {
     pub(super) permanently_down: usize,
     /// Whether services are rebalanced when a node becomes available.
     pub(super) rebalance_on_join: bool,
-    /// Whether the workers report the current release instead of the first one.
-    pub(super) is_upgraded: bool,
 }
 
 /// A kind of fault.
@@ -155,7 +153,6 @@ impl Scenario {
             fault_interval_ms: *rand.pick(&[(100, 600), (300, 2000), (1000, 4000)]).expect("the list is not empty"),
             permanently_down: if rand.chance(300) { (workers - 1) / 2 } else { 0 },
             rebalance_on_join: rand.chance(300),
-            is_upgraded: rand.chance(600),
         }
     }
 

@@ -194,9 +194,6 @@ fn initial_objects(world: &World) -> Transaction {
             status: NodeStatus::default(),
             ..testing::node(&worker.name)
         };
-        if world.scenario.is_upgraded {
-            node.description.get_or_insert_default().reads_format = model::persisted::FORMAT;
-        }
         if world.dns.is_some() {
             SimDns::advertise(&mut node, n);
         }

@@ -154,8 +154,8 @@ impl User {
 
     async fn create(&self, world: &Arc<World>, name: &'static str) {
         let (write_id, called) = (world.next_write_id(), world.elapsed());
-        let (mut spec, connectivity) = (self.spec(name, write_id, world.scenario.is_upgraded), self.connectivity());
-        let is_compose = world.scenario.is_upgraded && self.rand.chance(500);
+        let (mut spec, connectivity) = (self.spec(name, write_id), self.connectivity());
+        let is_compose = self.rand.chance(500);
         spec.labels.extend(is_compose.then(|| (STACK_LABEL.to_owned(), COMPOSE_STACK.to_owned())));
         let id: model::ServiceId = self.rand.id25().parse().expect("id25 returns a valid ID");
         let created = self
@@ -254,7 +254,7 @@ impl User {
                 let stopped: Vec<&Service> =
                     snapshot.services().map(AsRef::as_ref).filter(|s| s.is_stopped()).collect();
                 let tx = if stopped.is_empty() {
-                    stop::stop(&snapshot, &[snapshot.service_named(&name.parse().ok()?)?], None, process.wall()).ok()?
+                    stop::stop(&[snapshot.service_named(&name.parse().ok()?)?], None, process.wall()).ok()?
                 } else {
                     stop::start(&stopped, StartOrder::AfterDependencies, process.wall())
                 };
@@ -373,14 +373,13 @@ impl User {
         }
     }
 
-    /// Picks random mounts. Only upgraded workers can pass anonymous volumes on.
-    fn mounts(&self, is_upgraded: bool) -> Vec<Mount> {
+    /// Picks random mounts.
+    fn mounts(&self) -> Vec<Mount> {
         let names = self.rand.pick(&VOLUMES).filter(|_| self.rand.chance(700)).copied().unwrap_or_default();
         let mount = |name: &&str| Mount { source: (*name).into(), target: format!("/{name}"), ..Mount::default() };
         let directory = self.rand.pick(&DIRECTORIES).filter(|_| self.rand.chance(400));
         let bind = directory.map(|path| Mount { kind: MountKind::Bind, target: "/files".into(), ..mount(path) });
-        let anonymous =
-            (is_upgraded && self.rand.chance(400)).then(|| Mount { target: "/index".into(), ..Mount::default() });
+        let anonymous = self.rand.chance(400).then(|| Mount { target: "/index".into(), ..Mount::default() });
         names.iter().map(mount).chain(bind).chain(anonymous).collect()
     }
 
@@ -397,8 +396,8 @@ impl User {
         (placement != Placement::default()).then_some(placement)
     }
 
-    fn spec(&self, name: &str, write_id: WriteId, is_upgraded: bool) -> ServiceSpec {
-        let mounts = self.mounts(is_upgraded);
+    fn spec(&self, name: &str, write_id: WriteId) -> ServiceSpec {
+        let mounts = self.mounts();
         let restart = RestartPolicy {
             delay: Some(self.rand.millis(0, 1500)),
             max_attempts: self.rand.chance(200).then(|| self.rand.between(1, 3)),

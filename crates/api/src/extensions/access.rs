@@ -11,7 +11,7 @@ use convert::rejection::no_cluster;
 use docker_api::{AccessGrant, Failure, FullAuditPart};
 use features::access::grants::{self, GrantError};
 use http::StatusCode;
-use model::{AccessRole, AuditEntry, AuditSection, Feature, Grant, PackedAuditEntry, Timestamp};
+use model::{AccessRole, AuditEntry, AuditSection, Grant, PackedAuditEntry, Timestamp};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -78,7 +78,7 @@ async fn set(
             let advice = "ask another administrator, or run the command as root on a manager";
             return Err(Failure::new(409, format_args!("user {user} cannot reduce their own access: {advice}")).into());
         }
-        Ok(grants::store(state, state.cluster().ok_or_else(no_cluster)?, user, stored.clone(), now).map_err(failure)?)
+        Ok(grants::store(state.cluster().ok_or_else(no_cluster)?, user, stored.clone(), now).map_err(failure)?)
     })
     .await?;
     Ok(stored)
@@ -88,7 +88,6 @@ fn failure(error: GrantError) -> Failure {
     let status = match error {
         GrantError::NotFound(_) => 404,
         GrantError::Invalid(..) => 400,
-        GrantError::UpgradeRequired(_) => 409,
     };
     Failure::new(status, error)
 }
@@ -144,9 +143,6 @@ pub(crate) async fn audit(api: &Api, request: &Request) -> Result<Reply, Failure
     let until = unix_ns("until", query.get("until"))?.unwrap_or(u64::MAX);
     let limit = tail(query.get("tail"))?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     let state = api.read(request).await?;
-    if let Some((old, _)) = state.managers().find(|(node, _)| node.is_known_to_lack(Feature::AccessControl)) {
-        return Err(Failure::new(409, Feature::AccessControl.missing_on(old)));
-    }
     api.compute(move || {
         let (stack, user) = (query.get("stack"), query.get("user"));
         let is_selected = |entry: &AuditEntry| {

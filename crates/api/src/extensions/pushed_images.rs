@@ -65,18 +65,18 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     Ok(json(&images))
 }
 
-/// `POST /swarmlite/images/known-layers`. This is the first request of a push, so it also checks that the swarm
-/// supports pushed images.
+/// `POST /swarmlite/images/known-layers`
 pub(crate) async fn known_layers(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let diff_ids = digests(&mut request).await?;
-    image::check_supported(&api.read(&request).await?).map_err(rejected)?;
+    // The response must cover every image that the swarm has recorded.
+    api.read(&request).await?;
     Ok(json(&repository(api)?.known_layers(&diff_ids).await.map_err(failed)?))
 }
 
-/// `GET /swarmlite/images/multi-platform`: succeeds if the swarm accepts images with several platforms. Clients ask
-/// before they build.
+/// `GET /swarmlite/images/multi-platform`: succeeds, because the swarm accepts images with several platforms. The CLI of
+/// release 0.6.0 asks before it builds.
 pub(crate) async fn multi_platform(api: &Api, request: &Request) -> Result<Reply, Failure> {
-    image::check_multi_platform_supported(&api.read(request).await?).map_err(rejected)?;
+    api.read(request).await?;
     Ok(json(&serde_json::json!({})))
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn stop(api: &Api, mut request: Request, target: StopTarget<'_>
         )));
     }
     require_visible(api, &request, target).await?;
-    api.change(|state, now| Ok(stop::stop(state, &services(state, target)?, page.as_deref(), now)?)).await?;
+    api.change(|state, now| Ok(stop::stop(&services(state, target)?, page.as_deref(), now)?)).await?;
     Ok(empty())
 }
 

@@ -74,7 +74,6 @@ async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failu
             let mut new = swarm_ca::apply_ca_action(api, desired).await?;
             let mut tx = Transaction::new(now);
             control::route_settings::update_cluster(&state, &mut new, &mut tx).map_err(Failure::invalid)?;
-            control::encryption::check_policy(&state, &new).map_err(Failure::invalid)?;
             convert::check_swarm_settings(&state, &new, &mut tx)?;
             convert::check_acme_settings(&state, &new, &mut tx)?;
             convert::check_route_dns_settings(&state, &new)?;
@@ -212,7 +211,6 @@ pub(crate) async fn update(api: &Api, mut request: Request) -> Result<Reply, Fai
             let mut tx = Transaction::new(now);
             control::route_settings::update_cluster(&state, &mut cluster, &mut tx).map_err(Failure::invalid)?;
             convert::check_alert_settings(&state, &cluster)?;
-            control::encryption::check_policy(&state, &cluster).map_err(Failure::invalid)?;
             convert::check_swarm_settings(&state, &cluster, &mut tx)?;
             convert::check_acme_settings(&state, &cluster, &mut tx)?;
             convert::check_route_dns_settings(&state, &cluster)?;

@@ -7,7 +7,7 @@ use compact::Collect;
 use control::backup_settings::credentials;
 use docker_api::Hazard;
 use features::volume_operations::{foreign_backup, settings::may_create_repository};
-use model::{BackupInfo, Feature, NodeState, ServiceName, VolumeName, VolumeRequest, VolumeResponse};
+use model::{BackupInfo, NodeState, ServiceName, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
@@ -41,7 +41,7 @@ impl Api {
         *findings = BackupFindings::default();
         let swarm = &self.deps().swarm;
         let mut nodes = swarm.local().node_id.and_then(|id| state.node(&id)).into_iter().chain(state.nodes());
-        let node = nodes.find(|node| node.status.state == NodeState::Ready && node.supports(Feature::VolumeOperations));
+        let node = nodes.find(|node| node.status.state == NodeState::Ready);
         let (Some(node), Ok(credentials)) = (node, credentials(state)) else { return };
         let (repository, lists) = (&credentials.repository, &Semaphore::new(CONCURRENT_LISTS_MAX));
         let calls = Vec::from_iter(volumes.keys().map(|name| async move {

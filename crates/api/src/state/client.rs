@@ -102,7 +102,7 @@ impl Api {
 
     /// Like [`Api::audit_entries`], for a part of the request that has its own name.
     pub(crate) fn audit_entries_as(&self, action: &str, state: &Snapshot, tx: &Transaction) -> Vec<PackedAuditEntry> {
-        if tx.is_empty() || !features::audit::is_kept(state) || features::one_off::is_renewal(state, tx) {
+        if tx.is_empty() || features::one_off::is_renewal(state, tx) {
             return Vec::new();
         }
         let (node, mut subjects) = (self.own_hostname().unwrap_or_default(), features::audit::subjects(state, tx));

@@ -6,7 +6,7 @@ use crate::Api;
 use compact::Collect;
 use docker_api::Failure;
 use features::existing_data::{Adoption, ChangeQuestion, Deployment, Findings, Refusal, Revert, Search};
-use model::{DataChangeQuery, DataQuery, Feature, NodeId, NodeState, Service, VolumeRequest, VolumeResponse};
+use model::{DataChangeQuery, DataQuery, NodeId, NodeState, Service, VolumeRequest, VolumeResponse};
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Transaction};
 
@@ -40,8 +40,7 @@ impl Api {
             last.backups = BackupFindings::default();
             return Adoption::default();
         };
-        let nodes =
-            before.nodes().filter(|node| node.status.state != NodeState::Down && node.supports(Feature::DataSearch));
+        let nodes = before.nodes().filter(|node| node.status.state != NodeState::Down);
         let (query, nodes) = (search.query(), Vec::from_iter(nodes.map(|node| node.id.clone())));
         if last.query != query || last.nodes != nodes {
             let mut findings = self.find_data(&query, nodes.clone()).await;

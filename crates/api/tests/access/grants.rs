@@ -86,20 +86,6 @@ async fn ssh_key_identifies_one_user_while_the_grant_lists_it() {
 }
 
 #[tokio::test]
-async fn grants_need_upgraded_managers() {
-    let team = Team::new().await;
-    let grant = json!({"Role": "view", "Stacks": ["shop"]});
-    team.world.add_node(2, Role::Worker).await;
-    team.grant("ann", grant.clone()).await;
-    team.world.add_node(3, Role::Manager).await;
-    let message = team.world.post("/swarmlite/access/bob/grant", &grant).await.ok(409).message();
-    assert!(message.contains("host3") && message.contains("upgrade"), "{message}");
-    assert_eq!(role(&team.user("ann")).await, "view");
-    team.upgrade(3).await;
-    team.grant("bob", grant).await;
-}
-
-#[tokio::test]
 async fn revocation_closes_open_streams() {
     for revoked in [json!({}), json!({"Stacks": ["shop"]})] {
         let team = Team::new().await;

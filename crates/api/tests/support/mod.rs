@@ -446,7 +446,11 @@ impl World {
     /// Adds a ready node. A manager also becomes a reachable voter.
     pub async fn add_node(&self, n: usize, role: Role) {
         let addr = format!("10.0.0.{n}:2377");
-        let mut description = NodeDescription { hostname: format!("host{n}"), ..NodeDescription::default() };
+        let mut description = NodeDescription {
+            hostname: format!("host{n}"),
+            reads_format: model::persisted::FORMAT,
+            ..NodeDescription::default()
+        };
         description.engine.labels = BTreeMap::from([("disk".to_owned(), "ssd".to_owned())]);
         self.put(Node {
             id: node_id(n),

@@ -22,10 +22,10 @@ use features::volume_operations::{
 };
 use futures::future::{Either, select};
 use model::{
-    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Feature, Mode,
-    NodeId, OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, RestoreFrom,
-    ServiceName, StagingVolume, TaskState, Timestamp, VolumeCall, VolumeCopy, VolumeFailure, VolumeName,
-    VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
+    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,
+    OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, RestoreFrom, ServiceName,
+    StagingVolume, TaskState, Timestamp, VolumeCall, VolumeCopy, VolumeFailure, VolumeName, VolumeOperation,
+    VolumeRequest, VolumeResponse, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -373,8 +373,6 @@ impl Attempt<'_> {
         for volume in self.operation.volumes.keys().cloned() {
             let (repository, swarm) = (self.repository()?, self.swarm()?);
             let spared = settings::spared_backups(self.snapshot, &volume);
-            let can_spare = self.snapshot.require_on(Feature::SparedBackups, [self.source()?]).is_ok();
-            let retention = if spared.is_empty() || can_spare { retention } else { keep_all };
             let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify, spared };
             self.call(self.source()?, request).await?;
         }
@@ -489,7 +487,7 @@ impl Attempt<'_> {
             };
             usage = volumes;
         }
-        declared.iter().try_for_each(|volume| volume.check(self.snapshot, self.operation, &usage))
+        declared.iter().try_for_each(|volume| volume.check(self.operation, &usage))
     }
 
     /// Measures the volumes on the source. Fails if one does not exist.

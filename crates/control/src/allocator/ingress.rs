@@ -4,7 +4,7 @@ use crate::allocator::address;
 use crate::allocator::endpoint::ingress;
 use compact::Collect;
 use ipnet::IpNet;
-use model::{Cluster, Feature, Network, Service, ServiceId, Subnet, Timestamp, UpdateState};
+use model::{Cluster, Network, Service, ServiceId, Subnet, Timestamp, UpdateState};
 use store::{ObjectId, Snapshot, Transaction};
 
 /// The prefix length of the largest subnet that is added.
@@ -22,7 +22,7 @@ pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) 
     // The network, gateway and broadcast addresses are not assignable.
     let capacity: u64 = prefixes().map(|prefix| (1_u64 << (32 - prefix)).saturating_sub(3)).sum();
     let used = snapshot.user_count(&ObjectId::from(&network.id)) as u64;
-    if used * 2 <= capacity || !snapshot.supports(Feature::IngressGrowth) {
+    if used * 2 <= capacity {
         return None;
     }
     let cluster = snapshot.cluster()?;

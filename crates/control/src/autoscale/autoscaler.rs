@@ -8,7 +8,7 @@ use crate::autoscale_settings::{AutoscalePolicy, set_bounded_count};
 use crate::injected_bugs::InjectedBugs;
 use crate::load::Load;
 use crate::volume_location::{Evidence, host, observe, pinned_volumes};
-use model::{Feature, Parked, ScalingStep, Service, ServiceId, Timestamp, UpdateState};
+use model::{Parked, ScalingStep, Service, ServiceId, Timestamp, UpdateState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
@@ -169,7 +169,7 @@ impl Autoscaler {
                 let updated = Service { spec_version: service.spec_version + 1, ..Service::clone(service) };
                 transactions.push(scale(&updated, to, reason, BTreeMap::new(), now));
             } else if to != current {
-                let chooses_tasks = (1..current).contains(&to) && snapshot.supports(Feature::BusySlots);
+                let chooses_tasks = (1..current).contains(&to);
                 let busy = if chooses_tasks { busy_slots(snapshot, service, load, now) } else { BTreeMap::new() };
                 transactions.push(scale(service, to, reason, busy, now));
             }

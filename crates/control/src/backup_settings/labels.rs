@@ -189,12 +189,6 @@ impl ServiceBackup {
         get(&spec.labels, SCHEDULE_LABEL) == Some(NO_SCHEDULE)
     }
 
-    /// Returns the label with a value that releases before 0.6.0 reject, if there is one.
-    pub fn label_with_newer_value(labels: &Labels) -> Option<&'static str> {
-        let newer = [(SCHEDULE_LABEL, NO_SCHEDULE), (METHOD_LABEL, "freeze")];
-        newer.into_iter().find(|(label, value)| get(labels, label) == Some(value)).map(|(label, _)| label)
-    }
-
     /// Returns the restore delay as the user wrote it, or the default, for messages.
     pub fn restore_after_text(spec: &ServiceSpec) -> String {
         let default = || format!("{}m", RESTORE_AFTER_DEFAULT.as_secs() / 60);

@@ -7,8 +7,8 @@ use super::policy::{CanaryError, CanaryPolicy};
 use crate::autoscale_settings;
 use compact::Collect;
 use model::{
-    CanaryDeployment, CanaryPhase, Feature, PendingChange, PublishMode, Service, ServiceRevision, ServiceSpec,
-    Timestamp, UpdateDetails, UpdateState, UpdateStatus,
+    CanaryDeployment, CanaryPhase, PendingChange, PublishMode, Service, ServiceRevision, ServiceSpec, Timestamp,
+    UpdateDetails, UpdateState, UpdateStatus,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,8 +45,7 @@ pub(crate) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Can
     if let Some(port) = ports.find(|port| port.mode == PublishMode::Host && port.published_port != 0) {
         return unsupported(format!("canaries and old tasks would both need the host port {}", port.published_port));
     }
-    // A leader of an earlier release would treat the deployment as an ordinary update.
-    state.require(Feature::Canaries).or_else(|error| unsupported(error.to_string()))
+    Ok(())
 }
 
 /// Checks that clients can reach both versions in the same way, because they share the service's VIPs and routes.

@@ -1,26 +1,8 @@
-//! Published ports that are restricted to source addresses: whether the nodes support them, and the warnings about
-//! changes that lift a restriction.
+//! The warnings about changes that lift the restriction of a published port to source addresses.
 
-use super::Rejection;
 use compact::Collect;
-use model::{FailureAction, Feature, PortConfig, ServiceSpec};
+use model::{FailureAction, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
-use store::Snapshot;
-
-/// Rejects a spec that restricts another port, unless all nodes support this feature. An older manager would drop the
-/// port from its state, and an older worker would keep it closed. The sources of a port that is already restricted can
-/// always change, so that an older node that joins later cannot prevent revoking access.
-pub(super) fn check_supported(
-    state: &Snapshot,
-    spec: &ServiceSpec,
-    old: Option<&ServiceSpec>,
-) -> Result<(), Rejection> {
-    let restricted = |spec: &ServiceSpec| spec.restricted_ports().map(PortConfig::fixed).collect_set();
-    if restricted(spec).is_subset(&old.map(restricted).unwrap_or_default()) {
-        return Ok(());
-    }
-    state.require(Feature::AllowFrom).map_err(Rejection::UpgradeRequired)
-}
 
 /// Returns a warning if `new` opens to all sources what `old` restricts.
 pub fn opened_port_warning(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {

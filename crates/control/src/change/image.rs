@@ -3,8 +3,8 @@
 
 use crate::images::needed_with_tasks;
 use model::{
-    ContainerSpec, Feature, Image, ImageReference, Node, Platform, TaskSpec, Timestamp, UnsupportedPlatform,
-    UpgradeRequired, check_platforms, image_key,
+    ContainerSpec, Image, ImageReference, Node, Platform, TaskSpec, Timestamp, UnsupportedPlatform, check_platforms,
+    image_key,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,9 +35,6 @@ pub enum ImageRejection {
     /// Like [`Self::InUse`], but the image has no tag that `--force` could remove.
     #[error("cannot remove image {0}: {1} needs it; try again when nothing uses it")]
     UntaggedInUse(String, String),
-    /// A node cannot store or download pushed images.
-    #[error(transparent)]
-    UpgradeRequired(UpgradeRequired),
     /// No node can run the image.
     #[error(transparent)]
     Platform(UnsupportedPlatform),
@@ -80,17 +77,6 @@ pub fn keep_unchanged(task: &mut Arc<TaskSpec>, requested_image: &str, current: 
     }
 }
 
-/// Checks that all managers, and all workers that are not down, support pushed images.
-pub fn check_supported(state: &Snapshot) -> Result<(), ImageRejection> {
-    state.require(Feature::PushedImages).map_err(ImageRejection::UpgradeRequired)
-}
-
-/// Checks that all managers, and all workers that are not down, support images with several platforms. An older manager
-/// would delete the data of such an image.
-pub fn check_multi_platform_supported(state: &Snapshot) -> Result<(), ImageRejection> {
-    state.require(Feature::MultiPlatformImages).map_err(ImageRejection::UpgradeRequired)
-}
-
 /// Rejects a task spec with a pushed image that none of its eligible nodes can run. An update that changes neither the
 /// image nor the placement of the `old` spec passes, so that the service can still be scaled, for example.
 pub(super) fn check_runnable(
@@ -111,10 +97,6 @@ pub(super) fn check_runnable(
 /// Records a pushed image. Any other image that has one of its tags loses that tag. Also removes untagged images that
 /// nothing needs.
 pub fn push(state: &Snapshot, mut image: Image, now: Timestamp) -> Result<Transaction, ImageRejection> {
-    check_supported(state)?;
-    if image.is_multi_platform() {
-        check_multi_platform_supported(state)?;
-    }
     let nodes: Vec<&Node> = state.nodes().map(|node| &**node).collect();
     let platforms: Vec<Platform> = image.platforms().cloned().collect();
     let name = image.tags.first().map_or(image.id.as_str(), String::as_str);
@@ -309,21 +291,13 @@ mod tests {
         Image { id: id(1), meta, tags, manifest: id(0), platform, other_platforms, size: 1, pushed_at: NOW }
     }
 
-    fn node(name: &str, architecture: &str, reads_format: u32) -> Node {
-        let mut node = testing::node(name);
-        let description = node.description.as_mut().unwrap();
-        (description.platform.architecture, description.reads_format) = (architecture.into(), reads_format);
-        node
-    }
-
     #[test]
-    fn push_needs_a_suitable_node_and_several_platforms_need_upgraded_nodes() {
-        let [old, new] = [3, 4].map(|format| state([node("a", "x86_64", format).into()]));
-        assert!(matches!(push(&new, image_for(&["arm64"]), NOW), Err(ImageRejection::Platform(_))));
-        assert!(matches!(push(&old, image_for(&["amd64", "arm64"]), NOW), Err(ImageRejection::UpgradeRequired(_))));
-        for (state, architectures) in [(&old, vec!["amd64"]), (&new, vec!["amd64", "arm64"])] {
-            let pushed = after(state, &push(state, image_for(&architectures), NOW).unwrap()).unwrap();
-            assert_eq!(pushed.needs_format_4(), architectures.len() > 1);
+    fn push_needs_a_node_with_one_of_its_platforms() {
+        let state = state([testing::node("a").into()]);
+        assert!(matches!(push(&state, image_for(&["arm64"]), NOW), Err(ImageRejection::Platform(_))));
+        for architectures in [vec!["amd64"], vec!["amd64", "arm64"]] {
+            let pushed = after(&state, &push(&state, image_for(&architectures), NOW).unwrap()).unwrap();
+            assert_eq!(pushed.image(&id(1)).unwrap().platforms().count(), architectures.len());
         }
     }
 

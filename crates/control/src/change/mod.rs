@@ -25,7 +25,6 @@ pub mod stack_copy;
 pub mod stop;
 pub mod token;
 
-mod host_ip;
 mod names;
 mod rejection;
 pub mod secret_env;

@@ -4,7 +4,7 @@ use super::{Rejection, SubnetError};
 use crate::{allocator::address, allocator::endpoint};
 use compact::Collect;
 use ipnet::IpNet;
-use model::{Cluster, Feature, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
+use model::{Cluster, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
@@ -29,7 +29,6 @@ pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp
     if let Some(existing) = endpoint::ingress(state).filter(|_| spec.ingress) {
         return Err(Rejection::IngressExists(existing.id.clone()));
     }
-    check_managers(state)?;
     let (cluster, network) = build_network(state, cluster, id, spec)?;
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Network, name });
@@ -54,7 +53,7 @@ pub fn needs_initial_ingress(state: &Snapshot) -> bool {
     state.cluster().is_some_and(|c| !c.ingress_made) && endpoint::ingress(state).is_none()
 }
 
-/// Creates the ingress network in an upgraded swarm, once all managers support networks.
+/// Creates the ingress network in a swarm that has never had one.
 pub fn create_ingress_after_upgrade(state: &Snapshot, id: NetworkId, now: Timestamp) -> Option<Transaction> {
     if !needs_initial_ingress(state) {
         return None;
@@ -68,11 +67,6 @@ pub fn create_ingress_after_upgrade(state: &Snapshot, id: NetworkId, now: Timest
 
 fn ingress_spec() -> NetworkSpec {
     NetworkSpec { ingress: true, ..NetworkSpec::named(INGRESS_NAME.parse().expect("a valid network name")) }
-}
-
-/// Rejects the change if a manager runs an older release that cannot decode networks.
-pub(super) fn check_managers(state: &Snapshot) -> Result<(), Rejection> {
-    state.require(Feature::Networks).map_err(Rejection::UpgradeRequired)
 }
 
 fn build_network(
@@ -226,7 +220,7 @@ mod tests {
     use super::super::testing::{NOW, after, state};
     use super::*;
     use model::testing::{self, cluster, id};
-    use model::{Attachment, ManagerStatus, Service, Task, TaskState};
+    use model::{Attachment, Service, Task, TaskState};
 
     fn spec(name: &str, subnets: &[&str]) -> NetworkSpec {
         let subnets = subnets.iter().map(|s| SubnetSpec { subnet: Some(s.parse().unwrap()), ..Default::default() });
@@ -291,20 +285,11 @@ mod tests {
         let gone =
             after(&initialized, &remove(&initialized, initialized.network(&id(1)).unwrap(), NOW).unwrap()).unwrap();
         assert_eq!(create_ingress_after_upgrade(&gone, id(2), NOW), None, "a removed ingress is not re-created");
-        let manager = |reads_format| {
-            let mut node = testing::node("h1");
-            node.manager = Some(ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() });
-            node.description.as_mut().unwrap().reads_format = reads_format;
-            node
-        };
-        let old = state([testing::cluster().into(), manager(1).into()]);
-        assert_eq!(create_ingress_after_upgrade(&old, id(2), NOW), None);
-        let upgraded = state([testing::cluster().into(), manager(Feature::Networks.format()).into()]);
-        let upgraded = after(&upgraded, &create_ingress_after_upgrade(&upgraded, id(2), NOW).unwrap()).unwrap();
+        let old = state([testing::cluster().into()]);
+        let upgraded = after(&old, &create_ingress_after_upgrade(&old, id(2), NOW).unwrap()).unwrap();
         assert!(upgraded.network(&id(2)).unwrap().spec.ingress);
         // A user has already created a network named `ingress`.
-        let upgraded = state([testing::cluster().into(), manager(Feature::Networks.format()).into()]);
-        let with_own = with(&upgraded, 3, spec("ingress", &[]));
+        let with_own = with(&old, 3, spec("ingress", &[]));
         let both = after(&with_own, &create_ingress_after_upgrade(&with_own, id(2), NOW).unwrap()).unwrap();
         assert_eq!(both.network(&id(2)).unwrap().spec.name.as_str(), "ingress-mesh");
         assert_eq!(create_ingress_after_upgrade(&both, id(4), NOW), None);

@@ -39,9 +39,6 @@ pub fn update(
     let mut tx = Transaction::new(now);
     match (node.spec.role, spec.role) {
         (Role::Manager, Role::Worker) => check_demotion(state, node, group, &mut tx)?,
-        (Role::Worker, Role::Manager) if !state.is_readable_by(node) => {
-            return Err(Rejection::TooOldToManage(node.id.clone()));
-        }
         (Role::Worker, Role::Manager) => invalidate_old_manager_certs(state, node, &mut tx),
         _ => {}
     }

@@ -2,7 +2,7 @@
 
 use crate::planning::{dirty::is_past_pull, slot};
 use crate::setup_service::has_finished;
-use model::{Feature, ImageReference, RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
+use model::{ImageReference, RegistryAuth, RestartCondition, Service, Task, TaskState, Timestamp};
 use std::sync::Arc;
 use store::{Snapshot, Transaction};
 
@@ -47,18 +47,17 @@ pub fn renew(
 ///
 /// The orchestrator compares specs only for tasks of an earlier spec version, such as those created before the service
 /// was scaled. A task that is still pulling would then start an update. So would one that exits and is not restarted,
-/// if its pull has failed or the leader runs a release up to 0.4.0.
+/// if its pull has failed.
 fn could_start_update(state: &Snapshot, service: &Service, auth: &RegistryAuth) -> bool {
     let policy = service.spec.task.restart_policy();
     let always_restarts =
         matches!(policy.condition, None | Some(RestartCondition::Any)) && policy.max_attempts.unwrap_or(0) == 0;
-    let keeps_finished_tasks = state.supports(Feature::Rollouts);
     let is_at_risk = |task: &Task| {
         let is_compared =
             task.spec_version != service.spec_version || service.revision_before_pending_change().is_some();
         is_compared
             && task.spec.registry_auth() != Some(auth)
-            && !(keeps_finished_tasks && is_past_pull(task))
+            && !is_past_pull(task)
             && (task.status.state < TaskState::Ready || !always_restarts || has_finished(service, task))
     };
     !service.spec.mode.is_job()

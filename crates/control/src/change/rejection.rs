@@ -125,12 +125,10 @@ pub enum Rejection {
         /// recognize the attachment ID.
         container: Option<(String, String)>,
     },
-    /// A node lacks a feature that the change needs.
+    /// The change needs this release on all nodes.
     UpgradeRequired(UpgradeRequired),
     /// The service is the job of a one-off command, which can only be removed.
     OneOff(ServiceName),
-    /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
-    TooOldToManage(NodeId),
     /// The swarm has the maximum number of join tokens. The permanent worker and manager tokens do not count.
     TooManyTokens,
     /// A login with this name already exists.

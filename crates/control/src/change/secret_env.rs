@@ -1,11 +1,10 @@
-//! Secrets that services receive as environment variables: whether the nodes support them, and whether a variable can
-//! hold a secret's data.
+//! Secrets that services receive as environment variables: whether a variable can hold a secret's data.
 //!
 //! If a service and its secret change concurrently, both changes can pass these checks. The agent then rejects the
 //! task.
 
 use super::Rejection;
-use model::{Data, DependencyId, Feature, ServiceSpec, secret_env};
+use model::{Data, DependencyId, ServiceSpec, secret_env};
 use store::{ObjectId, Snapshot};
 
 /// Validates the secret variables of a new or updated service.
@@ -13,7 +12,6 @@ pub(super) fn check_spec(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rej
     if !spec.task.has_secret_variables() {
         return Ok(());
     }
-    check_supported(state, spec)?;
     check_values(state, spec, None)
 }
 
@@ -40,18 +38,6 @@ pub fn newline_warnings(state: &Snapshot, spec: &ServiceSpec, before: Option<&Se
         ends_with_newline.then(|| secret_env::newline_note(spec.name.as_str(), variable, secret.spec.name.as_str()))
     };
     spec.task.secret_variables().filter_map(warning).collect()
-}
-
-/// Rejects a service's first secret variable while a manager would drop it. The nodes of the service's tasks must
-/// support it too, because a task that is tied to its node would otherwise stop without a replacement.
-fn check_supported(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
-    let old = state.service_named(&spec.name);
-    if old.is_some_and(|old| old.spec.task.has_secret_variables()) {
-        return Ok(());
-    }
-    let tasks = old.into_iter().flat_map(|old| state.tasks_of_service(&old.id)).filter(|task| task.is_active());
-    let nodes = tasks.filter_map(|task| task.node_id.as_ref());
-    state.require_on(Feature::SecretVariables, nodes).map_err(Rejection::UpgradeRequired)
 }
 
 /// Checks the current data of the spec's secrets. `new` is data that is about to replace that of one secret.

@@ -1,6 +1,6 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
-use super::{PortTaken, Rejection, allow_from, host_ip, image, names, network, secret_env, stack_copy, stop};
+use super::{PortTaken, Rejection, allow_from, image, names, network, secret_env, stack_copy, stop};
 use crate::autoscale;
 use crate::backup_settings::ServiceBackup;
 use crate::canary::lifecycle as canary;
@@ -11,9 +11,9 @@ use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depe
 use compact::Collect;
 use model::limits::GOSSIP_PORT;
 use model::{
-    Cluster, ContainerSpec, DependencyRef, Feature, HostAccess, JobRun, Meta, OnNodeLoss, PortConfig, Protocol,
-    PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec,
-    Timestamp, UpdateState,
+    Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, OnNodeLoss, PortConfig, Protocol, PublishMode,
+    Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec, Timestamp,
+    UpdateState,
 };
 use seams::Rand;
 use std::collections::BTreeSet;
@@ -88,8 +88,6 @@ pub fn build(
     tx.check(Check::NameFree { kind: Kind::Service, name: name.clone() });
     stack_copy::check_expiry(state, &spec)?;
     check_ports(state, &id, &spec)?;
-    host_ip::check_supported(state, &spec, None)?;
-    allow_from::check_supported(state, &spec, None)?;
     validate_spec(state, &spec, &mut tx)?;
     image::check_runnable(state, &spec.task, None).map_err(Rejection::Platform)?;
     if state.service_named(&spec.name).is_some() {
@@ -109,7 +107,7 @@ pub fn build(
     // A service that can scale to zero still starts with at least one replica, so that the user sees whether it works.
     let initial_count = service.spec.replicas().unwrap_or(0).max(1);
     autoscale::set_bounded_count(&mut service.spec, initial_count);
-    check_autoscaling(state, &service)?;
+    check_autoscaling(&service)?;
     stack_copy::check_service(state, &service, None, &mut tx)?;
     depends_on::defer_change(None, &mut service);
     Ok((tx, service))
@@ -196,7 +194,7 @@ fn build_update(
     if new.spec.replicas() == Some(0) && !has_same_tasks(&new.spec, &service.spec) {
         autoscale::set_bounded_count(&mut new.spec, 1);
     }
-    check_autoscaling(state, &new)?;
+    check_autoscaling(&new)?;
     // If this request only resumes a paused update, keep the rollback target, which is the spec from before the paused
     // update.
     let is_paused = service.current_update().is_some_and(|u| u.state == UpdateState::Paused);
@@ -250,8 +248,6 @@ fn build_update(
     stack_copy::check_expiry(state, &new.spec)?;
     if new.spec.endpoint != service.spec.endpoint {
         check_ports(state, &new.id, &new.spec)?;
-        host_ip::check_supported(state, &new.spec, Some(&service.spec))?;
-        allow_from::check_supported(state, &new.spec, Some(&service.spec))?;
     }
     validate_spec(state, &new.spec, &mut tx)?;
     stack_copy::check_service(state, &new, Some(&service.spec), &mut tx)?;
@@ -442,12 +438,6 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
     if let Some(container) = spec.task.container() {
         check_dependencies_exist(state, container)?;
     }
-    if spec.task.dependency_files().any(|file| file.target.is_directory) {
-        state.require(Feature::RelativeMounts).map_err(Rejection::UpgradeRequired)?;
-    }
-    if spec.task.container().is_some_and(|c| c.dependency_files().any(|file| c.delivery_mount(&file).is_some())) {
-        state.require(Feature::ProjectFiles).map_err(Rejection::UpgradeRequired)?;
-    }
     secret_env::check_spec(state, spec)?;
     data_versions::check_references(tx, spec);
     if let Some(cluster) = check_host_access(state, spec)? {
@@ -466,16 +456,12 @@ fn check_host_access<'a>(state: &'a Snapshot, spec: &ServiceSpec) -> Result<Opti
     Ok(Some(cluster))
 }
 
-fn check_autoscaling(state: &Snapshot, service: &Service) -> Result<(), Rejection> {
-    autoscale::validate(state, service)
-        .map_err(|reason| Rejection::Autoscaling { service: service.spec.name.clone(), reason })
+fn check_autoscaling(service: &Service) -> Result<(), Rejection> {
+    autoscale::validate(service).map_err(|reason| Rejection::Autoscaling { service: service.spec.name.clone(), reason })
 }
 
-/// Checks that the spec's networks exist and that no manager runs an older release without network support.
+/// Checks that the spec's networks exist.
 fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
-    if !spec.task.networks.is_empty() {
-        network::check_managers(state)?;
-    }
     for id in spec.task.swarm_networks() {
         match state.network(id) {
             None => return Err(Rejection::NotFound { kind: Kind::Network, names: vec![id.to_string()] }),

@@ -5,8 +5,8 @@ mod hosts;
 
 use super::Rejection;
 use model::{
-    Cluster, CopyPhase, Feature, LocalMount, Mount, MountKind, NetworkRequest, NetworkTarget, STACK_LABEL, Service,
-    ServiceSpec, StackCopy, VolumeName,
+    Cluster, CopyPhase, LocalMount, Mount, MountKind, NetworkRequest, NetworkTarget, STACK_LABEL, Service, ServiceSpec,
+    StackCopy, VolumeName,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub fn has_expired(state: &Snapshot, stack: &str) -> bool {
     let is_listed = |cluster: &Arc<Cluster>| {
         cluster.expired_copies.iter().any(|name| name == stack) && !cluster.stack_copies.contains_key(stack)
     };
-    // A manager of an earlier release accepts services under that name.
+    // Release 0.3.0 accepted services under that name.
     state.cluster().is_some_and(is_listed) && !state.services().any(|other| is_in_stack(&other.spec.labels, stack))
 }
 
@@ -204,7 +204,6 @@ impl Member<'_> {
             ));
         }
         let own = dns_names(&self.service.spec, request);
-        let upgrade = self.state.require(Feature::CopyNames).err();
         let others = self.state.services().filter(|other| !is_in_stack(&other.spec.labels, stack));
         for spec in others.flat_map(|other| other.specs()) {
             let joined = spec.task.networks.iter().filter(|other| other.network == request.network);
@@ -214,9 +213,6 @@ impl Member<'_> {
                         "it would receive the connections to {taken} on network {name}, which are meant for a service \
                          outside the copy; remove that alias or hostname"
                     ));
-                }
-                if let Some(reason) = upgrade.as_ref().filter(|_| own.contains(&format!("{stack}_{taken}"))) {
-                    return Err(format!("the name {taken} on network {name} would lead outside the copy: {reason}"));
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use super::Rejection;
 use super::stack_copy::is_in_stack;
-use model::{Feature, STACK_LABEL, Service, ServiceStop, StartOrder, Timestamp};
+use model::{STACK_LABEL, Service, ServiceStop, StartOrder, Timestamp};
 use store::{Snapshot, Transaction};
 
 /// Returns the services that stop and start with a stack. Its one-off commands go on.
@@ -14,14 +14,8 @@ pub fn services_of<'a>(state: &'a Snapshot, stack: &'a str) -> impl Iterator<Ite
 /// Stops services. A `page` also replaces the maintenance page of those that are already stopped.
 ///
 /// # Errors
-/// Fails for a one-off command, or if a manager would run the services anyway.
-pub fn stop(
-    state: &Snapshot,
-    services: &[&Service],
-    page: Option<&str>,
-    now: Timestamp,
-) -> Result<Transaction, Rejection> {
-    state.require(Feature::ServiceStops).map_err(Rejection::UpgradeRequired)?;
+/// Fails for a one-off command.
+pub fn stop(services: &[&Service], page: Option<&str>, now: Timestamp) -> Result<Transaction, Rejection> {
     let mut tx = Transaction::new(now);
     for &service in services {
         if service.progress.one_off.is_some() {

@@ -16,18 +16,13 @@ fn cluster(is_wanted: bool, encryption: EncryptionStage) -> Cluster {
 
 fn node(name: &str, stage: EncryptionStage, state: NodeState) -> Node {
     let mut node = testing::node(name);
-    let description = node.description.as_mut().unwrap();
-    (description.encryption, description.reads_format) = (stage, Feature::FullEncryption.format());
+    node.description.as_mut().unwrap().encryption = stage;
     node.status.state = state;
     node
 }
 
 fn ready(stage: EncryptionStage) -> Node {
     node("other", stage, NodeState::Ready)
-}
-
-fn outdated() -> Node {
-    testing::node("old")
 }
 
 /// Returns a swarm with `other` and a node that has applied the cluster's stage.
@@ -98,20 +93,4 @@ fn node_without_a_session_does_not_restart_a_complete_switch() {
     assert_eq!(of(Required, Node { description: None, ..silent(Off) }), Progress::Unconfirmed);
     assert_eq!(of(Required, silent(Sending)), Progress::TurningOn);
     assert_eq!(of(Sending, silent(Sending)), Progress::TurningOn);
-}
-
-// Promise: encryption-releases
-#[test]
-fn earlier_release_blocks_the_policy_but_not_its_removal() {
-    let before = swarm(cluster(false, Off), outdated());
-    let error = check_policy(&before, &cluster(true, Off)).unwrap_err().to_string();
-    assert!(error.starts_with("node old runs an earlier release"), "{error}");
-    assert!(check_policy(&before, &cluster(false, Off)).is_ok() && !excludes(&before, &outdated()));
-    assert!(check_policy(&swarm(cluster(false, Off), ready(Off)), &cluster(true, Off)).is_ok());
-    assert_eq!(step(true, Off, outdated(), STUCK_AFTER), None);
-    assert_eq!(step(false, Required, outdated(), Duration::ZERO), Some(Sending));
-
-    let after = swarm(cluster(false, Accepting), outdated());
-    assert!(excludes(&after, &outdated()) && !excludes(&after, &ready(Off)));
-    assert!(after.needs_format_4() && !before.needs_format_4());
 }

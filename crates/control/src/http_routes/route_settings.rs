@@ -6,7 +6,7 @@
 
 use crate::http_routes::routing::{apply_settings, service_inputs};
 use compact::Collect;
-use model::{Cluster, Data, Dependency, Feature, RoutePolicy};
+use model::{Cluster, Data, Dependency, RoutePolicy};
 use routes::{Labels, NativeRoute, ParsedLabels, Resolution, Route, RouteSettings, ServiceInput};
 use std::collections::BTreeSet;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
@@ -99,13 +99,9 @@ fn validate(state: &Snapshot, cluster: &Cluster) -> Result<(), String> {
     let Some(before) = state.cluster().map(|cluster| &cluster.spec.policy) else { return Ok(()) };
     let (policy, settings) = (&cluster.spec.policy, &cluster.spec.policy.routes.traefik);
     check_reservations(&policy.routes)?;
-    let is_unchanged = *settings == before.routes.traefik && policy.route_nodes == before.route_nodes;
+    let is_unchanged =
+        settings.file == before.routes.traefik.file && settings.middlewares == before.routes.traefik.middlewares;
     if is_unchanged || *settings == RouteSettings::default() {
-        return Ok(());
-    }
-    let proxies = state.nodes().filter(|node| settings.needs_current_proxy() && policy.is_route_node(node));
-    state.require_on(Feature::RouteSettings, proxies.map(|node| &node.id)).map_err(|error| error.to_string())?;
-    if settings.file == before.routes.traefik.file && settings.middlewares == before.routes.traefik.middlewares {
         return Ok(());
     }
     check_routes_stay_open(state, &policy.routes, &before.routes.traefik)

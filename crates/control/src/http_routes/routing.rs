@@ -5,7 +5,7 @@ use crate::autoscale::can_sleep;
 use crate::http_routes::forward_auth::AuthenticatorResolver;
 use crate::traffic_ports::{http_port, is_port_label};
 use compact::{Collect, Sort};
-use model::{Feature, PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceSpec, StackCopy};
+use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceSpec, StackCopy};
 use routes::{Host, ParsedLabels, Resolution, Resolutions, RouteInput, RouteSettings, ServiceInput};
 use std::sync::Arc;
 use store::{Kind, Snapshot};
@@ -49,16 +49,6 @@ pub fn apply_settings(snapshot: &Snapshot, settings: &RouteSettings, services: V
 pub fn is_users_file(object: &store::Object) -> bool {
     let store::Object::Secret(secret) = object else { return false };
     secret.spec.labels.get(labels::HTPASSWD).is_some_and(|value| matches!(value.as_str(), "true" | "yes"))
-}
-
-/// If the route uses `basicauth.usersfile` and a manager or route node is too old to support it, returns a message that
-/// names the node. That node rejects all requests to such a route.
-pub fn users_file_fault(snapshot: &Snapshot, route: &routes::Route) -> Option<String> {
-    let policy = &snapshot.cluster().filter(|_| route.middlewares.needs_users_file())?.spec.policy;
-    let outdated = snapshot.nodes().filter(|node| !node.supports(Feature::UsersFiles));
-    let mut involved = outdated.filter(|node| node.manager.is_some() || policy.is_route_node(node));
-    let name = &involved.find_map(|node| node.description.as_ref())?.hostname;
-    Some(format!("upgrade node {name}: its release rejects all requests to routes with basicauth.usersfile"))
 }
 
 fn resolutions(hosts: Vec<(String, Option<&Arc<Service>>)>) -> Resolutions {

@@ -19,9 +19,7 @@ pub fn has_keys(cluster: &Cluster, network: &Network) -> bool {
 /// for an unresponsive node.
 pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Timestamp) -> Option<RotationStep> {
     let cluster = state.cluster()?;
-    // Create no keys until all managers support networks, because an older manager would drop the keys. A value in
-    // `newest_vni` proves that support: it is set when the first network is created, which all managers must support.
-    // The policy `encryption=all` proves it too.
+    // A swarm of the first release needs no keys until it has a network.
     if cluster.newest_vni.is_none() && !cluster.spec.policy.encrypts_all {
         return None;
     }

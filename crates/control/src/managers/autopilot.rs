@@ -160,8 +160,7 @@ fn lost_managers(
 /// Returns the nodes that can be promoted, ordered by ID. A former manager must have left the Raft group first.
 fn spares(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Node>> {
     snapshot.nodes().filter(|n| {
-        let labeled = n.is_spare_manager() && snapshot.is_readable_by(n);
-        labeled && n.spec.role == Role::Worker && n.status.state == NodeState::Ready && n.manager.is_none()
+        n.is_spare_manager() && n.spec.role == Role::Worker && n.status.state == NodeState::Ready && n.manager.is_none()
     })
 }
 

@@ -14,8 +14,7 @@ use crate::planning::order::drain_order;
 use crate::planning::slot::{Handover, RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::plural::pluralize;
 use crate::volume_location::pinned_volumes;
-use model::{Availability, Departure, Feature, Node, Service, Task, TaskState, UpdateOrder, limits};
-use std::cell::LazyCell;
+use model::{Availability, Departure, Node, Service, Task, TaskState, UpdateOrder, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
@@ -43,10 +42,9 @@ pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     if context.service.spec.replicas().is_none() || context.bugs.keep_drained.is_on() {
         return;
     }
-    let is_supported = LazyCell::new(|| snapshot.supports(Feature::OrderedDrains));
     for slot in slots.values_mut() {
         cancel_departure(context, slot);
-        while let Some(i) = slot.items.iter().position(|item| must_depart(context, slot, item) && *is_supported) {
+        while let Some(i) = slot.items.iter().position(|item| must_depart(context, slot, item)) {
             let departure = Departure { since: context.now, replaced_at: None };
             slot.items[i].edit().failover.departure = Some(Box::new(departure));
             slot.sort();

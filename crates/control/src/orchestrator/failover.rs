@@ -10,7 +10,7 @@ use crate::planning::placement_rule::PlacementRule;
 use crate::planning::slot::{Slot, SlotTask, Slots, StopMode};
 use crate::scheduler::TaskDistribution;
 use crate::volume_location::{Evidence, observe, operation_in_progress, pinned_volumes};
-use model::{Availability, Failover, Feature, Mode, Node, NodeId, NodeState, OperationKind, SlotKey, Task, TaskState};
+use model::{Availability, Failover, Mode, Node, NodeId, NodeState, OperationKind, SlotKey, Task, TaskState};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -33,9 +33,7 @@ pub(crate) fn stop_mode(context: &ServiceContext<'_>, task: &Task) -> StopMode {
     let snapshot = context.snapshot;
     let is_provisional = node_of(snapshot, task).is_some_and(|node| node.status.state == NodeState::Down)
         && matches!(task.status.state, TaskState::Starting | TaskState::Running)
-        && !context.bugs.drop_lost_tasks.is_on()
-        // A manager of an earlier release would pass the stop on.
-        && *context.can_keep_tasks.get_or_init(|| snapshot.supports(Feature::KeptTasks));
+        && !context.bugs.drop_lost_tasks.is_on();
     if is_provisional { StopMode::Provisional(context.now) } else { StopMode::Shutdown }
 }
 
@@ -103,7 +101,6 @@ fn decide(context: &mut ServiceContext<'_>, slots: &Slots, key: &SlotKey, task: 
         && suits(context, node, task)
         && has_its_volumes(context, node, task)
         && fits_its_run(context, slots, key)
-        && context.snapshot.supports(Feature::KeptTasks)
     {
         Verdict::Keep
     } else {

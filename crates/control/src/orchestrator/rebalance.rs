@@ -196,7 +196,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     let (service, mut all) = (context.service, BTreeMap::new());
     for task in &tasks {
         let ties = Ties::of(&mut planner.volumes, service, (slots.get(&task.slot_key())?, None), task);
-        // A node of release 0.2.0 reports anonymous volumes that no task can take over.
+        // A status that release 0.2.0 stored has anonymous volumes without names, which tie the task to no node.
         if ties.data_node().is_some() || !is_disposable(service) && !unmanaged_data(service, task).is_empty() {
             return None;
         }

@@ -131,7 +131,6 @@ fn converge(
         spec_cache: SpecMatchCache::default(),
         blocked_reason: if let DependencyStatus::Blocked(reason) = dependencies { Some(reason) } else { None },
         inherited: OnceCell::new(),
-        can_keep_tasks: OnceCell::new(),
     };
     let preemption = if snapshot.is_of_stack_copy(service) { planner.preemption() } else { Arc::default() };
     preemption.stop_victims(slots);

@@ -16,7 +16,7 @@ use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements, reserv
 use crate::volume_location::required_paths;
 use compact::Collect;
 use model::{
-    Feature, NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
+    NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
 };
 use std::collections::BTreeMap;
 use store::Snapshot;
@@ -53,10 +53,9 @@ pub fn doubled_node(slot: &Slot) -> Option<&NodeId> {
 }
 
 /// Returns true if the service's updates can use standby tasks. Plugins cannot, because preparing one already replaces
-/// the installed plugin. All managers must also support standby tasks, because a leader of an earlier release would
-/// start one immediately.
+/// the installed plugin.
 pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
-    context.service.spec.task.container().is_some() && context.snapshot.supports(Feature::StandbyTasks)
+    context.service.spec.task.container().is_some()
 }
 
 /// Stops each old task whose standby is ready. If the update is paused, stops the standbys instead. `service` includes

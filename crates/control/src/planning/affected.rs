@@ -6,8 +6,8 @@ use crate::planning::kept_places::may_claim_resources;
 use crate::planning::preemption::services_of_copies;
 use crate::volume_location::{VolumeLocator, needs_neighbors};
 use model::{
-    Availability, Cluster, Feature, Node, OnNodeLoss, RebalancePolicy, ServiceId, Task, TaskState, VirtualIp,
-    VolumeName, VolumeOperation,
+    Availability, Cluster, Node, OnNodeLoss, RebalancePolicy, ServiceId, Task, TaskState, VirtualIp, VolumeName,
+    VolumeOperation,
 };
 use std::collections::BTreeSet;
 use store::{Delta, Object, ObjectId, Snapshot};
@@ -50,9 +50,6 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
 /// Returns the key to reconcile if the change matters to local volumes. Such a change either reveals which node holds a
 /// volume, or may unblock a task that is waiting for that node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
-    // Volume locations are not recorded until every manager runs a release that supports them. All services must
-    // therefore be reconciled when an outdated manager is upgraded, demoted or removed.
-    let is_outdated_manager = |n: &Node| n.is_or_becomes_manager() && !n.supports(Feature::Volumes);
     let repository = |c: &Cluster| SwarmBackup::requested_location(&c.spec).map(str::to_owned);
     let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), repository(c));
     match (delta.before.as_ref()?, &delta.after) {
@@ -65,10 +62,6 @@ fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
         (Object::Cluster(b), Some(Object::Cluster(a))) => {
             (policy(b) != policy(a) || b.stack_copies != a.stack_copies).then_some(ReconcileKey::Unplaced)
         }
-        (Object::Node(b), Some(Object::Node(a))) => {
-            (is_outdated_manager(b) && !is_outdated_manager(a)).then_some(ReconcileKey::All)
-        }
-        (Object::Node(b), None) => is_outdated_manager(b).then_some(ReconcileKey::All),
         _ => None,
     }
 }
@@ -236,7 +229,6 @@ fn scheduling_properties(node: &Node) -> impl PartialEq + '_ {
             &engine.id,
             &d.no_networks,
             d.is_disk_full,
-            d.reads_format,
         )
     });
     let spec = &node.spec;

@@ -31,8 +31,6 @@ pub(crate) struct ServiceContext<'a> {
     pub(crate) blocked_reason: Option<&'a str>,
     /// The settings that new tasks inherit from the service and the cluster, in addition to their spec.
     pub(crate) inherited: OnceCell<Option<Arc<Inherited>>>,
-    /// Whether all managers support kept tasks. Computed lazily, because that reads all nodes.
-    pub(crate) can_keep_tasks: OnceCell<bool>,
 }
 
 // === impl ServiceContext ===
@@ -59,7 +57,6 @@ impl<'a> ServiceContext<'a> {
             spec_cache: SpecMatchCache::default(),
             blocked_reason: None,
             inherited: OnceCell::new(),
-            can_keep_tasks: OnceCell::new(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::order::replacement_order;
 use crate::traffic_ports::{self, Entrance};
-use model::{ContainerSpec, Feature, Inherited, LogDriver, PortCheck, Service, ServiceSpec, Task, UpdateOrder};
+use model::{ContainerSpec, Inherited, LogDriver, PortCheck, Service, ServiceSpec, Task, UpdateOrder};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -14,11 +14,8 @@ pub(crate) fn inherited(snapshot: &Snapshot, service: &Service) -> Option<Arc<In
     let log_driver = cluster.and_then(|c| c.task_log_driver.clone()).filter(|_| spec.task.log_driver.is_none());
     let docker_socket = cluster.map(|c| c.policy.host.docker_socket).unwrap_or_default();
     let configured = spec.task.log_driver.as_ref().or(log_driver.as_ref());
-    // A node of release 0.4.0 or earlier would replace the options with those of the rotation.
-    let may_rotate = |driver: &LogDriver| {
-        driver.may_be_unlimited() && (driver.options.is_empty() || snapshot.supports(Feature::RotationWithOptions))
-    };
-    let rotates_logs = configured.is_none_or(may_rotate) && cluster.is_some_and(model::ClusterSpec::rotates_logs);
+    let rotates_logs =
+        configured.is_none_or(LogDriver::may_be_unlimited) && cluster.is_some_and(model::ClusterSpec::rotates_logs);
     let rules = service.progress.start_rules.as_deref();
     let inherited = Inherited {
         log_driver,

@@ -11,11 +11,11 @@ use crate::planning::slot_history::{
 };
 use crate::scheduler::{RequiredPath, UnplacedReason};
 use crate::volume_location::{
-    BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, can_set_aside, excludes_all_nodes,
-    follows_project, host, local_paths, node_name, on_node_loss, only_node, pinned_volumes, required_paths,
+    BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, excludes_all_nodes, follows_project,
+    host, local_paths, node_name, only_node, pinned_volumes, required_paths,
 };
 use compact::Collect;
-use model::{Constraint, DataSource, LeftData, Mount, NodeId, OnNodeLoss, Service, Task, TaskCause};
+use model::{Constraint, DataSource, LeftData, Mount, NodeId, Service, Task, TaskCause};
 use store::Snapshot;
 
 /// The maximum number of entries in a task's record of the data that it left behind.
@@ -137,20 +137,12 @@ impl Ties {
     }
 
     fn add_pinned_volumes(&mut self, locator: &mut VolumeLocator<'_>, service: &Service, task: &Task) {
-        let snapshot = locator.snapshot;
         for name in pinned_volumes(task, &service.spec.mode) {
             let volume = locator.volume(&name);
             let own = volume.copy_of(&service.spec.name).map(|copy| &copy.node);
             self.add(own, Strength::Stays, Some(DataSource::Volume(name.clone())));
             let stale = volume.copies.iter().filter(|copy| copy.services.is_empty());
             self.stale.extend(stale.map(|copy| VolumeLocation { volume: name.clone(), copy: copy.clone() }));
-        }
-        // Nodes of earlier releases cannot give a task an empty volume in place of a stale copy.
-        let must_use = |stale: &VolumeLocation| !stale.copy.is_foreign() && !can_set_aside(snapshot, &stale.copy.node);
-        if self.stale.iter().all(must_use) && on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty {
-            for stale in std::mem::take(&mut self.stale) {
-                self.add(Some(&stale.copy.node), Strength::Avoids, None);
-            }
         }
     }
 

@@ -3,7 +3,7 @@
 
 use super::request::{TaskDistribution, TaskRequirements};
 use super::{Filter, HeldResources};
-use model::{Feature, GenericRequest, GenericResource, Image, Node, NodeUsage, Resources};
+use model::{GenericRequest, GenericResource, Image, Node, NodeUsage, Resources};
 use std::sync::Arc;
 
 /// A node and its resource usage. `usage` points to the store's value, and is copied when the scheduler first changes
@@ -14,8 +14,6 @@ pub(super) struct NodeView {
     pub(super) available: bool,
     /// Whether tasks fail to start on the node for a reason of its own.
     pub(super) is_failing: bool,
-    /// Whether the swarm encrypts all traffic, and the node's release cannot.
-    pub(super) lacks_encryption: bool,
     pub(super) usage: Arc<NodeUsage>,
 }
 
@@ -51,11 +49,9 @@ pub(super) fn first_obstacle(
         Some(Filter::Constraints)
     } else if placement.is_some_and(|p| !p.allows_platform_of(&node.node))
         || image.is_some_and(|i| !i.runs_on(&node.node))
-        || would_omit_variables(&node.node, request)
-        || node.lacks_encryption
     {
         Some(Filter::Platform)
-    } else if request.paths.iter().any(|path| !path.presence.admits(&node.node)) {
+    } else if request.paths.iter().any(|path| !path.presence.includes(&node.node)) {
         Some(Filter::HostPaths)
     } else if request.ports.iter().any(|p| node.usage.has_port(p)) {
         Some(Filter::HostPorts)
@@ -130,11 +126,6 @@ pub(super) fn claim(node: &NodeView, requested: &[GenericRequest]) -> Vec<Generi
         }
     }
     claimed
-}
-
-/// Returns true if the node's release might start the task without its secret variables.
-pub(super) fn would_omit_variables(node: &Node, request: &TaskRequirements<'_>) -> bool {
-    request.has_secret_variables && !node.supports(Feature::SecretVariables)
 }
 
 /// Returns the reason why the node cannot attach the task to its networks, if any.

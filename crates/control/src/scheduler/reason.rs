@@ -1,6 +1,6 @@
 //! Explains in detail why the scheduler cannot place a task on each node.
 
-use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obstacle, would_omit_variables};
+use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obstacle};
 use super::request::{HeldResources, RequiredPath, TaskDistribution, TaskRequirements};
 use super::{ClusterView, Filter};
 use crate::plural::pluralize;
@@ -94,18 +94,9 @@ fn reason(
                 request.placement.into_iter().flat_map(|p| p.unmet(node)).map(|c| unmet(c, node)).collect();
             unmet.join(", ")
         }
-        Filter::Platform if view.lacks_encryption => {
-            "runs an earlier release that does not support the policy encryption=all".into()
-        }
-        Filter::Platform if would_omit_variables(node, request) => {
-            "runs an earlier release that cannot pass secrets as environment variables".into()
-        }
-        Filter::Platform if image.is_some_and(|i| i.has_platform_of(node) && !i.runs_on(node)) => {
-            "runs an earlier release that cannot load an image with several platforms".into()
-        }
         Filter::Platform => {
             let platforms = request.placement.map_or(&[][..], |p| &p.platforms);
-            let supported = match image.filter(|image| !image.has_platform_of(node)) {
+            let supported = match image.filter(|image| !image.runs_on(node)) {
                 Some(image) => platform_list(image.platforms()),
                 None => platform_list(platforms),
             };
@@ -113,7 +104,7 @@ fn reason(
             format!("platform is {has}, but the image supports only {supported}")
         }
         Filter::HostPaths => {
-            let missing = request.paths.iter().filter(|path| !path.presence.admits(node));
+            let missing = request.paths.iter().filter(|path| !path.presence.includes(node));
             missing.map(describe_missing).collect::<Vec<_>>().join(", ")
         }
         Filter::HostPorts => {

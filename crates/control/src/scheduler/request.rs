@@ -27,7 +27,6 @@ pub struct TaskRequirements<'a> {
     /// Publishing a port also adds the ingress network, but that does not count here, because other nodes also serve
     /// the port.
     pub(super) has_networks: bool,
-    pub(super) has_secret_variables: bool,
     pub(super) ports: Vec<HostPort>,
     pub(super) paths: &'a [RequiredPath],
 }
@@ -85,7 +84,6 @@ impl<'a> TaskRequirements<'a> {
             // `none` is not a driver, and an empty name means the engine's default driver with custom options.
             log_driver: log_driver.filter(|d| !d.is_empty() && *d != "none"),
             has_networks: spec.swarm_networks().next().is_some(),
-            has_secret_variables: spec.has_secret_variables(),
             ports: host_ports.iter().filter_map(PortConfig::fixed).collect(),
             paths: &[],
         }

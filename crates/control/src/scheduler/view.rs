@@ -5,7 +5,7 @@ use super::filter::{NodeView, claim, first_obstacle};
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};
 use super::tree::{DecisionTree, Leaf, Rank};
 use super::{Filter, NodeAssignment};
-use crate::{encryption, node_fault};
+use crate::node_fault;
 use model::{GenericResource, Image, Node, NodeId, NodeUsage, Preference, ServiceId, SlotKey, Task};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -35,7 +35,6 @@ impl ClusterView {
             node: node.clone(),
             available: node.is_schedulable(),
             is_failing: node_fault::is_avoided(snapshot, node),
-            lacks_encryption: encryption::excludes(snapshot, node),
             usage: snapshot.usage_of(&node.id).unwrap_or(&EMPTY_USAGE).clone(),
         };
         ClusterView { nodes: snapshot.nodes().map(view).collect(), snapshot: snapshot.clone(), kept: BTreeMap::new() }

@@ -1,22 +1,16 @@
 //! Finds the anonymous volumes of tasks.
 
 use compact::{Collect, Sort};
-use model::{Feature, NodeId, Task, VolumeOperation};
+use model::{Task, VolumeOperation};
 use store::Snapshot;
 
-/// Returns the container paths of the task's anonymous volumes. Nodes of release 0.2.0 report only these.
+/// Returns the container paths of the task's anonymous volumes. A status that release 0.2.0 stored has only these.
 pub fn anonymous_paths(task: &Task) -> Vec<&str> {
     let reported = task.status.container.iter().flat_map(|c| &c.anonymous_volumes);
     let mut paths: Vec<&str> = reported.chain(task.anonymous_volumes().keys()).map(String::as_str).collect();
     paths.sort_compact();
     paths.dedup();
     paths
-}
-
-/// Returns true if the node and all managers can pass anonymous volumes on to another task.
-pub fn is_supported_on(snapshot: &Snapshot, node: Option<&NodeId>) -> bool {
-    node.and_then(|id| snapshot.node(id)).is_some_and(|node| node.supports(Feature::AnonymousVolumes))
-        && snapshot.supports(Feature::AnonymousVolumes)
 }
 
 /// Returns the tasks that have data on the operation's source node and mount one of its volumes.

@@ -23,7 +23,7 @@ pub use locator::groups::{is_tmpfs_volume, project_node};
 pub use locator::{
     PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle, unpinned_use,
 };
-pub use observe::{Evidence, can_set_aside, last_use, observe, on_node_loss};
+pub use observe::{Evidence, last_use, observe, on_node_loss};
 
 use model::{Mode, STACK_LABEL, Service, Task, VolumeName};
 

@@ -7,7 +7,7 @@ use super::pinned_volumes;
 use crate::eligibility::{down_since, is_down};
 use compact::Sort;
 use model::{
-    Availability, Feature, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
+    Availability, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
     ServiceName, Staleness, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName, WriteLoss,
 };
 use std::cmp::Reverse;
@@ -145,7 +145,7 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
         };
         moving.extend(old.services.iter().filter(follows).cloned());
         old.services.retain(|name| !moving.contains(name));
-        if old.services.is_empty() && snapshot.supports(Feature::LostWrites) {
+        if old.services.is_empty() {
             let used_until = last_use(snapshot, &old.node, task.meta.created_at);
             old.staleness = Some(Staleness { used_until, has_unique_writes: true, loss: Some(WriteLoss::Failover) });
             volume.rewind_to(None);
@@ -209,18 +209,12 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
 fn recall_forgotten(snapshot: &Snapshot, volume: &mut Volume) {
     for copy in std::mem::take(&mut volume.forgotten) {
         let node = rejoined(snapshot, &copy).or_else(|| snapshot.node(&copy.node));
-        match node.filter(|node| node.status.state == NodeState::Ready && node.supports(Feature::Volumes)) {
+        match node.filter(|node| node.status.state == NodeState::Ready) {
             None => volume.forgotten.push(copy),
             Some(node) if volume.copies.iter().any(|known| known.node == node.id) => {}
             Some(node) => volume.copies.insert(0, VolumeCopy { node: node.id.clone(), ..copy }),
         }
     }
-}
-
-/// Returns true if the swarm can rename a stale copy on the node, to make room for an empty volume.
-pub fn can_set_aside(snapshot: &Snapshot, node: &NodeId) -> bool {
-    snapshot.node(node).is_none_or(|node| node.supports(Feature::VolumeOperations))
-        && snapshot.supports(Feature::SettingCopiesAside)
 }
 
 /// Returns the new node of the copy's host, if the host left and joined again.

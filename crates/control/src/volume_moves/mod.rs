@@ -11,7 +11,5 @@ mod target;
 
 pub use error::OperationError;
 pub use project::{project_group, require_no_bound_paths};
-pub use relocation::{
-    MovePlan, choose_target, drain_plan, failed_attempts, rejecting_nodes, require_upgraded_managers,
-};
+pub use relocation::{MovePlan, choose_target, drain_plan, failed_attempts, rejecting_nodes};
 pub use target::{Targets, require_reachable};

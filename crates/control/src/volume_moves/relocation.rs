@@ -1,6 +1,5 @@
 //! Decides whether a drain can move a volume, and chooses the target of an automatic move or restore.
 
-use super::error::OperationError;
 use super::group::{Group, current_copies, locate};
 use super::project::{destination, require_no_bound_paths};
 use super::target::Targets;
@@ -8,8 +7,7 @@ use crate::eligibility::is_down;
 use crate::volume_location::{node_name, on_node_loss};
 use compact::{Collect, Sort};
 use model::{
-    Feature, NodeId, OnNodeLoss, OperationKind, OperationOutcome, OperationTrigger, Timestamp, VolumeName,
-    VolumeOperation,
+    NodeId, OnNodeLoss, OperationKind, OperationOutcome, OperationTrigger, Timestamp, VolumeName, VolumeOperation,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -44,8 +42,6 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
     if is_down(snapshot.node(node)) {
         return Err(format!("node {hostname} is down"));
     }
-    snapshot.require_on(Feature::VolumeOperations, [node]).map_err(|error| error.to_string())?;
-    require_upgraded_managers(snapshot).map_err(|error| error.to_string())?;
     if current_copies(&locate(snapshot, name)).all(|copy| copy.node != *node) {
         return Err(format!(
             "the tasks that mount it are already assigned to another node, and activating node {hostname} does not \
@@ -66,11 +62,6 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
     let target =
         choose_target(snapshot, &group, node, &failed_attempts(snapshot, name, node, OperationTrigger::Drain))?;
     Ok(MovePlan { volumes: group.volumes, target })
-}
-
-/// Fails if a manager, or a node being promoted, runs a release that cannot decode volume operations.
-pub fn require_upgraded_managers(snapshot: &Snapshot) -> Result<(), OperationError> {
-    snapshot.require(Feature::VolumeOperations).map_err(|error| OperationError::Conflict(error.to_string()))
 }
 
 /// Chooses a target on which no recent attempt failed. If attempts have failed on every suitable node, avoids only the

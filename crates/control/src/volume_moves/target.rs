@@ -6,7 +6,7 @@ use crate::node_fault;
 use crate::planning::{kept_places, preemption};
 use crate::scheduler::{ClusterView, TaskDistribution, TaskRequirements, unavailable};
 use crate::volume_location::{node_name, required_paths};
-use model::{Feature, Node, NodeId, NodeState, Service, UpdateState, Volume, VolumeCopy, VolumeOperation};
+use model::{Node, NodeId, NodeState, Service, UpdateState, Volume, VolumeCopy, VolumeOperation};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -104,9 +104,6 @@ impl<'a> Targets<'a> {
         if !node.is_schedulable() {
             return Some(format!("it does not accept tasks ({})", unavailable(node)));
         }
-        if !node.supports(Feature::VolumeOperations) {
-            return Some("it runs an earlier release of Swarmlite".into());
-        }
         if node.is_disk_full() {
             return Some("its disk is nearly full".into());
         }
@@ -171,9 +168,6 @@ pub fn require_reachable(snapshot: &Snapshot, id: &NodeId, hostname: &str) -> Re
         None => Err(format!("node {hostname} was removed from the swarm; join that host again")),
         Some(node) if node.status.state != NodeState::Ready => {
             Err(format!("node {hostname} is not ready: {}; bring the node back", unavailable(node)))
-        }
-        Some(node) if !node.supports(Feature::VolumeOperations) => {
-            Err(Feature::VolumeOperations.missing_on(node).to_string())
         }
         Some(_) => Ok(()),
     }

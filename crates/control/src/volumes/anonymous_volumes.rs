@@ -9,14 +9,14 @@ use crate::planning::slot_history::{has_node, is_disposable, is_same_container, 
 use crate::planning::ties::Ties;
 use crate::planning::{kept_places, slot};
 use crate::scheduler::{HeldResources, TaskDistribution};
-use crate::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
+use crate::volume_location::anonymous::{anonymous_paths, tasks_with_data};
 use crate::volume_location::{VolumeLocator, bound_paths, node_name, on_node_loss, pinned_volumes};
 use compact::Collect;
 use model::{
     Availability, DataSource, LeftData, NodeId, OnNodeLoss, Parked, Service, ServiceId, ServiceSpec, Task, TaskState,
     UpdateOrder, VolumeOperation, limits,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use store::Snapshot;
 
 /// Returns true if the task has the data of its slot: it is running, or it is kept for a later task.
@@ -65,19 +65,17 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let (spec, cache) = (&service.spec, SpecMatchCache::default());
     let is_scaled_down = service.previous_spec.as_ref().is_some_and(|before| before.replicas() > spec.replicas());
     let overlaps = replaces_start_first(service) || service.active_canary().is_some();
-    let mut support = BTreeMap::new();
     let is_discarded = |task: &&Task| {
-        let node = task.node_id.as_ref();
-        let is_supported = *support.entry(task.node_id.clone()).or_insert_with(|| is_supported_on(snapshot, node));
-        let is_supported = is_supported && !task.anonymous_volumes().is_empty();
-        let may_stay = node.and_then(|id| snapshot.node(id)).is_some_and(|node| spec.task.is_allowed_on(node));
+        let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
+        let can_pass_on = node.is_some() && !task.anonymous_volumes().is_empty();
+        let may_stay = node.is_some_and(|node| spec.task.is_allowed_on(node));
         let is_compose = service.progress.data.is_compose;
         let is_kept = is_compose && spec.mode.has_single_slot() && service.active_canary().is_none();
         let is_passed_on = || may_stay && !overlaps && (is_compose || is_same_container(&task.spec, &spec.task));
         let has_places = || task.anonymous_volumes().keys().all(|path| spec.task.allows_anonymous_volume(path));
-        let is_inherited = || is_supported && (is_kept || is_passed_on()) && has_places();
+        let is_inherited = || can_pass_on && (is_kept || is_passed_on()) && has_places();
         !cache.is_up_to_date(snapshot, service, task) && !is_inherited()
-            || is_scaled_down && (!is_supported || is_disposable(service))
+            || is_scaled_down && (!can_pass_on || is_disposable(service))
     };
     let tasks = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref);
     let tasks = tasks.filter(|task| has_data(snapshot, task) && !anonymous_paths(task).is_empty());

@@ -36,7 +36,7 @@ pub(crate) fn describe_data(context: &ServiceContext<'_>, task: &mut Task, node:
         } else {
             ties.left_behind(snapshot, node)
         },
-        hostname: hostnames::of_task(snapshot, service, task, node),
+        hostname: hostnames::of_task(snapshot, service, task),
     });
     task.required_volumes = required_volumes(context, task, node);
 }

@@ -8,7 +8,7 @@ use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::is_same_container;
 use crate::volume_location::local_paths;
 use compact::Collect;
-use model::{AnonymousVolumes, Feature, NodeId, STACK_LABEL, Service, Task, TaskData, TaskState};
+use model::{AnonymousVolumes, NodeId, STACK_LABEL, Service, Task, TaskData, TaskState};
 use store::Snapshot;
 
 /// Gives a service Compose's behavior. A new one continues with the anonymous volumes of an earlier one of its name.
@@ -56,9 +56,9 @@ pub(crate) fn record_compose_data(planner: &mut Planner<'_>, service: &Service, 
         location.with_data = compact::set([node.clone()]);
         location.lacking.remove(node);
     }
-    let can_keep = |_: &_| !mode.is_job() && snapshot.require_on(Feature::KeptVolumes, [node]).is_ok();
     let mut has_edits = false;
-    if let Some(reported) = last.status.container.as_ref().map(|container| &container.anonymous_names).filter(can_keep)
+    if let Some(reported) =
+        last.status.container.as_ref().map(|container| &container.anonymous_names).filter(|_| !mode.is_job())
     {
         if !is_same_container(&last.spec, &service.spec.task) {
             // The next version may declare a path that an earlier one had, for example in a rollback.

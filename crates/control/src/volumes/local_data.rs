@@ -11,9 +11,8 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::{has_node, holders, is_disposable, is_same_container, started};
 use crate::scheduler::TaskDistribution;
-use crate::volume_location::anonymous::is_supported_on;
 use compact::Sort;
-use model::{Feature, Mode, Parked, Service, SlotKey, Task, TaskData, TaskId, TaskState, VolumeName};
+use model::{Mode, Parked, Service, SlotKey, Task, TaskData, TaskId, TaskState, VolumeName};
 use std::cmp::Reverse;
 use store::Snapshot;
 
@@ -111,9 +110,7 @@ pub(crate) fn park(context: &ServiceContext<'_>, slot: &mut Slot) {
     slot.present_mut().filter(|item| is_candidate(&item.task)).for_each(|item| item.edit().parked = Some(reason));
     let needed = retained(context, slot);
     for item in slot.present_mut().filter(|item| is_candidate(&item.task)) {
-        let can_park = is_supported_on(snapshot, item.task.node_id.as_ref())
-            || !has_node(snapshot, &item.task) && snapshot.supports(Feature::AnonymousVolumes);
-        if !needed.contains(&item.task.id) || !can_park {
+        if !needed.contains(&item.task.id) {
             item.edit().parked = None;
         }
     }

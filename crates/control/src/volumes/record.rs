@@ -6,21 +6,11 @@ use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
 use crate::volume_location::{Evidence, observe};
 use compact::Sort;
-use model::{Feature, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
+use model::{ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Check, Snapshot};
-
-/// Names a manager, or a node being promoted, whose release is too old to decode volume records. Storing the first
-/// record would make the state unreadable for that node. Returns `None` if a record already exists, because further
-/// records do no more harm.
-pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<String> {
-    if snapshot.volumes().len() > 0 {
-        return None;
-    }
-    snapshot.require(Feature::Volumes).err().map(|error| error.node)
-}
 
 /// Records where a service's volumes are. If a task has started, its volumes are on that task's node. Returns false if
 /// the transaction is full. The caller must then leave the tasks unchanged, because they are the only evidence of those
@@ -33,7 +23,7 @@ pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots:
         let mounts = task.local_mounts().filter(|mount| mode.is_none_or(|mode| mount.is_pinned_in(mode)));
         outdated.extend(mounts.map(|mount| mount.name).filter(|name| !is_recorded(snapshot, task, name)));
     }
-    if outdated.is_empty() || blocking_manager(snapshot).is_some() {
+    if outdated.is_empty() {
         return true;
     }
     for name in outdated {

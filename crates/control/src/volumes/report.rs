@@ -4,7 +4,6 @@
 //! what happens when that node is lost.
 
 use super::drain::{current_on, stays_behind};
-use super::record::blocking_manager;
 use crate::backup_settings::{REPOSITORY_REMEDY, SCHEDULE_LABEL, ServiceBackup, SwarmBackup, schedule_of};
 use crate::eligibility::is_down;
 use crate::volume_location::{
@@ -35,11 +34,6 @@ pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
         warnings.push(format!(
             "WARNING: This swarm was created by an earlier release: when a node is down or drained, its tasks start on another \
              node without the data in their local volumes. {POLICY_REMEDY}, or set the policy to start-empty to keep this behavior."
-        ));
-    }
-    if let Some(name) = blocking_manager(snapshot) {
-        warnings.push(format!(
-            "WARNING: The locations of volumes are not recorded while manager {name} runs an earlier release. Upgrade or demote it."
         ));
     }
     warnings

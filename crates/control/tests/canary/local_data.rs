@@ -92,9 +92,6 @@ fn rollback_of_a_canary_on_another_node_keeps_the_data() {
 
 fn with_anonymous_volume() -> Fixture {
     let mut web = with_secret("roll");
-    for id in web.world.node_ids() {
-        web.world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
-    }
     let mut task = Task::clone(&web.world.running(&web.id)[0]);
     let reported = task.status.container.insert(ContainerStatus::default());
     reported.anonymous_volumes = vec!["/data".into()];

@@ -172,7 +172,7 @@ impl Script {
         let mut services = Vec::from_iter(services_of(&state, STACK));
         services.retain(|service| name.is_none_or(|name| service.spec.name.as_str() == name));
         let step = match verb {
-            "stop" => stop::stop(&state, &services, None, now).unwrap(),
+            "stop" => stop::stop(&services, None, now).unwrap(),
             _ => stop::start(&services, StartOrder::AfterDependencies, now),
         };
         self.world.apply(&step).unwrap();
@@ -183,9 +183,6 @@ impl Script {
     fn prepare_swarm(&mut self) {
         if self.stack.versions.is_empty() {
             self.world.is_held = applications::is_held;
-            for id in self.world.node_ids() {
-                self.world.change_node(&id, |node| node.description.as_mut().unwrap().reads_format = persisted::FORMAT);
-            }
             let (state, id) = (self.world.snapshot(), self.world.id().parse().unwrap());
             let ingress = swarmlite_control::change::network::create_ingress_after_upgrade(&state, id, self.world.now);
             self.world.apply(&ingress.expect("the swarm has no ingress network")).unwrap();

@@ -5,10 +5,9 @@ use crate::rejection::propose_failure;
 use compact::Collect;
 use control::address_demand;
 use control::change::stop::services_of;
-use control::traffic_ports::serving_tasks;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use docker_api::{Data, DeploymentRequest, Failure, SecretOrConfigSpec};
-use model::{DependencyKind, Feature, Service, ServiceId, ServiceName};
+use model::{DependencyKind, Service, ServiceId, ServiceName};
 use rollouts::{RolloutRequest, UnsetOptions};
 use std::collections::BTreeMap;
 use store::{Change, Object, Snapshot, Transaction};
@@ -113,7 +112,7 @@ impl DryRun<'_> {
             Some(_) => services_of(self.store.base(), &request.stack).any(|service| service.progress.data.is_compose),
             None => request.policy.follows_compose,
         };
-        if !applies || !state.supports(Feature::KeptVolumes) {
+        if !applies {
             return;
         }
         let mut step = Transaction::new(self.now);
@@ -137,8 +136,7 @@ impl DryRun<'_> {
     fn retired_services(&mut self, request: &DeploymentRequest) -> BTreeMap<ServiceName, ServiceId> {
         let state = self.store.snapshot();
         let is_named = |own: &&Service| request.retired.iter().any(|name| name == own.spec.name.as_str());
-        let named =
-            services_of(&state, &request.stack).filter(|_| state.supports(Feature::ReleaseChecks)).filter(is_named);
+        let named = services_of(&state, &request.stack).filter(is_named);
         let mut retired = BTreeMap::new();
         for service in named {
             let (name, removal) = (service.spec.name.clone(), control::change::service::remove(&service.id, self.now));
@@ -188,12 +186,6 @@ impl DryRun<'_> {
         };
         if request.restores.is_some() && request.policy.rolls_back_stack && !request.restores_data {
             self.data_warnings.extend(rollouts::rollback_warnings(before, &after, &request.stack));
-        }
-        if request.policy.checks_routes && after.supports(Feature::ReleaseChecks) {
-            let routed = services_of(before, &request.stack).filter(|service| service.spec.has_routes());
-            let nodes = routed.flat_map(|service| serving_tasks(before, service)).filter_map(|t| t.node_id.as_ref());
-            let outdated = before.require_on(Feature::ReleaseChecks, nodes).err();
-            self.warnings.extend(outdated.map(|error| format!("Warning: some routes are not checked: {error}")));
         }
         self.store.apply(step).ok().map(|()| version)
     }

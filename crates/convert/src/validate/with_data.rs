@@ -4,14 +4,13 @@ use super::DryRun;
 use crate::rejection::propose_failure;
 use control::change::stop::{services_of, stop};
 use docker_api::{DeploymentRequest, Failure};
-use model::{BackupInfo, Feature, Service, VolumeName};
+use model::{BackupInfo, Service, VolumeName};
 use rollouts::with_data::{forget_newer, record_backups, verified_backups};
 use std::collections::BTreeMap;
 use store::{Snapshot, Transaction};
 
 /// Returns the backups that the request's operations have taken.
 fn backups(state: &Snapshot, request: &DeploymentRequest) -> Result<BTreeMap<VolumeName, BackupInfo>, Failure> {
-    state.require(Feature::SparedBackups).map_err(Failure::bad_request)?;
     let mut all = BTreeMap::new();
     for id in &request.backups {
         let operation = id.parse().ok().and_then(|id| state.volume_operation(&id)).ok_or("it does not exist");

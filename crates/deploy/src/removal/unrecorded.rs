@@ -15,28 +15,18 @@ pub(super) struct Kept {
     nodes: BTreeSet<String>,
 }
 
-/// Returns the volumes that have the stack's label and are not `kept`, or `None` if the daemon runs an earlier release.
+/// Returns the volumes that have the stack's label and are not `kept`.
 /// Names the nodes that cannot be searched, and adds them to `kept`.
-pub(super) async fn search(
-    ctx: &dyn Context,
-    stack: &str,
-    kept: &mut Kept,
-) -> Result<Option<Vec<StackVolume>>, ClientError> {
+pub(super) async fn search(ctx: &dyn Context, stack: &str, kept: &mut Kept) -> Result<Vec<StackVolume>, ClientError> {
     let path = format!("/swarmlite/stacks/{}/volumes", escape(stack));
-    let mut list = match ctx.client().get::<StackVolumeList>(&path, &[]).await {
-        Err(ClientError::Daemon { status: 404, .. }) => {
-            note_unsearched(ctx, stack, "the nodes", "the daemon runs an earlier release");
-            return Ok(None);
-        }
-        other => other?,
-    };
+    let mut list: StackVolumeList = ctx.client().get(&path, &[]).await?;
     for unsearched in &list.unsearched {
         if kept.nodes.insert(unsearched.node.id.clone()) {
             note_unsearched(ctx, stack, &format!("node {}", unsearched.node.hostname), &unsearched.error);
         }
     }
     list.volumes.retain(|volume| !kept.volumes.contains(&volume.name) && !kept.nodes.contains(&volume.node.id));
-    Ok(Some(list.volumes))
+    Ok(list.volumes)
 }
 
 /// Says that the volumes without a record could not be looked for in `place`.

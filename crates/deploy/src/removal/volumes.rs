@@ -63,7 +63,7 @@ pub(super) async fn find(ctx: &dyn Context, stack: &str, external: &[String]) ->
     }
 
     let (mut found, mut kept) = (StackVolumes::default(), Kept::default());
-    let labeled = unrecorded::search(ctx, stack, &mut kept).await?;
+    let mut labeled = unrecorded::search(ctx, stack, &mut kept).await?;
     let mut keep = |name: &str, reason: &str| {
         if kept.volumes.insert(name.to_owned()) {
             ctx.warn(&format!("Keeping volume {name}: {reason}"));
@@ -106,7 +106,6 @@ pub(super) async fn find(ctx: &dyn Context, stack: &str, external: &[String]) ->
     found.recorded.iter().try_for_each(check_removable)?;
     found.names.extend(found.recorded.iter().map(|volume| volume.name.clone()));
 
-    let Some(mut labeled) = labeled else { return Ok(found) };
     labeled.retain(|volume| !found.names.contains(&volume.name));
     for volume in labeled.iter().filter(|volume| !volume.keep_reason.is_empty()) {
         keep(&volume.name, &volume.keep_reason);
@@ -137,17 +136,12 @@ fn check_removable(volume: &SwarmVolume) -> Result<(), CommandError> {
 }
 
 async fn is_administrator(ctx: &dyn Context) -> Result<bool, ClientError> {
-    match ctx.client().get::<AccessGrant>("/swarmlite/whoami", &[]).await {
-        // Earlier releases have no grants.
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(true),
-        own => Ok(own?.role == "admin"),
-    }
+    Ok(ctx.client().get::<AccessGrant>("/swarmlite/whoami", &[]).await?.role == "admin")
 }
 
 async fn labels_on_node(ctx: &dyn Context, volume: &str) -> Result<BTreeMap<String, String>, String> {
     match ctx.client().get(&format!("/swarmlite/volumes/{}/labels", escape(volume)), &[]).await {
         Ok(labels) => Ok(labels),
-        Err(ClientError::Daemon { status: 404, .. }) => Err("the daemon may run an earlier release".to_owned()),
         Err(ClientError::Daemon { message, .. }) => Err(message),
         Err(error) => Err(error.to_string()),
     }

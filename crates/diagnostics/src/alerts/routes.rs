@@ -37,7 +37,7 @@ pub(super) fn conditions(snapshot: &Snapshot, load: &SharedLoad, delay: Duration
     let (services, input) = routing::route_input(snapshot);
     for (service, parsed) in services.into_iter().zip(routes::read(&input)) {
         if !has_other_proxy || !service.spec.routes.is_empty() {
-            all.extend(blocked(snapshot, service, &parsed, delay));
+            all.extend(blocked(service, &parsed, delay));
         }
         all.extend(load.read(|load| errors(snapshot, service, &parsed, load, delay, now)));
     }
@@ -50,11 +50,9 @@ fn condition(service: &Service, summary: String, wait: Duration) -> Condition {
 
 /// Returns the condition of a service with a route that the proxy rejects or ignores. The message omits the label's
 /// error, which may quote credentials.
-fn blocked(snapshot: &Snapshot, service: &Service, parsed: &ParsedLabels, delay: Duration) -> Option<Condition> {
+fn blocked(service: &Service, parsed: &ParsedLabels, delay: Duration) -> Option<Condition> {
     let rejects_all = |route: &&Route| {
-        route.is_blocked()
-            || route.middlewares.authenticators().any(|auth| auth.resolution == Resolution::Failed)
-            || routing::users_file_fault(snapshot, route).is_some()
+        route.is_blocked() || route.middlewares.authenticators().any(|auth| auth.resolution == Resolution::Failed)
     };
     let http = parsed.routes.iter().filter(rejects_all).map(|route| &*route.name);
     let tcp = parsed.tcp_routes.iter().filter(|route| !route.is_open || !route.is_active).map(|route| &*route.name);

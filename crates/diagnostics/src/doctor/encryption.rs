@@ -6,7 +6,7 @@ use super::{Case, NAMED_MAX};
 use crate::why::format::join_list;
 use control::encryption;
 use control::volume_location::node_name;
-use model::{Feature, Node, encrypted_port, is_internet_address};
+use model::{Node, encrypted_port, is_internet_address};
 
 pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     let snapshot = case.snapshot;
@@ -20,11 +20,8 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     let awaited = encryption::awaited(snapshot);
     if !awaited.is_empty() {
         let message = format!("the encryption stage `{stage}` is not confirmed by {}", names(&awaited));
-        let remedy = if awaited.iter().any(|node| node.is_known_to_lack(Feature::FullEncryption)) {
-            "Upgrade or remove the nodes that run an earlier release."
-        } else {
-            "If this lasts, read `journalctl -u swarmlite -u swarmlite-network` there. Encryption needs /dev/net/tun."
-        };
+        let remedy =
+            "If this lasts, read `journalctl -u swarmlite -u swarmlite-network` there. Encryption needs /dev/net/tun.";
         let is_stuck = awaited.iter().any(|node| encryption::is_stuck(cluster, node, case.now));
         all.push(Severity::problem_if(is_stuck).finding("encryption-switch", "", &message, remedy));
     }

@@ -122,9 +122,6 @@ fn missing_or_incomplete_encryption_is_reported() {
         fixture.summary().into_iter().filter(|line| line.contains("encryption")).collect()
     };
     let mut fixture = Fixture::new(2);
-    for node in &mut fixture.nodes {
-        node.description.as_mut().unwrap().reads_format = model::persisted::FORMAT;
-    }
     fixture.nodes[1].description.as_mut().unwrap().data_path = "5.9.0.1".parse().ok();
     assert_eq!(found(&fixture), ["advice no-encryption"]);
 

@@ -224,7 +224,6 @@ impl RouteLister<'_> {
         if route.entry_points.https {
             self.add_certificates(&mut status, !route.entry_points.http || route.middlewares.requires_https());
         }
-        status.problems.extend(routing::users_file_fault(self.snapshot, route));
         for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
             status.problems.push(format!(
                 "it rejects all requests, because its authentication service {} is unknown or ambiguous: use the \

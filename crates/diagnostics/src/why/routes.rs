@@ -38,7 +38,6 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     let all_parsed = routes::read(&routing::apply_settings(snapshot, &policy.routes.traefik, inputs));
     let parsed = all_parsed[at].clone();
     let mut lines: Vec<String> = parsed.errors.iter().map(routes::LabelError::expose).collect();
-    lines.extend(parsed.routes.iter().find_map(|route| routing::users_file_fault(snapshot, route)));
     if parsed.routes.is_empty() && parsed.tcp_routes.is_empty() {
         return lines;
     }

@@ -4,7 +4,6 @@
 use super::conditions::Timescale;
 use super::evidence::NodeEvidence;
 use crate::{GRACE_PERIODS, LONG_GRACE_PERIODS};
-use model::{Feature, Node};
 use std::time::Duration;
 
 /// A node that stopped gracefully has left gossip but may return soon, so it gets the long timeout even if suspected.
@@ -12,9 +11,10 @@ pub(super) fn stopped(evidence: &NodeEvidence<'_>, scale: Timescale) -> Option<D
     evidence.is_closed().then(|| long(evidence, scale))
 }
 
-/// A worker whose daemon has died gets only enough time for systemd to restart the daemon.
+/// A worker whose daemon has died gets only enough time for systemd to restart the daemon. A manager takes longer to
+/// start.
 pub(super) fn crashed(evidence: &NodeEvidence<'_>, scale: Timescale) -> Option<Duration> {
-    (evidence.has_crashed && restarts_quickly(evidence.node)).then(|| scale.unit * 7 / 4)
+    (evidence.has_crashed && evidence.node.manager.is_none()).then(|| scale.unit * 7 / 4)
 }
 
 /// Gossip's suspicion is independent evidence of a failure, so the grace period is enough.
@@ -48,19 +48,10 @@ fn leader_change_factor(evidence: &NodeEvidence<'_>) -> u32 {
     if evidence.has_heartbeat() { 1 } else { 2 }
 }
 
-/// Returns whether the node's daemon can restart within the timeout of [`crashed`]. A manager cannot, because it takes
-/// longer to start. A worker is also too slow if it runs the release that added networks. That release's systemd unit
-/// waits a second before restarting. Older releases need no check: they send no fast gossip heartbeats, so they are
-/// never detected as crashed.
-fn restarts_quickly(node: &Node) -> bool {
-    node.manager.is_none() && (node.supports(Feature::QuickRestarts) || !node.supports(Feature::Networks))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::liveness::fixture::{CALM, Swarm, ms};
-    use model::NodeDescription;
 
     #[test]
     fn stopped_node_gets_the_long_timeout() {
@@ -74,14 +65,8 @@ mod tests {
     fn crash_timeout_needs_a_quick_restart() {
         let swarm = Swarm::new(2);
         assert_eq!(crashed(&swarm.evidence(1), CALM), None);
-        for (name, n, reads_format, expected) in [
-            ("a worker", 1, Feature::QuickRestarts.format(), Some(ms(1750))),
-            ("a worker of an earlier release", 1, Feature::Networks.format(), None),
-            ("a manager", 0, Feature::QuickRestarts.format(), None),
-        ] {
-            let description = Some(NodeDescription { reads_format, ..NodeDescription::default() });
-            let node = Node { description, ..swarm.evidence(n).node.clone() };
-            let evidence = NodeEvidence { node: &node, has_crashed: true, ..swarm.evidence(n) };
+        for (name, n, expected) in [("a worker", 1, Some(ms(1750))), ("a manager", 0, None)] {
+            let evidence = NodeEvidence { has_crashed: true, ..swarm.evidence(n) };
             assert_eq!(crashed(&evidence, CALM), expected, "{name}");
         }
     }

@@ -438,10 +438,8 @@ fn stage_is_sent_together_with_the_keys_of_every_network() {
     };
     let mut ingress = Network { id: id(91), ..testing::network("ingress") };
     ingress.spec.ingress = true;
-    let mut member = node(1);
-    member.description.as_mut().unwrap().reads_format = model::persisted::FORMAT;
     let own_task = task(5, 1, TaskState::Running);
-    fixture.commit([cluster(EncryptionStage::Off), put(ingress), put(network()), put(member), put(own_task)]);
+    fixture.commit([cluster(EncryptionStage::Off), put(ingress), put(network()), put(node(1)), put(own_task)]);
     let request = AssignmentsRequest { networks: Some(KnownNetworks::default()), ..AssignmentsRequest::default() };
     let mut agent = crate::assign::Assignments::new(id(1), None, &request, DispatcherBugs::default());
     // Returns the stage, and the numbers of networks that get keys, lose their keys, and are withdrawn.
@@ -466,6 +464,4 @@ fn stage_is_sent_together_with_the_keys_of_every_network() {
     assert_eq!(receive(&fixture, &fixture.networks), None);
     fixture.commit([cluster(EncryptionStage::Off)]);
     assert_eq!(receive(&fixture, &fixture.networks), Some((0, 0, 2, 0)));
-    fixture.commit([cluster(EncryptionStage::Required), put(node(1))]);
-    assert_eq!(receive(&fixture, &fixture.networks), Some((3, 0, 0, 2)), "the node was downgraded");
 }

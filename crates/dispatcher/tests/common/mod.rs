@@ -176,7 +176,8 @@ pub struct Session {
 }
 
 pub fn description(hostname: &str) -> SessionRequest {
-    let description = NodeDescription { hostname: hostname.into(), ..Default::default() };
+    let description =
+        NodeDescription { hostname: hostname.into(), reads_format: model::persisted::FORMAT, ..Default::default() };
     SessionRequest {
         body: Some(Body::Description(model::persisted::encode(&description).expect("encodes"))),
         ..Default::default()

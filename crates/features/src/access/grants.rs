@@ -1,6 +1,6 @@
 //! Granting and revoking access.
 
-use model::{AccessRole, Cluster, Feature, Grant, GrantedName, Timestamp, UpgradeRequired};
+use model::{AccessRole, Cluster, Grant, GrantedName, Timestamp};
 use store::{Object, Snapshot, Transaction, bytes_of};
 
 /// The limit on the size of all grants. They are part of the cluster object, which must fit into one transaction.
@@ -17,9 +17,6 @@ pub enum GrantError {
     /// The request is invalid. The second field has the reason and the remedy.
     #[error("cannot change the access of user {0}: {1}")]
     Invalid(String, String),
-    /// A manager would ignore the grant.
-    #[error(transparent)]
-    UpgradeRequired(UpgradeRequired),
 }
 
 /// Adds the names, ports, permissions and keys of `added` to a user's grant, and sets the role if there is one.
@@ -96,19 +93,12 @@ pub fn revoke(state: &Snapshot, user: &str, removed: &Grant) -> Result<Grant, Gr
 /// Stores a user's grant, or with `None` removes it.
 ///
 /// # Errors
-/// Fails if the name is invalid, the grants would be too large, or a manager runs an earlier release.
-pub fn store(
-    state: &Snapshot,
-    cluster: &Cluster,
-    user: &str,
-    grant: Option<Grant>,
-    now: Timestamp,
-) -> Result<Transaction, GrantError> {
+/// Fails if the name is invalid, or if the grants would be too large.
+pub fn store(cluster: &Cluster, user: &str, grant: Option<Grant>, now: Timestamp) -> Result<Transaction, GrantError> {
     let invalid = |reason: String| Err(GrantError::Invalid(format!("{:.64}", user.escape_debug().to_string()), reason));
     if !(1..=USER_CHARS_MAX).contains(&user.chars().count()) || user.contains(char::is_control) || user.trim() != user {
         return invalid(format!("use 1 to {USER_CHARS_MAX} characters, without control characters or outer spaces"));
     }
-    state.require(Feature::AccessControl).map_err(GrantError::UpgradeRequired)?;
     let (mut tx, mut new) = (Transaction::new(now), cluster.clone());
     let old = new.security.access.remove(user);
     if old == grant {

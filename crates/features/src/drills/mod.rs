@@ -17,7 +17,7 @@ pub use subject::{OVERDUE_AFTER, health, is_drill, next_time};
 
 use control::InjectedBugs;
 use control::backup_settings::VERIFY_LABEL;
-use model::{Feature, ServiceId, Timestamp};
+use model::{ServiceId, Timestamp};
 use store::{Snapshot, Transaction};
 
 /// A change that the leader must commit.
@@ -39,7 +39,7 @@ pub fn next_step(
     let is_used = snapshot.volumes().any(|volume| !volume.drill.is_empty())
         || snapshot.services().any(|service| service.spec.labels.contains_key(VERIFY_LABEL))
         || snapshot.cluster()?.stack_copies.values().any(|copy| copy.is_drill);
-    if !is_used || !snapshot.supports(Feature::BackupChecks) {
+    if !is_used {
         return None;
     }
     if let Some(step) = start::follow_schedules(snapshot, now) {

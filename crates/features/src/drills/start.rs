@@ -11,8 +11,8 @@ use control::backup_settings::credentials;
 use control::orchestrator::data_versions::check_references;
 use control::volume_moves::OperationError;
 use model::{
-    Cluster, CopiedVolume, CopyPhase, DrillStatus, Feature, Meta, OperationKind, OperationPhase, RunningDrill,
-    STACK_LABEL, Service, ServiceId, StackCopy, Timestamp, Volume, VolumeName,
+    Cluster, CopiedVolume, CopyPhase, DrillStatus, Meta, OperationKind, OperationPhase, RunningDrill, STACK_LABEL,
+    Service, ServiceId, StackCopy, Timestamp, Volume, VolumeName,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,10 +28,8 @@ const NAME_CHARS: usize = 8;
 /// Requests a drill of the volume. The leader starts it when no other drill runs.
 ///
 /// # Errors
-/// Fails if a manager runs an earlier release, if the backup settings are missing, if no service uses the volume, or if
-/// the drill would prove nothing.
+/// Fails if the backup settings are missing, if no service uses the volume, or if the drill would prove nothing.
 pub fn request(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> Result<Transaction, OperationError> {
-    snapshot.require(Feature::BackupChecks).map_err(|error| OperationError::Conflict(error.to_string()))?;
     credentials(snapshot).map_err(OperationError::Invalid)?;
     let mut copies = snapshot.cluster().into_iter().flat_map(|cluster| &cluster.stack_copies);
     if let Some((stack, _)) = copies.find(|(_, copy)| copy.volumes.contains_key(&volume.id))

@@ -79,7 +79,6 @@ impl Case {
         for name in ["a", "b", "c"] {
             let mut node = testing::node(name);
             let description = node.description.as_mut().unwrap();
-            description.reads_format = persisted::FORMAT;
             description.compose_projects.extend((name == "a").then(|| self.project.to_owned()));
             let port = ForeignPort { port: 80, project: Some("blog".into()), ..ForeignPort::default() };
             description.foreign_ports.extend((name == "b").then_some(port));

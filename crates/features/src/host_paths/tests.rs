@@ -46,9 +46,7 @@ impl Swarm {
     }
 
     fn join(&self, name: &str) {
-        let mut node = testing::node(name);
-        node.description.as_mut().unwrap().reads_format = persisted::FORMAT;
-        self.commit(|tx| _ = tx.create(node));
+        self.commit(|tx| _ = tx.create(testing::node(name)));
     }
 
     fn search(&mut self, answers: &str) -> String {
@@ -69,7 +67,7 @@ impl Swarm {
         let paths = required_paths(&state, &self.service, &self.service.spec.task);
         let is_usable = |name: &char| {
             let node = state.node(&testing::node(&name.to_string()).id);
-            node.is_some_and(|node| paths.iter().all(|path| path.presence.admits(node)))
+            node.is_some_and(|node| paths.iter().all(|path| path.presence.includes(node)))
         };
         "abcd".chars().filter(is_usable).collect()
     }

@@ -7,7 +7,7 @@ use super::nodes::candidates;
 use compact::{Collect, Sort};
 use control::allocator::endpoint::ingress;
 use control::routing::WEB_PORTS;
-use model::{Feature, NodeId, NodeState, ProxyProbe, ServiceId, TaskState};
+use model::{NodeId, NodeState, ProxyProbe, ServiceId, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use store::Snapshot;
@@ -40,11 +40,9 @@ pub struct ProbeRound {
     pub(super) has_certificate: bool,
 }
 
-/// Returns the proxies that could get visitors. Without DNS failover, they have no addresses to probe. The result is
-/// empty while a manager runs an earlier release, which would drop the conclusions.
+/// Returns the proxies that could get visitors. Without DNS failover, they have no addresses to probe.
 pub fn probed_proxies(snapshot: &Snapshot) -> ProbedProxies {
-    let cluster = snapshot.cluster().filter(|cluster| cluster.spec.policy.route_nodes.is_some());
-    let Some(cluster) = cluster.filter(|_| snapshot.supports(Feature::ProxyProbes)) else {
+    let Some(cluster) = snapshot.cluster().filter(|cluster| cluster.spec.policy.route_nodes.is_some()) else {
         return ProbedProxies::new();
     };
     let (state, policy) = (&cluster.route_dns, &cluster.spec.policy);

@@ -9,7 +9,7 @@ use crate::access::{Denial, Scope, image_name};
 use compact::Collect;
 use control::change::stack_copy::{has_expired, is_in_stack, require_new_volume};
 use control::volume_moves::group::current_copies;
-use model::{Cluster, CopiedData, CopiedVolume, CopyPhase, Feature, Grant, StackCopy, Timestamp, VolumeName};
+use model::{Cluster, CopiedData, CopiedVolume, CopyPhase, Grant, StackCopy, Timestamp, VolumeName};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
@@ -92,7 +92,6 @@ pub fn prepare(
     if let Some(grant) = grant {
         check_grant(&Scope::new(state, grant), stack, source, request.is_fresh)?;
     }
-    state.require(Feature::StackCopies).map_err(|error| conflict(error.to_string()))?;
     let mut copy = match old {
         Some(old) => check_redeployment(stack, old, source).map(|()| old.clone()),
         None => check_creation(state, cluster, stack, source).map(|()| StackCopy {

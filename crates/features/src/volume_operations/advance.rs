@@ -18,7 +18,7 @@ use model::OperationPhase::{
     Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Removing, Stopping,
 };
 use model::{
-    Availability, BackupInfo, BackupMethod, CopyOrigin, Feature, NodeId, NodeState, OperationKind, OperationOutcome,
+    Availability, BackupInfo, BackupMethod, CopyOrigin, NodeId, NodeState, OperationKind, OperationOutcome,
     OperationPhase, OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName,
     VolumeOperation, VolumeOperationId,
 };
@@ -456,7 +456,7 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
         status.repository.clone_from(&result.repository);
         status.last_failure = None;
         status.images = result.images;
-        status.secret = result.secret.clone().filter(|_| snapshot.supports(Feature::BackupSecretRecords));
+        status.secret.clone_from(&result.secret);
     });
     transaction.update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation, phase, now) });
     transaction

@@ -15,8 +15,8 @@ use control::volume_location::node_name;
 use control::volume_moves::group::{Group, locate, unfinished_tasks};
 use control::volume_moves::require_reachable;
 use model::{
-    Availability, Feature, NodeId, OperationKind, OperationPhase, RestoreFrom, Service, ServiceId, Task, TaskState,
-    Timestamp, UpdateState, VolumeOperation, VolumeOperationId,
+    Availability, NodeId, OperationKind, OperationPhase, RestoreFrom, Service, ServiceId, Task, TaskState, Timestamp,
+    UpdateState, VolumeOperation, VolumeOperationId,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -79,8 +79,7 @@ pub(super) fn awaited_services(snapshot: &Snapshot, operation: &VolumeOperation)
         && operation.source != operation.target
         && !is_down(operation.source.as_ref().and_then(|id| snapshot.node(id)))
         && operation.details.undoes.is_none()
-        && operation.details.restore_from == RestoreFrom::Backup
-        && snapshot.supports(Feature::MoveReturns);
+        && operation.details.restore_from == RestoreFrom::Backup;
     let running = unfinished_tasks(snapshot, operation).filter(|task| {
         can_return && task.node_id == operation.source && task.job_iteration.is_none() && is_running(task)
     });

@@ -13,13 +13,11 @@ use control::backup_settings::{
     BackupSchedule, ServiceBackup, SwarmBackup, credentials, require_writable, schedules_of,
 };
 use control::eligibility::{down_since, is_down};
-use control::volume_location::{can_set_aside, on_node_loss};
+use control::volume_location::on_node_loss;
 use control::volume_moves::group::{Group, current_copies, locate, used_copies, users};
-use control::volume_moves::{
-    MovePlan, Targets, choose_target, drain_plan, failed_attempts, rejecting_nodes, require_upgraded_managers,
-};
+use control::volume_moves::{MovePlan, Targets, choose_target, drain_plan, failed_attempts, rejecting_nodes};
 use model::{
-    Availability, BackupMethod, BackupStatus, Feature, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome,
+    Availability, BackupMethod, BackupStatus, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome,
     OperationPhase, OperationTrigger, RestoreFrom, Timestamp, Volume, VolumeName, VolumeOperation, VolumeOperationId,
 };
 use seams::Backoff;
@@ -103,8 +101,7 @@ fn has_unplaced_task(snapshot: &Snapshot, group: &Group<'_>) -> bool {
 /// Predicts where the volume starts empty in place of a stale copy, now that `node` is drained or lost.
 pub fn empty_start_plan(snapshot: &Snapshot, name: &VolumeName, node: &NodeId) -> Option<MovePlan> {
     let (group, target) = empty_start(snapshot, name, node)?;
-    let starts = has_unplaced_task(snapshot, &group) && can_set_aside(snapshot, &target);
-    starts.then_some(MovePlan { volumes: group.volumes, target })
+    has_unplaced_task(snapshot, &group).then_some(MovePlan { volumes: group.volumes, target })
 }
 
 /// Returns true if a move or a restore put a volume on another node after `since`, and no later than `now`.
@@ -224,7 +221,7 @@ impl Scan<'_> {
         }
         let attempts = failed_attempts(snapshot, name, node, trigger);
         let target = choose_target(snapshot, &group, node, &attempts).ok()?;
-        if !can_set_aside(snapshot, &target) || !self.may_retry(&attempts, RELOCATION_BACKOFF) {
+        if !self.may_retry(&attempts, RELOCATION_BACKOFF) {
             return None;
         }
         let mut operation =
@@ -275,7 +272,6 @@ impl Scan<'_> {
             due => due?,
         };
         if let Due::Reset(backup) = due {
-            require_upgraded_managers(snapshot).ok()?;
             let mut transaction = Transaction::new(self.now);
             transaction.update(model::Cluster { state_backup: *backup, ..cluster.as_ref().clone() });
             return Some(transaction);
@@ -302,9 +298,6 @@ impl Scan<'_> {
         let schedule = swarm.as_ref().and_then(|swarm| swarm.check.as_ref());
         let history = || snapshot.volume_operations().filter(|operation| operation.kind.is_repository_check());
         let due = self.due(schedule, &cluster.repository_check, history())?;
-        if !snapshot.supports(Feature::BackupChecks) {
-            return None;
-        }
         if let Due::Reset(status) = due {
             let mut transaction = Transaction::new(self.now);
             transaction.update(model::Cluster { repository_check: *status, ..cluster.as_ref().clone() });
@@ -356,7 +349,6 @@ impl Scan<'_> {
     /// Returns the transaction that creates a scheduled backup. If several scheduled times were missed, this one backup
     /// covers all of them.
     fn start_scheduled(&self, snapshot: &Snapshot, operation: VolumeOperation, due: &Due) -> Option<Transaction> {
-        require_upgraded_managers(snapshot).ok()?;
         let mut transaction = Transaction::new(self.now);
         records::change_backup_status(snapshot, &mut transaction, &operation, |_, status| {
             if matches!(due, Due::Backup) && !status.schedule.is_empty() {

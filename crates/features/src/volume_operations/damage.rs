@@ -6,7 +6,7 @@
 use super::{records, settings};
 use control::backup_settings::SwarmBackup;
 use model::{
-    Cluster, Feature, OperationKind, OperationOutcome, OperationTrigger, RepositoryDamage, Timestamp, VolumeFailure,
+    Cluster, OperationKind, OperationOutcome, OperationTrigger, RepositoryDamage, Timestamp, VolumeFailure,
     VolumeOperation,
 };
 use store::{Snapshot, Transaction};
@@ -33,17 +33,6 @@ pub fn record(
     }
     let mut transaction = Transaction::new(now);
     let error = failure.message.chars().take(ERROR_CHARS_MAX).collect::<String>();
-    if !snapshot.supports(Feature::BackupDamage) {
-        // An earlier manager cannot store the damage. Report it as a failure of the affected backups instead.
-        for volume in operation.volumes.keys().filter_map(|name| snapshot.volume(name)) {
-            if volume.backup.last_success.is_some() && volume.backup.last_failure.is_none() {
-                let mut volume = records::read(snapshot, &volume.id);
-                volume.backup.last_failure = Some((now, error.clone()));
-                records::write(snapshot, &mut transaction, volume);
-            }
-        }
-        return (!transaction.changes.is_empty()).then_some(transaction);
-    }
     let needs_check = operation.kind.is_repository_check();
     let is_known = |damage: &RepositoryDamage| !damage.is_repaired && (damage.needs_check || !needs_check);
     if cluster.backup_damage_in(&repository).is_some_and(is_known) {
@@ -63,8 +52,7 @@ pub fn to_verify(snapshot: &Snapshot, operation: &VolumeOperation) -> Option<u64
     let is_needed = if operation.kind == OperationKind::StateBackup {
         cluster.state_backup.verified_after != damage.number
     } else {
-        // An earlier release would ignore the request to verify.
-        snapshot.node(operation.source.as_ref()?)?.supports(Feature::BackupDamage) && is_unverified(snapshot, operation)
+        snapshot.node(operation.source.as_ref()?).is_some() && is_unverified(snapshot, operation)
     };
     (is_needed && operation.outcome == Some(OperationOutcome::Succeeded)).then_some(damage.number)
 }

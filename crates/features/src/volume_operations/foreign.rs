@@ -10,8 +10,8 @@ use control::volume_location::node_name;
 use control::volume_moves::group::Group;
 use control::volume_moves::{choose_target, project_group};
 use model::{
-    CopyOrigin, Feature, FoundData, NodeId, OperationKind, OperationTrigger, RestoreFrom, Timestamp, VolumeCopy,
-    VolumeName, VolumeOperation,
+    CopyOrigin, FoundData, NodeId, OperationKind, OperationTrigger, RestoreFrom, Timestamp, VolumeCopy, VolumeName,
+    VolumeOperation,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Snapshot, Transaction};
@@ -45,7 +45,7 @@ pub fn correction(snapshot: &Snapshot, name: &VolumeName, node: &NodeId, found: 
     let volume = records::read(snapshot, name);
     let (recorded, real) = (volume.copy_on(node), real_origin(snapshot, name, node, found));
     let is_wrong = real != recorded.map(|copy| copy.origin.clone()).unwrap_or_default();
-    (is_wrong && snapshot.supports(Feature::DataSearch)).then_some(real)
+    is_wrong.then_some(real)
 }
 
 fn real_origin(snapshot: &Snapshot, name: &VolumeName, node: &NodeId, found: &Found) -> CopyOrigin {

@@ -4,9 +4,8 @@
 //! its files need not be backed up or moved.
 
 use super::advance::is_on_lost_node;
-use control::volume_location::anonymous::{anonymous_paths, is_supported_on, tasks_with_data};
-use control::volume_location::node_name;
-use model::{BackupMethod, MountKind, OperationKind, Task, VolumeFailure, VolumeName, VolumeOperation, VolumeUsage};
+use control::volume_location::anonymous::{anonymous_paths, tasks_with_data};
+use model::{MountKind, OperationKind, Task, VolumeFailure, VolumeName, VolumeOperation, VolumeUsage};
 use std::collections::BTreeMap;
 use std::path::Path;
 use store::Snapshot;
@@ -34,7 +33,7 @@ pub fn declared<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> V
 }
 
 impl DeclaredVolume<'_> {
-    /// Returns the volume's name, unless a node or manager of an earlier release has omitted it.
+    /// Returns the volume's name, unless release 0.2.0 stored the task's status.
     pub fn name(&self) -> Option<&VolumeName> {
         self.task.anonymous_volumes().get(self.path)
     }
@@ -45,7 +44,6 @@ impl DeclaredVolume<'_> {
     /// Fails if the operation must not proceed.
     pub fn check(
         &self,
-        snapshot: &Snapshot,
         operation: &VolumeOperation,
         usage: &BTreeMap<VolumeName, VolumeUsage>,
     ) -> Result<(), VolumeFailure> {
@@ -60,7 +58,6 @@ impl DeclaredVolume<'_> {
         let has_data = self.name().is_some_and(has_bytes);
         let may_have_data = has_data || self.name().is_none();
         let is_backup = matches!(operation.kind, OperationKind::Backup(_));
-        let stops_tasks = !is_backup || operation.kind == OperationKind::Backup(BackupMethod::Stop);
         let relocates = !is_backup && operation.target != operation.source;
         let would_save_nothing = has_data && !operation.volumes.keys().any(has_bytes);
 
@@ -73,14 +70,6 @@ impl DeclaredVolume<'_> {
                  anonymous volume, which is neither backed up nor moved; copy the files out of the task with `docker \
                  cp` and mount a named volume at {path}, or, if they are disposable, add a mount without a source there",
                 task.service_name
-            )));
-        }
-        if may_have_data && stops_tasks && !is_supported_on(snapshot, task.node_id.as_ref()) {
-            return Err(VolumeFailure::permanent(format!(
-                "stopping service {} would discard its anonymous volume at {path}, because node {} or a manager runs \
-                 an earlier release; upgrade them, or, if the files are disposable, add a mount without a source there",
-                task.service_name,
-                task.node_id.as_ref().map_or("", |node| node_name(snapshot, node))
             )));
         }
         Ok(())

@@ -10,7 +10,7 @@ use control::eligibility::is_down;
 use control::volume_location::{Evidence, node_name, observe};
 use control::volume_moves::group::{locate, users};
 use model::{
-    BackupStatus, CopyOrigin, Feature, FirstData, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy,
+    BackupStatus, CopyOrigin, FirstData, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy,
     VolumeName, VolumeOperation,
 };
 use std::collections::BTreeSet;
@@ -144,7 +144,7 @@ pub(super) fn record_arrival(
         note_parting(snapshot, &mut volume, now);
         staleness::record(snapshot, &read(snapshot, name), &mut volume, operation, now);
         let is_foreign = |backup| snapshot.cluster().is_some_and(|cluster| !cluster.has_in_history(backup));
-        if progress.backup.as_ref().is_some_and(is_foreign) && snapshot.supports(Feature::BackupHistories) {
+        if progress.backup.as_ref().is_some_and(is_foreign) {
             volume.first_data = FirstData::Restored;
         }
         write(snapshot, transaction, volume);
@@ -190,7 +190,7 @@ fn note_parting(snapshot: &Snapshot, volume: &mut Volume, now: Timestamp) {
     let is_adopted = |volume: &Volume| volume.copies.iter().any(|copy| copy.is_foreign() && !copy.is_original());
     if is_adopted(volume) {
         volume.parted_at = None;
-    } else if is_adopted(&read(snapshot, &volume.id)) && snapshot.supports(Feature::Takeovers) {
+    } else if is_adopted(&read(snapshot, &volume.id)) {
         volume.parted_at = Some(now);
     }
 }
@@ -261,7 +261,7 @@ pub(super) fn change_backup_status(
                 let mut volume = read(snapshot, name);
                 let is_first = volume.backup.last_success.is_none() && volume.first_data == FirstData::Unknown;
                 change(Some(name), &mut volume.backup);
-                if is_first && volume.backup.last_success.is_some() && snapshot.supports(Feature::BackupHistories) {
+                if is_first && volume.backup.last_success.is_some() {
                     volume.first_data = FirstData::New;
                 }
                 write(snapshot, transaction, volume);

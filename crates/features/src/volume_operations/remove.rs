@@ -9,7 +9,7 @@ use super::start::{Started, new_operation, require_idle};
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError::{self, Conflict, NotFound};
 use control::volume_moves::group::{current_copies, users};
-use control::volume_moves::{require_reachable, require_upgraded_managers};
+use control::volume_moves::require_reachable;
 use model::{
     BackupStatus, CopyOrigin, NodeId, OperationKind, ReplacedCopy, Staleness, Timestamp, Volume, VolumeCopy,
     VolumeName, VolumeOperationId, limits,
@@ -53,7 +53,6 @@ pub fn start_remove(
     if volume.is_forgotten() || volume.copies.is_empty() && snapshot.volume(name).is_none() {
         return Err(NotFound(format!("volume {name} not found; `swarmlite volume ls` lists the volumes")));
     }
-    require_upgraded_managers(snapshot)?;
     let names = compact::set([name.clone()]);
     require_idle(snapshot, &names)?;
     let is_selected = |id: &NodeId| node.as_ref().is_none_or(|node| node == id);

@@ -9,8 +9,8 @@ use control::backup_settings::{SwarmBackup, credentials};
 use control::volume_moves::OperationError::{self, Conflict, Invalid};
 use control::volume_moves::group::used_copies;
 use model::{
-    BackupInfo, Cluster, Feature, OperationKind, RepositoryDamage, Timestamp, VolumeFailure, VolumeName,
-    VolumeOperation, VolumeOperationId,
+    BackupInfo, Cluster, OperationKind, RepositoryDamage, Timestamp, VolumeFailure, VolumeName, VolumeOperation,
+    VolumeOperationId,
 };
 use std::collections::BTreeSet;
 use store::{Snapshot, Transaction};
@@ -23,9 +23,8 @@ const FULL_CHECK: OperationKind = OperationKind::RepositoryCheck { part: 1, part
 /// Starts to check the repository and all its data.
 ///
 /// # Errors
-/// Fails if the backup settings are missing or invalid, if a manager needs an upgrade, or if a check is in progress.
+/// Fails if the backup settings are missing or invalid, or if a check is in progress.
 pub fn start(snapshot: &Snapshot, id: VolumeOperationId, now: Timestamp) -> Result<Started, OperationError> {
-    snapshot.require(Feature::BackupChecks).map_err(|error| Conflict(error.to_string()))?;
     if let Some(other) = snapshot.volume_operations().find(|o| o.kind.is_repository_check() && o.is_in_progress()) {
         return Err(Conflict(format!(
             "a check of the backup repository is already in progress; wait until it has finished, or run `swarmlite \

@@ -7,7 +7,7 @@ use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
 use control::volume_moves::group::{Group, current_copies, locate};
 use control::volume_moves::{Targets, require_reachable};
 use model::{
-    Feature, NodeId, OperationKind, OperationOutcome, OperationPhase, RestoreFrom, Timestamp, Volume, VolumeName,
+    NodeId, OperationKind, OperationOutcome, OperationPhase, RestoreFrom, Timestamp, Volume, VolumeName,
     VolumeOperation, VolumeOperationId,
 };
 use std::collections::BTreeMap;
@@ -28,9 +28,6 @@ pub fn start_revert(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
-    snapshot
-        .require(Feature::VolumeReverts)
-        .map_err(|error| Conflict(format!("cannot revert volume {name}: {error}")))?;
     let volume = locate(snapshot, name);
     let (target, copy) = select_copy(snapshot, &volume, node, copy)?;
     let copies = relevant_copies(snapshot, &volume);
@@ -138,8 +135,6 @@ fn select_copy(
     let is_unlisted =
         |node: &&NodeId| volume.copy_on(node).is_none() && stale_copies(volume).all(|(on, _)| on != *node);
     if let Some(node) = node.filter(is_unlisted).filter(|_| copy.is_none_or(|copy| copy == name)) {
-        let supported = snapshot.require(Feature::DataSearch);
-        supported.map_err(|error| Conflict(format!("cannot revert volume {name}: {error}")))?;
         return Ok((node.clone(), name.clone()));
     }
     let matches = stale_copies(volume)

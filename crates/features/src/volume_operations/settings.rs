@@ -2,12 +2,12 @@
 
 use control::backup_settings::{MethodChoice, ServiceBackup, SwarmBackup};
 use control::volume_moves::group::Group;
-use model::{BackupMethod, BackupRetention, BackupStatus, Feature, NodeId, Service, Timestamp, VolumeName};
+use model::{BackupMethod, BackupRetention, BackupStatus, Service, Timestamp, VolumeName};
 use store::Snapshot;
 
-/// Returns the backup method for the group's volumes on `node`. If its services disagree, a backup command takes
+/// Returns the backup method for the group's volumes. If its services disagree, a backup command takes
 /// precedence over `live`, `live` over `stop`, and `stop` over `freeze`.
-pub(super) fn method(snapshot: &Snapshot, group: &Group<'_>, node: &NodeId) -> Result<BackupMethod, String> {
+pub(super) fn method(snapshot: &Snapshot, group: &Group<'_>) -> Result<BackupMethod, String> {
     let mut choice = MethodChoice::Default;
     for service in &group.services {
         let settings = ServiceBackup::read(&service.spec)?;
@@ -16,12 +16,11 @@ pub(super) fn method(snapshot: &Snapshot, group: &Group<'_>, node: &NodeId) -> R
         }
         choice = choice.max(settings.method);
     }
-    let freeze = snapshot.require_on(Feature::FrozenBackups, [node]).map(|()| BackupMethod::Freeze);
     let has_defaults = SwarmBackup::of(snapshot).is_some_and(|swarm| swarm.volumes.is_some());
     match choice {
         MethodChoice::Live => Ok(BackupMethod::Live),
-        MethodChoice::Freeze => freeze.map_err(|error| error.to_string()),
-        MethodChoice::Default if has_defaults => Ok(freeze.unwrap_or(BackupMethod::Stop)),
+        MethodChoice::Freeze => Ok(BackupMethod::Freeze),
+        MethodChoice::Default if has_defaults => Ok(BackupMethod::Freeze),
         MethodChoice::Default | MethodChoice::Stop => Ok(BackupMethod::Stop),
     }
 }

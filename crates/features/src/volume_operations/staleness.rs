@@ -8,8 +8,8 @@ use super::backup_choice::backup_name;
 use super::staging::staging_name;
 use control::volume_location::last_use;
 use model::{
-    Feature, NodeId, OperationKind, OperationTrigger, RestoreFrom, Staleness, Timestamp, Volume, VolumeName,
-    VolumeOperation, WriteLoss,
+    NodeId, OperationKind, OperationTrigger, RestoreFrom, Staleness, Timestamp, Volume, VolumeName, VolumeOperation,
+    WriteLoss,
 };
 use store::Snapshot;
 
@@ -21,7 +21,7 @@ pub(super) fn record(
     operation: &VolumeOperation,
     now: Timestamp,
 ) {
-    let Some(target) = operation.target.as_ref().filter(|_| snapshot.supports(Feature::LostWrites)) else { return };
+    let Some(target) = &operation.target else { return };
     let (is_move, restored) = (operation.kind == OperationKind::Move, restored_time(before, operation, target));
     let loss = restored.map_or(WriteLoss::Failover, WriteLoss::Restore);
     let left = operation.source.as_ref().map(|source| Staleness {

@@ -9,11 +9,10 @@ use control::backup_settings::{credentials, require_writable};
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
 use control::volume_moves::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
-use control::volume_moves::{Targets, require_no_bound_paths, require_reachable, require_upgraded_managers};
+use control::volume_moves::{Targets, require_no_bound_paths, require_reachable};
 use model::{
-    BackupMethod, Feature, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger,
-    OperationVolume, ServiceName, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId,
-    VolumeUsage,
+    BackupMethod, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume,
+    ServiceName, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -149,8 +148,8 @@ pub(crate) fn start_backup_for_copy(
 /// Returns the services whose tasks [`start_backup_for_copy`] stops, even if it first has to wait for another
 /// operation. A backup does not stop a job, but waits for it.
 pub(crate) fn stopped_by_backup_for_copy(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<ServiceName> {
-    let Ok((source, group)) = backup_source(snapshot, name) else { return BTreeSet::new() };
-    if !settings::method(snapshot, &group, &source.node).is_ok_and(|method| stops_for_copy(&method)) {
+    let Ok((_, group)) = backup_source(snapshot, name) else { return BTreeSet::new() };
+    if !settings::method(snapshot, &group).is_ok_and(|method| stops_for_copy(&method)) {
         return BTreeSet::new();
     }
     let tasks = group.volumes.iter().flat_map(|volume| snapshot.tasks_mounting(volume));
@@ -187,7 +186,7 @@ pub(super) fn plan_backup(
     credentials(snapshot).map_err(Invalid)?;
     require_reachable(snapshot, &source.node, host(&source))
         .map_err(|reason| Conflict(format!("cannot back up volume {name}: {reason}")))?;
-    let kind = OperationKind::Backup(settings::method(snapshot, &group, &source.node).map_err(Invalid)?);
+    let kind = OperationKind::Backup(settings::method(snapshot, &group).map_err(Invalid)?);
     Ok(VolumeOperation { source: Some(source.node), ..new_operation(id, kind, &group.volumes, now) })
 }
 
@@ -267,7 +266,7 @@ pub fn start_restore_with(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
-    check_restore_options(snapshot, name, &options)?;
+    check_restore_options(name, &options)?;
     let RestoreOptions { at, backup_id, node, mut backup_names, trigger } = options;
     let (node, trigger) = (node.as_ref(), trigger.unwrap_or(OperationTrigger::User));
     credentials(snapshot).map_err(Invalid)?;
@@ -321,11 +320,7 @@ pub fn start_restore_with(
     create(snapshot, VolumeOperation { trigger, source: source.cloned(), target: Some(target), ..operation }, now)
 }
 
-fn check_restore_options(
-    snapshot: &Snapshot,
-    name: &VolumeName,
-    options: &RestoreOptions,
-) -> Result<(), OperationError> {
+fn check_restore_options(name: &VolumeName, options: &RestoreOptions) -> Result<(), OperationError> {
     if let Some(id) = &options.backup_id {
         if !(1..=BACKUP_ID_LENGTH).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Invalid(format!(
@@ -336,12 +331,6 @@ fn check_restore_options(
         if options.at.is_some() {
             return Err(Invalid(format!("cannot restore volume {name}: select the backup by ID or by time, not both")));
         }
-    }
-    // An earlier leader would ignore these options, and restore the volume's own newest backup.
-    if (options.backup_id.is_some() || !options.backup_names.is_empty())
-        && let Err(error) = snapshot.require(Feature::RestoreSources)
-    {
-        return Err(Conflict(format!("cannot restore volume {name}: {error}")));
     }
     Ok(())
 }
@@ -498,7 +487,6 @@ pub(super) fn create(
     operation: VolumeOperation,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
-    require_upgraded_managers(snapshot)?;
     if super::queue::is_backup(&operation) {
         require_writable(snapshot).map_err(Conflict)?;
     }

@@ -39,8 +39,7 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval of the autopilot. Polling is fast enough, because the autopilot acts only on managers that have
 /// been down for minutes.
 const AUTOPILOT_INTERVAL: Duration = Duration::from_secs(2);
-/// The poll interval of the task that creates the ingress network. The task waits until all managers are upgraded, and
-/// each upgrade wakes it before the interval ends.
+/// The poll interval of the task that creates the ingress network in a swarm of the first release.
 const INGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The poll interval of the task that releases the network attachments of removed nodes. Removing a node wakes the task

@@ -168,7 +168,6 @@ pub(crate) fn new_cluster_transaction(
             });
         }
     }
-    // `features::audit::is_kept` does not apply: whichever releases the state lists, the only manager now runs this one.
     tx.audit.push(audit_entry(state, new_manager, now).pack());
     Some(tx)
 }
@@ -431,20 +430,18 @@ mod tests {
 
     // Promise: audit-log
     #[test]
-    fn recovery_is_audited_although_the_old_managers_kept_no_log() {
+    fn recovery_is_audited() {
         let backup_time = Timestamp(1_700_000_000_000_000_000);
         for (n, backup_time, action, detail) in [
             (1, None, "swarm force-new-cluster", "only manager a:1"),
             (9, Some(backup_time), "swarm restore", "backup of 2023-11-14T22:13:20Z, only manager a:1"),
         ] {
             let store = store(&[node(1, Role::Manager, Some(11)), node(2, Role::Manager, Some(12))]);
-            assert!(!features::audit::is_kept(&store.snapshot()));
             let me = NewManager { node_id: id(n), raft_id: 99, addr: "a:1".into(), backup_time };
             store.apply(2, &new_cluster_transaction(&store.snapshot(), &me, [7; 32], Timestamp(5)).unwrap()).unwrap();
             let state = store.snapshot();
             let entries: Vec<_> = state.audit_entries().map(|entry| (entry.at, entry.action, entry.detail)).collect();
             assert_eq!(entries, [(Timestamp(5), action.to_owned(), detail.to_owned())]);
-            assert!(!state.needs_format_4());
         }
     }
 }

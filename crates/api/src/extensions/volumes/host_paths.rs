@@ -8,8 +8,8 @@ use crate::transport::request::Request;
 use compact::Collect;
 use docker_api::{Failure, HostPath, HostPaths, HostPathsRequest, ProjectContainer, ProjectImage};
 use model::{
-    DataFindings, DataQuery, Feature, FileVersions, ForeignContainer, ForeignImage, FoundData, MountKind, NodeId,
-    VolumeName, VolumeRequest, VolumeResponse,
+    DataFindings, DataQuery, FileVersions, ForeignContainer, ForeignImage, FoundData, MountKind, NodeId, VolumeName,
+    VolumeRequest, VolumeResponse,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,8 +32,6 @@ pub(crate) async fn find(api: &Api, mut request: Request) -> Result<Reply, Failu
         return Err(Failure::bad_request(format_args!("cannot look for more than {PATHS_MAX} paths on the nodes")));
     }
     let state = &api.read(&request).await?;
-    let feature = if query.project.is_empty() { Feature::RelativeMounts } else { Feature::ProjectFiles };
-    state.require(feature).map_err(|error| Failure::new(501, error))?;
     let nodes: Vec<NodeId> = state.nodes().map(|node| node.id.clone()).collect();
     let calls =
         nodes.into_iter().map(|node| async move { ask(api, state, &node, query).await.map(|found| (node, found)) });

@@ -8,8 +8,8 @@ use convert::CopySizes;
 use docker_api::GoDuration;
 use engine::staging::FreeSpace;
 use model::{
-    CopyOrigin, DataQuery, Feature, Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName,
-    VolumeOperation, VolumeOperationId, VolumeRequest, VolumeResponse, VolumeUsage,
+    CopyOrigin, DataQuery, Node, NodeId, NodeState, OperationKind, OperationPhase, Volume, VolumeName, VolumeOperation,
+    VolumeOperationId, VolumeRequest, VolumeResponse, VolumeUsage,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether the node can answer requests about volumes.
 pub(super) fn is_available(node: &Node) -> bool {
-    node.status.state == NodeState::Ready && node.supports(Feature::VolumeOperations)
+    node.status.state == NodeState::Ready
 }
 
 /// Sends a request to a node. The error states the cause, but does not name the node.
@@ -36,9 +36,7 @@ pub(super) async fn call(
     limit: Duration,
 ) -> Result<VolumeResponse, String> {
     if !state.node(id).is_some_and(|node| is_available(node)) {
-        let is_ready = state.node(id).is_some_and(|node| node.status.state == NodeState::Ready);
-        let reason = if is_ready { "runs an older release without volume backups and moves" } else { "is not ready" };
-        return Err(format!("the node {reason}"));
+        return Err("the node is not ready".to_owned());
     }
     match timeout(limit, api.deps().swarm.call_volume(id, request)).await {
         Ok(result) => result.map_err(|failure| failure.message),

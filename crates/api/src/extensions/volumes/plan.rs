@@ -11,7 +11,7 @@ use engine::staging::{FreeSpace, inodes_needed, space_needed};
 use features::volume_operations::deleted::{self, SuspectCopy};
 use features::volume_operations::{self, foreign};
 use futures::{StreamExt as _, future, stream};
-use model::{Feature, NodeId, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
+use model::{NodeId, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,7 +149,6 @@ pub(super) async fn find_on_target(
     operation: &VolumeOperation,
     target: &NodeId,
 ) -> Option<foreign::Found> {
-    state.node(target).filter(|node| node.supports(Feature::DataSearch))?;
     let query = model::DataQuery { volumes: operation.volumes.keys().cloned().collect_set(), ..Default::default() };
     match node_queries::call(api, state, target, VolumeRequest::FindData(query), MEASURE_TIMEOUT).await {
         Ok(VolumeResponse::Data(findings)) => Some(findings.volumes),
@@ -164,9 +163,6 @@ pub(super) async fn start_obstacles(
     operation: &VolumeOperation,
     target: &NodeId,
 ) -> Result<Vec<String>, String> {
-    if !state.node(target).is_some_and(|node| node.supports(Feature::TaskChecks)) {
-        return Err("the node runs an earlier release".into());
-    }
     let request = VolumeRequest::CheckTasks { tasks: volume_operations::arriving_tasks(state, operation) };
     match node_queries::call(api, state, target, request, MEASURE_TIMEOUT).await? {
         VolumeResponse::Obstacles(obstacles) => Ok(obstacles),

@@ -11,9 +11,7 @@ use docker_api::{BackupPreparation, BackupSetupRequest, BackupSetupResponse, Fai
 use features::audit::Subject;
 use features::volume_operations::settings::may_create_repository;
 use futures::{StreamExt as _, stream};
-use model::{
-    BackupRepository, Feature, NodeId, NodeState, RepositoryProbe, VolumeFailure, VolumeRequest, VolumeResponse,
-};
+use model::{BackupRepository, NodeId, NodeState, RepositoryProbe, VolumeFailure, VolumeRequest, VolumeResponse};
 use seal::{Key, KeyFormat};
 use seams::RandExt as _;
 use std::time::Duration;
@@ -29,8 +27,6 @@ const NAMED_NODES_MAX: usize = 10;
 /// The advice after a failure that wrong credentials can cause. The node's message names the backup secret.
 const CREDENTIALS_ADVICE: &str = "To correct the storage's credentials, run `swarmlite backup setup` again. It takes \
     them from the environment, and asks for any that are missing.";
-/// Describes a node that can neither test the repository nor freeze its tasks.
-const OUTDATED: &str = "earlier release, which stops services for each backup until you run `swarmlite node upgrade`";
 /// The advice after a failure that a wrong password can cause.
 const EXISTING_REPOSITORY_ADVICE: &str = "If the repository already has backups, it needs its password: set \
     RESTIC_PASSWORD, or name its recovery file with --recovery-file. To bring back the swarm that took those backups, \
@@ -106,12 +102,10 @@ async fn read(api: &Api, mut request: Request) -> Result<(BackupSetupRequest, Sn
 /// Returns the nodes that can test a repository, with this one first, and warnings about the others.
 fn nodes_to_test(api: &Api, state: &Snapshot) -> Result<(Vec<NodeId>, Vec<String>), Failure> {
     let own = api.deps().swarm.local().node_id;
-    let (mut nodes, mut down, mut outdated) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut nodes, mut down) = (Vec::new(), Vec::new());
     for node in state.nodes() {
         if node.status.state != NodeState::Ready {
             down.push(&node.id);
-        } else if !node.supports(Feature::DefaultBackups) {
-            outdated.push(&node.id);
         } else {
             nodes.insert(if own.as_ref() == Some(&node.id) { 0 } else { nodes.len() }, node.id.clone());
         }
@@ -119,11 +113,9 @@ fn nodes_to_test(api: &Api, state: &Snapshot) -> Result<(Vec<NodeId>, Vec<String
     if nodes.is_empty() {
         return Err(Failure::new(409, "cannot test the repository: no node is ready; see `swarmlite node ls`"));
     }
-    let untested = [(down, "down"), (outdated, OUTDATED)].into_iter().filter(|(all, _)| !all.is_empty());
-    let warnings = untested.map(|(all, reason)| {
-        format!("access from {} was not tested ({reason}); run this command again later", named(state, &all))
-    });
-    Ok((nodes, warnings.collect()))
+    let warning = (!down.is_empty())
+        .then(|| format!("access from {} was not tested (down); run this command again later", named(state, &down)));
+    Ok((nodes, Vec::from_iter(warning)))
 }
 
 /// Creates the repository if necessary, and fails unless all nodes can write to the same one.

@@ -11,7 +11,7 @@ use docker_api::{Failure, StackVolume, StackVolumeList, UnsearchedNode};
 use features::access::Purpose;
 use features::audit::Subject;
 use features::stack_volumes;
-use model::{Feature, Node, NodeId, NodeState, VolumeName, VolumeRequest, VolumeResponse};
+use model::{Node, NodeId, NodeState, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
@@ -101,11 +101,5 @@ pub(crate) async fn remove(api: &Api, request: Request, stack: &str) -> Result<R
 }
 
 fn require_available(node: &Node) -> Result<(), String> {
-    if node.status.state != NodeState::Ready {
-        Err("the node is not ready".to_owned())
-    } else if node.supports(Feature::StackVolumes) {
-        Ok(())
-    } else {
-        Err("the node runs an earlier release".to_owned())
-    }
+    if node.status.state == NodeState::Ready { Ok(()) } else { Err("the node is not ready".to_owned()) }
 }

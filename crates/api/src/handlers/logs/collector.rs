@@ -11,7 +11,7 @@ use compact::Collect;
 use engine::{LogFilter, LogOptions};
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, FuturesUnordered};
-use model::{Feature, NodeId, SavedLogsQuery, ServiceId, Task, TaskId, Timestamp};
+use model::{NodeId, SavedLogsQuery, ServiceId, Task, TaskId, Timestamp};
 use parking_lot::Mutex;
 use seams::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
@@ -411,9 +411,8 @@ impl Shared {
         mut options: LogOptions,
     ) -> Result<BoxStream<'static, LineResult>, LogError> {
         let Some(node) = origin.node.clone() else { return Ok(futures::stream::empty().boxed()) };
-        // A node of release 0.2.0 ignores the filter, so it must not apply the tail either.
+        // The tail counts the lines that pass the filter.
         let filtered_tail = options.tail.take_if(|tail| *tail > 0 && self.filter.is_active() && !options.follow);
-        let must_filter = self.filter.is_active() && !self.applies_filter(&node);
         let request = LogRequest {
             task: origin.task.clone(),
             node,
@@ -423,15 +422,7 @@ impl Shared {
             pattern: self.filter.pattern().to_owned(),
             filtered_tail,
         };
-        let lines = self.api.deps().swarm.logs(request).await?;
-        Ok(if must_filter { filtered(lines, self.filter.clone()) } else { lines })
-    }
-
-    /// Returns whether the node knows filters, and so does every manager that may relay the request to it.
-    fn applies_filter(&self, node: &NodeId) -> bool {
-        let Ok(store) = self.api.store() else { return false };
-        let state = store.local();
-        state.node(node).is_some_and(|node| node.supports(Feature::LogFilters)) && state.supports(Feature::LogFilters)
+        self.api.deps().swarm.logs(request).await
     }
 
     /// Forwards the saved logs of removed tasks, in the given order.
@@ -559,22 +550,6 @@ impl Shared {
         let line = LogLine { stderr: true, at_unix_ns: self.api.now().0, data, ..LogLine::default() };
         let _client_is_gone = self.out.send(self.format.line(origin, &line)).await;
     }
-}
-
-/// Drops the lines that the filter rejects.
-fn filtered(lines: BoxStream<'static, LineResult>, filter: LogFilter) -> BoxStream<'static, LineResult> {
-    let filter = Arc::new(filter);
-    let select = move |line: LineResult| {
-        let filter = Arc::clone(&filter);
-        async move {
-            let is_selected = match &line {
-                Ok(line) => filter.selects(line.at_unix_ns, &line.data).await,
-                Err(_) => true,
-            };
-            is_selected.then_some(line)
-        }
-    };
-    lines.filter_map(select).boxed()
 }
 
 fn timed_out(origin: &Origin, idle_timeout: Duration) -> String {

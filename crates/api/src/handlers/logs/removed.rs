@@ -7,7 +7,7 @@ use super::format::Origin;
 use crate::Api;
 use compact::Collect;
 use futures::StreamExt as _;
-use model::{Feature, NodeId, NodeState, SavedLog, SavedLogsQuery};
+use model::{NodeId, NodeState, SavedLog, SavedLogsQuery};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
@@ -23,11 +23,8 @@ const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the newest removed tasks that the query selects, oldest first, and the nodes that did not list theirs. Nodes
 /// that are down are not asked.
 pub(super) async fn find(api: &Api, snapshot: &Snapshot, query: &SavedLogsQuery) -> (Vec<Origin>, BTreeSet<NodeId>) {
-    let mut skipped: BTreeSet<NodeId> = snapshot
-        .nodes()
-        .filter(|node| node.status.state != NodeState::Down && node.supports(Feature::SavedLogs))
-        .map(|node| node.id.clone())
-        .collect_set();
+    let mut skipped: BTreeSet<NodeId> =
+        snapshot.nodes().filter(|node| node.status.state != NodeState::Down).map(|node| node.id.clone()).collect_set();
     let nodes = skipped.clone();
     let mut responses =
         futures::stream::iter(nodes).map(|node| ask(api, node, query)).buffer_unordered(MAX_CONCURRENT_NODES);

@@ -6,8 +6,8 @@ use control::volume_moves::group::{current_copies, locate, unfinished_tasks};
 use control::volume_moves::require_reachable;
 use features::volume_operations::arriving_tasks;
 use model::{
-    Feature, NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest,
-    VolumeResponse, VolumeUsage,
+    NodeId, OperationKind, OperationPhase, VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse,
+    VolumeUsage,
 };
 
 /// The ways around a target that cannot run a service, apart from correcting the cause.
@@ -21,8 +21,7 @@ impl Attempt<'_> {
     /// that node a moment ago.
     pub(super) async fn check_tasks(&self) -> Outcome {
         let (target, tasks) = (self.target()?, arriving_tasks(self.snapshot, self.operation));
-        let can_check = self.snapshot.node(target).is_some_and(|node| node.supports(Feature::TaskChecks));
-        if tasks.is_empty() || !can_check || self.operation.details.undoes.is_some() {
+        if tasks.is_empty() || self.operation.details.undoes.is_some() {
             return Ok(());
         }
         match self.call(target, VolumeRequest::CheckTasks { tasks }).await? {

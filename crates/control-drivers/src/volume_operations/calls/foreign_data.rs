@@ -1,13 +1,9 @@
 //! The requests about data that the swarm did not create: foreign volumes, and the directories that volumes bind.
 
 use super::{Attempt, Outcome, unexpected_response};
-use compact::Collect;
 use control::volume_location::node_name;
 use features::volume_operations::foreign::{self, Corrections, Found};
-use model::{
-    CopyOrigin, DataQuery, Feature, FoundData, NodeId, VolumeFailure, VolumeName, VolumeRequest, VolumeResponse,
-    VolumeUsage,
-};
+use model::{CopyOrigin, DataQuery, NodeId, VolumeFailure, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeSet;
 
 impl Attempt<'_> {
@@ -15,7 +11,7 @@ impl Attempt<'_> {
     pub(super) async fn check_origins(&self) -> Outcome<Corrections> {
         let (mut corrections, mut on_target) = (Corrections::new(), Found::new());
         for (node, names) in foreign::questions(self.snapshot, self.operation) {
-            let Some(found) = self.find(&node, names.clone()).await? else { continue };
+            let found = self.find(&node, names.clone()).await?;
             for name in names {
                 if let Some(origin) = foreign::correction(self.snapshot, &name, &node, &found) {
                     corrections.entry(name).or_default().insert(node.clone(), origin);
@@ -31,27 +27,12 @@ impl Attempt<'_> {
         Ok(corrections)
     }
 
-    /// Returns those of the volumes that the node has, or `None` if it is not asked.
-    async fn find(&self, node: &NodeId, volumes: BTreeSet<VolumeName>) -> Outcome<Option<Found>> {
-        if self.snapshot.node(node).is_some_and(|node| node.supports(Feature::DataSearch)) {
-            return match self.call(node, VolumeRequest::FindData(DataQuery { volumes, ..DataQuery::default() })).await?
-            {
-                VolumeResponse::Data(findings) => Ok(Some(findings.volumes)),
-                _ => Err(unexpected_response()),
-            };
+    /// Returns those of the volumes that the node has.
+    async fn find(&self, node: &NodeId, volumes: BTreeSet<VolumeName>) -> Outcome<Found> {
+        match self.call(node, VolumeRequest::FindData(DataQuery { volumes, ..DataQuery::default() })).await? {
+            VolumeResponse::Data(findings) => Ok(findings.volumes),
+            _ => Err(unexpected_response()),
         }
-        // An earlier release has to measure the volumes, and damaged files must not prevent their restore.
-        if self.operation.source.as_ref() == Some(node) {
-            return Ok(None);
-        }
-        let describe = |usage: VolumeUsage| FoundData {
-            has_data: usage.files > 0,
-            is_shared: usage.unsupported.is_some(),
-            labels: usage.labels,
-            ..FoundData::default()
-        };
-        let found = self.inspect(node, volumes.into_iter().collect(), true).await?;
-        Ok(Some(found.into_iter().map(|(name, usage)| (name, describe(usage))).collect_map()))
     }
 
     /// Returns the directory that has the data of the volume's copy named `copy` on the node, if it is in one.

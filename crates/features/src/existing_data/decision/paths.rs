@@ -5,7 +5,7 @@ use crate::existing_data::mounts::PathMount;
 use crate::host_paths::content;
 use compact::Collect;
 use control::volume_location::known_presence;
-use model::{CopyOrigin, Feature, Node, NodeId, PathLocation, PathPresence, Service};
+use model::{CopyOrigin, Node, NodeId, PathLocation, PathPresence, Service};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -96,7 +96,6 @@ impl<'a> Decision<'a> {
         is_shared: bool,
     ) -> Option<Arc<PathPresence>> {
         let (before, spec) = (self.search.before, &service.spec.task);
-        before.require(Feature::HostPaths).ok()?;
         let answer = |node: &Node| self.findings.get(&node.id).filter(|all| !all.unanswered.contains(path));
         let earlier = known_presence(before, service, spec, path);
         let is_kept = |node: &Node| answer(node).is_none() && earlier.is_some_and(|known| known.includes(node));

@@ -5,7 +5,7 @@ use super::{CHOOSE_NODE, Decision, NAMES_MAX};
 use crate::existing_data::mounts::VolumeMount;
 use control::change::stop::services_of;
 use control::foreign_ports::ForeignPorts;
-use model::{ComposeMember, Feature, FoundData, Mount, NativeRoute, Node, STACK_LABEL, Service, VolumeName};
+use model::{ComposeMember, FoundData, Mount, NativeRoute, Node, STACK_LABEL, Service, VolumeName};
 use std::collections::BTreeSet;
 
 impl<'a> Decision<'a> {
@@ -120,10 +120,11 @@ impl<'a> Decision<'a> {
             self.report(own.service, self.refuses_hazards() || self.search.grant.is_some(), message);
         } else if let Some(service) = self.starts_empty {
             let silent: Vec<&Node> = silent.into_iter().filter(|node| self.is_allowed(service, &node.id)).collect();
-            let Some(first) = silent.first() else { return };
-            let reason = if first.supports(Feature::DataSearch) { "no answer" } else { "earlier release" };
+            if silent.is_empty() {
+                return;
+            }
             let names = self.names(silent.iter().map(|node| &node.id));
-            self.report(service, false, format!("{names} could not be searched for existing data ({reason})"));
+            self.report(service, false, format!("{names} could not be searched for existing data (no answer)"));
         }
     }
 

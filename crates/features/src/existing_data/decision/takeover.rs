@@ -13,8 +13,8 @@
 use super::{Decision, NAMES_MAX};
 use control::volume_location::node_name;
 use model::{
-    ContainerSpec, DataFindings, Feature, ForeignContainer, ForeignMount, FoundData, ImageReference, Mount, MountKind,
-    NodeId, Service, TaskSpec,
+    ContainerSpec, DataFindings, ForeignContainer, ForeignMount, FoundData, ImageReference, Mount, MountKind, NodeId,
+    Service, TaskSpec,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -184,8 +184,7 @@ impl<'a> Decision<'a> {
         let (all, home) = (self.predecessors(service), self.pinned_node(service));
         let at_home = all.iter().find(|(node, _)| Some(*node) == home.as_ref());
         let Some(&(node, container)) = at_home.or(all.first()) else { return };
-        let keeps_hostname = service.spec.mode.has_single_slot() && self.search.before.supports(Feature::Takeovers);
-        if keeps_hostname && !container.hostname.is_empty() {
+        if service.spec.mode.has_single_slot() && !container.hostname.is_empty() {
             service.progress.data.hostname = Some(container.hostname.clone());
         }
         let Some(spec) = service.spec.task.container().filter(|_| !container.is_taken_over) else { return };

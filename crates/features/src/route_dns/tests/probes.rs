@@ -4,8 +4,7 @@ use super::{Swarm, v4};
 use crate::route_dns::verdicts::{CONFIRMATIONS, UNCONFIRMED_MAX};
 use crate::route_dns::{NodeDnsState, ProbeJudge, plan_probes, probed_proxies};
 use model::{
-    Attachment, FaultEffect, ManagerStatus, NodeId, NodeState, ProxyFault, ProxyProbe, ProxyProbeReport, Task,
-    persisted, testing,
+    Attachment, FaultEffect, ManagerStatus, NodeId, NodeState, ProxyFault, ProxyProbe, ProxyProbeReport, Task, testing,
 };
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -113,10 +112,9 @@ impl Lab {
         self.swarm.commit(Some(transaction));
     }
 
-    fn make_manager(&self, number: u8, reads_format: u32) {
+    fn make_manager(&self, number: u8) {
         self.swarm.change_node(number.into(), |node| {
             node.manager = Some(ManagerStatus { raft_id: number.into(), addr: format!("203.0.113.{number}:2377") });
-            node.description.as_mut().unwrap().reads_format = reads_format;
         });
     }
 }
@@ -281,7 +279,7 @@ fn third_manager_decides_between_two_proxies() {
     lab.run(1);
     lab.connects = |from, to| from != 1 && owner(to.ip()) != 1;
     assert_eq!((lab.run(20), lab.effects()), (v4(&[1, 2]), [1, 2].map(|n| (n, FaultEffect::Alert)).into()));
-    lab.make_manager(3, persisted::FORMAT);
+    lab.make_manager(3);
     assert_eq!((lab.run(CONFIRMATIONS), lab.effects()), (v4(&[2]), vec![(1, FaultEffect::Exclusion)]));
 }
 
@@ -360,13 +358,11 @@ fn only_tasks_are_probed_without_dns_failover() {
 }
 
 #[test]
-fn round_is_bounded_and_waits_for_the_upgrade_of_the_managers() {
+fn round_is_bounded() {
     let all = Vec::from_iter(1..=100);
     let lab = Lab::new(100, &[&all, &all, &all]);
     (1..=100).for_each(|n| lab.swarm.set_label(n, &format!("192.0.2.{n},198.51.100.{n},203.0.113.{n},2001:db8::{n}")));
     let round = plan_probes(&lab.swarm.snapshot(), probed_proxies(&lab.swarm.snapshot()));
     assert_eq!((round.proxies.len(), round.requests.len()), (32, 48));
     assert!(round.requests.values().all(|own| own.proxies.len() + own.tasks.len() <= ProxyProbe::TARGETS_MAX));
-    lab.make_manager(1, 4);
-    assert!(probed_proxies(&lab.swarm.snapshot()).is_empty());
 }
