@@ -1,5 +1,5 @@
 # Runs the default and extended test tiers, and the generated scenarios, each with a new seed that its output names.
-# Also tests the upgrades from all earlier releases.
+# Also tests the upgrades from the last two releases.
 name: Nightly
 
 on:

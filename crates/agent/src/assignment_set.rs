@@ -183,9 +183,7 @@ impl AssignmentSet {
         if stale && !accept_stale {
             return ApplyOutcome::Stale;
         }
-        // A manager of an earlier release returns only the term and the index.
-        let version = |position: Option<Position>| position.map(|p| (p.term, p.index));
-        if update.follows.is_some() && version(update.follows) != version(self.position) {
+        if update.follows.is_some() && update.follows != self.position {
             return ApplyOutcome::Gap;
         }
         let before = update.follows.is_none().then(|| std::mem::take(&mut self.assigned));

@@ -120,8 +120,6 @@ pub enum Routing {
         load_balancers: Vec<IpNet>,
         /// HTTP proxies that report client addresses in headers.
         trusted_proxies: Vec<IpNet>,
-        /// Whether all nodes understand keyed sticky-session cookies.
-        keyed_cookies: bool,
     },
 }
 

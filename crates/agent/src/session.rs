@@ -357,7 +357,6 @@ impl Session {
             access_log: routing.is_logged,
             load_balancers: subnets(&routing.balancers),
             trusted_proxies: subnets(&routing.trusted_proxies),
-            keyed_cookies: routing.keyed_cookies,
         });
         let period =
             Duration::from_millis(message.heartbeat_period_ms).clamp(MIN_HEARTBEAT_PERIOD, MAX_HEARTBEAT_PERIOD);

@@ -419,7 +419,7 @@ pub fn on_error(
 }
 
 /// Returns the status of a task whose container failed to start. The error is Docker's (moby
-/// daemon/cluster/executor/container/controller.go), and managers of release 0.2.0 look for its prefix.
+/// daemon/cluster/executor/container/controller.go).
 fn start_failure_status(input: StepInput<'_>, reason: &str, now: Timestamp) -> TaskStatus {
     let status = failure_status(input, format!("starting container failed: {reason}"), now);
     TaskStatus { cause: Some(TaskCause::StartFailed), ..status }

@@ -25,8 +25,6 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 /// The minimum time between two reports of traffic.
 const MIN_TRAFFIC_GAP: Duration = Duration::from_millis(20);
-/// The error that managers of earlier releases return for an unknown RPC.
-const UNKNOWN_CALL_MESSAGE: &str = "permission denied: this RPC is not open to anybody";
 
 struct Reporter<'a> {
     node: &'a RequestContext,
@@ -135,9 +133,6 @@ impl Reporter<'_> {
     }
 
     /// Sends a report without retrying, because a retry could count requests twice.
-    ///
-    /// If the manager runs a release without usage reports, this never returns, which stops reporting for the session.
-    /// Upgrading that manager ends the session, and reporting resumes in the next one.
     async fn send(&self, report: &UsageReport) {
         // Plain data always encodes.
         let request = proto::ReportRequest { report: model::persisted::encode(report).unwrap_or_default().into() };
@@ -152,19 +147,10 @@ impl Reporter<'_> {
                     fast_services: schedule.fast_service_ids.into_iter().collect_set(),
                 };
             }
-            Ok(Err(status)) if is_unsupported(&status) => {
-                tracing::debug!("the manager runs an older release that does not support resource usage reports");
-                std::future::pending().await
-            }
             Ok(Err(status)) => tracing::debug!("failed to report resource usage: {}", rpc::describe(&status)),
             Err(_) => tracing::debug!("failed to report resource usage: the manager did not respond in time"),
         }
     }
-}
-
-/// Returns whether the manager does not know the call.
-fn is_unsupported(status: &tonic::Status) -> bool {
-    status.code() == tonic::Code::Unimplemented || status.message() == UNKNOWN_CALL_MESSAGE
 }
 
 // === impl RateMeter ===

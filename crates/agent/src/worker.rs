@@ -186,7 +186,7 @@ impl Worker {
                     if runner::is_out_of_sync(id, &runner_handle.status, &by_task) {
                         runner_handle.wakeup.notify_one();
                     }
-                    // A leader of an earlier release drops the names, and its replacement does not send the task again.
+                    // A status that release 0.2.0 stored lacks the names, and no manager sends its task again.
                     if self.set.task(id).is_some_and(|task| lacks_names(&task.status, &runner_handle.status)) {
                         effects.put.push(id.clone());
                     }
@@ -340,8 +340,7 @@ impl Worker {
     fn resend_newer_statuses(&self, put: Vec<TaskId>) {
         for id in put {
             let (Some(runner_handle), Some(task)) = (self.runners.get(&id), self.set.task(&id)) else { continue };
-            // Managers of earlier releases drop the `listeners` field (the task's listening ports). Also resend the
-            // status if the manager's copy lacks that field.
+            // A status that an earlier release stored can lack the task's listening ports. Resend it then too.
             let lacks_listeners = runner_handle.status.listeners.is_some() && task.status.listeners.is_none();
             let lacks_names = lacks_names(&task.status, &runner_handle.status);
             let is_newer = (runner_handle.status.state, lacks_listeners || lacks_names) > (task.status.state, false);

@@ -42,13 +42,13 @@ async fn only_unused_images_of_the_swarm_are_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_removed_unless_a_manager_allows_it() {
-    for case in ["earlier release", "policy is off", "no manager", "shared engine"] {
+    for case in ["the call fails", "policy is off", "no manager", "shared engine"] {
         let mut fixture = Fixture::new(1);
         if case == "shared engine" {
             fixture.config.hostname = Some("dev".into());
             fixture.config.data_path = Some(([127, 0, 0, 1], 1).into());
         }
-        if case != "earlier release" {
+        if case != "the call fails" {
             set_policy(&fixture, if case == "policy is off" { 0 } else { MINUTE_MS }, &[]);
         }
         fixture.engine.set_disk_free_bytes(0);

@@ -132,7 +132,7 @@ pub trait Swarm: Send + Sync + 'static {
     async fn probe(&self, node: NodeId, _request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
-    /// Asks a node for the facts about its host. A node of an earlier release fails with status 501.
+    /// Asks a node for the facts about its host.
     async fn host_facts(&self, node: NodeId) -> Result<model::HostFacts, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
@@ -346,7 +346,7 @@ pub struct LogRequest {
     pub options: engine::LogOptions,
     /// Whether to include the attributes selected by the container's log options.
     pub details: bool,
-    /// Selects the lines up to this time. A node of release 0.2.0 ignores this field and the following ones.
+    /// Selects the lines up to this time.
     pub until_unix_ns: Option<u64>,
     /// Selects the lines that match this regular expression, unless it is empty.
     pub pattern: String,

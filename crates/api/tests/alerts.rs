@@ -3,7 +3,6 @@
 use crate::support::{TestResponse, World, manager};
 use base64::Engine as _;
 use serde_json::{Value, json};
-use store::StoreClient as _;
 
 async fn set(world: &World, label: &str, value: &str) -> TestResponse {
     let mut spec = world.get("/swarm").await.ok(200).json()["Spec"].clone();

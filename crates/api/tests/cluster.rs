@@ -587,3 +587,21 @@ async fn unknown_paths_and_versions_are_rejected() {
     let reply = world.get("/containers/json").await.ok(501);
     assert!(reply.message().contains("embedded engine"), "{}", reply.message());
 }
+
+// Promise: upgrade-refusal
+#[tokio::test]
+async fn info_names_a_node_of_an_earlier_release() {
+    let world = manager().await;
+    world.add_node(2, model::Role::Worker).await;
+    for (format, expected) in [
+        (6, Some("Node host2 last reported a release before 0.6.0")),
+        (7, Some("not complete, because node host2")),
+        (model::persisted::FORMAT, None),
+    ] {
+        let report = |node: &mut model::Node| node.description.as_mut().expect("a description").reads_format = format;
+        crate::volume_operations::change_node(&world, 2, report).await;
+        let warnings = world.get("/info").await.ok(200).json()["Swarm"]["Warnings"].to_string();
+        assert_eq!(warnings.contains("`swarmlite node upgrade`"), expected.is_some(), "{warnings}");
+        assert!(expected.is_none_or(|text| warnings.contains(text)), "{warnings}");
+    }
+}

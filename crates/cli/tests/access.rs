@@ -127,7 +127,9 @@ async fn audit_sends_its_filters_and_prints_the_entries() {
             "Object": "shop_web", "Stack": "shop", "Result": "ok"},
         {"Time": "2026-01-02T03:04:06Z", "User": "ci", "Result": "denied", "Detail": "no", "Omitted": 3},
     ]);
-    let daemon = FakeDaemon::start().on("GET /swarmlite/audit", Reply::json(entries));
+    let daemon = FakeDaemon::start()
+        .on("GET /swarmlite/audit", Reply::json(entries))
+        .on("GET /swarmlite/audit/full", Reply::json(json!([])));
     let table = daemon.run(&["audit"]).await.stdout;
     assert_eq!(
         words(table.lines().nth(1).unwrap()),

@@ -197,7 +197,7 @@ async fn interrupted_build_leaves_no_tag() {
 
 impl Fixture {
     /// Creates a fixture with a node for each of the machine types, whose builds have the requested platform.
-    fn with_nodes(services: &str, machines: &[&str], has_multi_platform: bool) -> Fixture {
+    fn with_nodes(services: &str, machines: &[&str]) -> Fixture {
         let node = |(index, machine): (usize, &&str)| {
             json!({
                 "ID": format!("{index:025}"),
@@ -206,10 +206,7 @@ impl Fixture {
             })
         };
         let nodes: Vec<serde_json::Value> = machines.iter().enumerate().map(node).collect();
-        let mut daemon = FakeDaemon::start().on("GET /nodes", Reply::json(json!(nodes)));
-        if has_multi_platform {
-            daemon = daemon.on("GET /swarmlite/images/multi-platform", Reply::json(json!({})));
-        }
+        let daemon = FakeDaemon::start().on("GET /nodes", Reply::json(json!(nodes)));
         let fixture = Fixture::with_daemon(services, daemon);
         std::fs::write(fixture.dir.path().join("platforms"), "").unwrap();
         fixture
@@ -225,23 +222,20 @@ impl Fixture {
 #[tokio::test]
 async fn builds_follow_the_eligible_nodes() {
     let on_arm = "{build: ., deploy: {placement: {constraints: [node.platform.arch==aarch64]}}}";
-    for (service, has_multi_platform, expected) in [
-        ("{build: .}", true, vec!["amd64", "arm64"]),
-        (on_arm, true, vec!["arm64"]),
-        ("{build: {platforms: [linux/arm64, linux/riscv64]}}", true, vec!["arm64", "riscv64"]),
-        ("{build: {platforms: [linux/arm64/v9, linux/arm64]}}", true, vec!["arm64"]),
-        ("{build: {dockerfile_inline: FROM --platform=linux/arm64 os}}", true, vec!["arm64"]),
-        // A manager of 0.2.0 accepts only one platform.
-        ("{build: .}", false, vec!["amd64"]),
+    for (service, expected) in [
+        ("{build: .}", vec!["amd64", "arm64"]),
+        (on_arm, vec!["arm64"]),
+        ("{build: {platforms: [linux/arm64, linux/riscv64]}}", vec!["arm64", "riscv64"]),
+        ("{build: {platforms: [linux/arm64/v9, linux/arm64]}}", vec!["arm64"]),
+        ("{build: {dockerfile_inline: FROM --platform=linux/arm64 os}}", vec!["arm64"]),
     ] {
-        let fixture = Fixture::with_nodes(&format!("{{web: {service}}}"), &["x86_64", "aarch64"], has_multi_platform);
+        let fixture = Fixture::with_nodes(&format!("{{web: {service}}}"), &["x86_64", "aarch64"]);
         let run = fixture.deploy().await;
         assert_eq!(fixture.builds().len(), expected.len(), "{}", run.stderr);
         let sent = fixture.daemon.body_of("POST /v1.52/swarmlite/validate");
         let platforms = sent["Services"][0]["TaskTemplate"]["Placement"]["Platforms"].as_array().unwrap();
         let architectures: Vec<&str> = platforms.iter().map(|p| p["Architecture"].as_str().unwrap()).collect();
         assert_eq!(architectures, expected, "{service}");
-        assert_eq!(run.stderr.contains("gets only one platform"), !has_multi_platform, "{}", run.stderr);
     }
 }
 
@@ -251,14 +245,13 @@ async fn platform_errors_say_what_to_do_and_deploy_nothing() {
         ("{build: ., platform: linux/arm64}", "x86_64", "build it for linux/amd64"),
         ("{build: .}", "s390x", "your Docker cannot emulate linux/s390x: install QEMU"),
     ] {
-        let fixture = Fixture::with_nodes(&format!("{{web: {service}}}"), &[machine], true);
+        let fixture = Fixture::with_nodes(&format!("{{web: {service}}}"), &[machine]);
         let run = fixture.deploy().await;
         assert!(run.code == Some(1) && run.stderr.contains(error), "{}", run.stderr);
         assert!(!fixture.has_sent("/create") && !fixture.has_sent("missing-chunks"));
     }
 }
 
-// Release 0.2.0 builds only one platform, so it needs no emulator for the others.
 #[tokio::test]
 async fn further_platform_is_skipped_unless_the_file_requests_it() {
     let with_base = "{web: {build: {additional_contexts: [os=service:base]}}, base: {build: .}}";
@@ -267,7 +260,7 @@ async fn further_platform_is_skipped_unless_the_file_requests_it() {
         (with_base, 3, true),
         ("{web: {build: {platforms: [linux/amd64, linux/s390x]}}}", 1, false),
     ] {
-        let fixture = Fixture::with_nodes(services, &["x86_64", "s390x"], true);
+        let fixture = Fixture::with_nodes(services, &["x86_64", "s390x"]);
         let run = fixture.deploy().await;
         assert_eq!(
             (fixture.builds().len(), fixture.has_sent("missing-chunks")),
@@ -284,7 +277,7 @@ async fn further_platform_is_skipped_unless_the_file_requests_it() {
 async fn last_stage_of_another_platform_causes_a_warning() {
     for platform in ["linux/amd64", "$$BUILDPLATFORM"] {
         let services = format!("{{web: {{build: {{dockerfile_inline: 'FROM --platform={platform} os'}}}}}}");
-        let fixture = Fixture::with_nodes(&services, &["aarch64"], true);
+        let fixture = Fixture::with_nodes(&services, &["aarch64"]);
         let run = fixture.deploy().await;
         assert!(run.stderr.contains("may not run on linux/arm64"), "{}", run.stderr);
     }
@@ -297,7 +290,7 @@ async fn build_gets_its_dockerfile_secret_and_base_for_each_platform() {
   web: {build: {dockerfile_inline: FROM os, secrets: [token], additional_contexts: [os=service:base]}}
   base: {build: ., platform: linux/amd64}
 secrets: {token: {environment: TOKEN}}";
-    let fixture = Fixture::with_nodes(services, &["x86_64", "aarch64"], true);
+    let fixture = Fixture::with_nodes(services, &["x86_64", "aarch64"]);
     let mut command = fixture.command("stack deploy --build -c compose.yml shop");
     command.env("TOKEN", "t0ken");
     let run = finish(command).await;
@@ -315,7 +308,7 @@ secrets: {token: {environment: TOKEN}}";
 #[tokio::test]
 async fn services_with_the_same_build_are_built_once() {
     let services = "{web: {build: .}, worker: {build: ., platform: linux/arm64}, test: {build: {target: test}}}";
-    let fixture = Fixture::with_nodes(services, &["x86_64", "aarch64"], true);
+    let fixture = Fixture::with_nodes(services, &["x86_64", "aarch64"]);
     let run = fixture.deploy().await;
     assert_eq!(fixture.builds().len(), 4, "two builds for two platforms: {}", run.stderr);
     for name in ["shop-web:latest", "shop-worker:latest", "shop-test:latest"] {

@@ -435,15 +435,15 @@ async fn promotion_of_a_down_node_fails_unless_it_already_votes() {
 
 #[tokio::test]
 async fn repeated_promotion_waits_until_the_node_votes() {
-    let info = |spare: u64| Reply::json(json!({"Swarm": {"ManagersMayFail": spare}}));
+    let (path, mut learner) = (format!("GET /nodes/{NODE}"), leader());
+    learner["ManagerStatus"]["Reachability"] = json!("unknown");
     let daemon = FakeDaemon::start()
-        .on(&format!("GET /nodes/{NODE}"), Reply::json(leader()))
-        .on("GET /nodes", Reply::json(json!([leader(), leader(), leader()])))
-        .on("GET /info", info(0))
-        .on("GET /info", info(1));
+        .on(&path, Reply::json(learner.clone()))
+        .on(&path, Reply::json(learner))
+        .on(&path, Reply::json(leader()));
     let run = daemon.run(&["node", "promote", NODE]).await;
     assert_eq!(run.stdout, format!("Node {NODE} is already a manager.\n"));
-    assert_eq!(daemon.requests().iter().filter(|(line, _)| line.ends_with("/info")).count(), 2);
+    assert_eq!(daemon.requests().iter().filter(|(line, _)| line.ends_with(NODE)).count(), 3);
 }
 
 #[tokio::test]
@@ -577,7 +577,8 @@ async fn global_service_without_nodes_ends_the_wait() {
         let mut agent = service(1);
         agent["Spec"]["Mode"] = json!({mode: {}});
         let lines = json!(["it runs on 0 of 0 nodes", "left out: host1: label disk=ssd missing"]);
-        let why = json!({"Service": {"ID": SERVICE, "Name": "web"}, "Lines": lines, "Update": "", "Tasks": []});
+        let why =
+            json!({"Service": {"ID": SERVICE, "Name": "web"}, "Lines": lines, "Exclusions": {"Message": lines[1]}});
         let daemon = FakeDaemon::start()
             .on("POST /services/create", Reply::raw(201, "application/json", json!({"ID": SERVICE}).to_string()))
             .on(&format!("GET /services/{SERVICE}"), Reply::json(agent))

@@ -19,6 +19,7 @@ mod encryption;
 mod extensions;
 mod logs;
 mod networks;
+mod node_upgrade;
 mod pull_policy;
 mod release;
 mod route_dns;

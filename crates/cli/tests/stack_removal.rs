@@ -21,6 +21,15 @@ fn service(stack: &str, name: &str, mounts: &[(&str, bool)]) -> Value {
 
 /// Returns a daemon with these services, and with volumes that each have one writer. Only `a_db` is in stack `a`.
 fn daemon(services: &[Value], volumes: &[(&str, &str)]) -> FakeDaemon {
+    as_administrator(swarm_with(services, volumes)).on(SEARCH, Reply::json(json!({})))
+}
+
+fn as_administrator(daemon: FakeDaemon) -> FakeDaemon {
+    daemon.on("GET /swarmlite/whoami", Reply::json(json!({"Role": "admin"})))
+}
+
+/// Like [`daemon`], without responses about the user and about volumes that have no record.
+fn swarm_with(services: &[Value], volumes: &[(&str, &str)]) -> FakeDaemon {
     let record = |(name, writer): &(&str, &str)| json!({"Name": name, "Copies": [{"Services": [writer]}]});
     let own: Vec<&Value> = services.iter().filter(|service| service["ID"] == "a_db").collect();
     let mut daemon = FakeDaemon::start()
@@ -83,7 +92,8 @@ async fn anonymous_volumes_are_deleted_and_foreign_data_is_kept() {
     };
     let records = json!([record("0a", "a", false), record("0b", "a_b", false), record("0c", "a", true)]);
     let removal = json!({"Kind": "remove", "Phase": "finished", "Outcome": "succeeded"});
-    let mut daemon = FakeDaemon::start()
+    let mut daemon = as_administrator(FakeDaemon::start())
+        .on(SEARCH, Reply::json(json!({})))
         .on("GET /swarmlite/volumes", Reply::json(records))
         .on("DELETE /swarmlite/volumes/0a", Reply::json(removal));
     for kind in ["services", "secrets", "configs", "networks", "tasks"] {
@@ -109,7 +119,7 @@ async fn volumes_without_a_record_are_deleted_or_named() {
         "Unsearched": [{"Node": node("h2"), "Error": "the node is not ready"}],
     });
     for (flags, expected) in [(vec![], vec!["a_cache"]), (vec!["--force"], vec!["a_cache", "a_late"])] {
-        let daemon = daemon(&[], &[])
+        let daemon = as_administrator(swarm_with(&[], &[]))
             .on(SEARCH, Reply::json(before.clone()))
             .on(SEARCH, Reply::json(after.clone()))
             .on("DELETE /swarmlite/stacks/a/volumes", Reply::json(json!({})));
@@ -176,7 +186,7 @@ volumes:
 
 #[tokio::test]
 async fn limited_user_removes_nothing_of_a_stack_that_is_not_a_copy() {
-    let daemon = daemon(&[service("a", "a_db", &[("a_rows", true)])], &[("a_rows", "a_db")])
+    let daemon = swarm_with(&[service("a", "a_db", &[("a_rows", true)])], &[("a_rows", "a_db")])
         .on("GET /swarmlite/whoami", Reply::json(json!({"Role": "deploy"})));
     let run = daemon.run(&["stack", "rm", "--volumes", "--force", "a"]).await;
     assert!(run.code == Some(1) && run.stderr.contains("only an administrator"), "{run:?}");
@@ -220,7 +230,8 @@ async fn nothing_is_removed_if_a_step_would_fail() {
     assert!(deleted(&refusing).is_empty());
 
     let copy = json!({"Services": ["a_db"], "Node": {"Hostname": "h2", "State": "down"}});
-    let unreachable = FakeDaemon::start()
+    let unreachable = as_administrator(FakeDaemon::start())
+        .on(SEARCH, Reply::json(json!({})))
         .on("GET /services", Reply::json(json!(services)))
         .on("GET /swarmlite/volumes", Reply::json(json!([{"Name": "a_rows", "Copies": [copy]}])));
     let run = unreachable.run(&["stack", "rm", "--volumes", "--force", "a"]).await;

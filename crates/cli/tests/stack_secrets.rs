@@ -148,12 +148,8 @@ async fn config_and_plan_do_not_run_commands() {
 #[tokio::test]
 async fn secret_variable_needs_a_daemon_that_supports_it() {
     let project = Project::new("environment: [PASSWORD=secret://db]", COUNTED);
-    let message = "rpc error: code = InvalidArgument desc = unknown service label swarmlite.secret-env: the supported \
-                   labels that start with swarmlite. are swarmlite.update";
-    let rejection = json!({"Errors": [{"Kind": "service", "Name": "shop_a", "Message": message}]});
     for (daemon, expected) in [
-        (empty_swarm(), "an earlier release"),
-        (empty_swarm().on("POST /swarmlite/validate", Reply::json(rejection)), "an earlier release"),
+        (empty_swarm().named("Swarmlite/0.5.0 (linux)"), "the manager runs release 0.5.0"),
         (empty_swarm().named("Docker/28.5.0 (linux)"), "runs Docker Swarm"),
     ] {
         let run = project.deploy(&daemon, &[]).await;

@@ -123,28 +123,11 @@ async fn secrets_with_one_name_are_created_once() {
 }
 
 #[tokio::test]
-async fn wildcard_host_ip_is_omitted_until_the_swarm_can_bind_ports() {
-    let outdated = json!([{"Kind": "service", "Name": "probe", "Message": "node h2 runs an older release"}]);
-    let validating =
-        |daemon: FakeDaemon, errors| daemon.on("POST /swarmlite/validate", Reply::json(json!({"Errors": errors})));
-    let file = "services: {a: {image: a, ports: ['0.0.0.0:8080:80']}}";
-    for (daemon, label) in [
-        (empty_swarm(), json!(null)),
-        (validating(validating(empty_swarm(), outdated), json!([])), json!(null)),
-        (validating(empty_swarm(), json!([])), json!("0.0.0.0:8080/tcp")),
-    ] {
-        let run = deploy(&daemon, &[], file).await;
-        assert_eq!((run.code, run.stderr.contains("0.0.0.0 is ignored")), (Some(0), label.is_null()), "{}", run.stderr);
-        assert_eq!(daemon.body_of("POST /v1.52/services/create")["Labels"]["swarmlite.publish.host-ip"], label);
-    }
-}
-
-#[tokio::test]
 async fn host_ip_is_never_dropped_silently() {
     let file = "services: {a: {image: a, ports: ['127.0.0.1:8080:80']}}";
-    let older = empty_swarm();
+    let older = empty_swarm().named("Swarmlite/0.1.0 (linux)");
     let run = deploy(&older, &[], file).await;
-    assert!(run.code == Some(1) && run.stderr.contains("cannot bind 127.0.0.1:8080/tcp"), "{}", run.stderr);
+    assert!(run.code == Some(1) && run.stderr.contains("run `swarmlite node upgrade` first"), "{}", run.stderr);
     assert_eq!(writes(&older), [""; 0]);
 
     let docker = empty_swarm().named("Docker/28.5.0 (linux)");

@@ -36,16 +36,6 @@ fn posts(daemon: &FakeDaemon) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn earlier_daemon_gets_no_restore_that_it_would_misread() {
-    for flags in [&["--backup", "ab"] as &[&str], &["--from", "old"], &["--plan"]] {
-        let daemon = daemon().on(RESTORE, Reply::error(400, "this request does not support a dry run: plan=1 works"));
-        let run = daemon.run(&[&["volume", "restore", "rows"], flags].concat()).await;
-        assert!(run.code == Some(1) && run.stderr.contains("earlier release"), "{run:?}");
-        assert_eq!(posts(&daemon), [PLAN]);
-    }
-}
-
-#[tokio::test]
 async fn plan_starts_nothing() {
     let daemon = daemon().on(RESTORE, planned());
     let run = daemon.run(&["volume", "restore", "--plan", "--backup", "ab", "--from", "old", "rows"]).await;
@@ -56,11 +46,11 @@ async fn plan_starts_nothing() {
 #[tokio::test]
 async fn restore_prints_the_command_that_undoes_it() {
     for (source, copy) in [("h2", "rows.abcdefgh"), ("h1", "rows")] {
-        let daemon = daemon().on(RESTORE, planned()).on(RESTORE, restored(source));
+        let daemon = daemon().on(RESTORE, restored(source));
         let run = daemon.run(&["volume", "restore", "--backup", "ab", "rows"]).await;
         let command = format!("`swarmlite volume revert --node {source} --copy {copy} rows`");
         assert!(run.code == Some(0) && run.stdout.contains(&command), "{run:?}");
-        assert_eq!(posts(&daemon), [PLAN, START]);
+        assert_eq!(posts(&daemon), [START]);
     }
 }
 

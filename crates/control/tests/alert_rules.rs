@@ -444,19 +444,6 @@ fn failing_webhook_is_listed_but_not_sent() {
     assert_eq!(messages(&mut world, 120), NO_MESSAGES);
 }
 
-#[test]
-fn settings_that_release_0_2_rejects_are_detected() {
-    for (setting, value, is_new) in [
-        ("mute", "disk-full,service-degraded:web", false),
-        ("mute", "disk-full, job-failed:dump", true),
-        ("heartbeat-secret", "monitor", true),
-    ] {
-        let labels = [(format!("swarmlite.alert.{setting}"), value.into())].into();
-        let spec = ClusterSpec { labels, ..ClusterSpec::default() };
-        assert_eq!(store::newer_alert_setting(&spec).is_some(), is_new, "{value}");
-    }
-}
-
 // Promise: alert-coverage
 #[test]
 fn task_that_waits_for_a_missing_volume_gets_no_time_to_start() {

@@ -1,8 +1,8 @@
 //! Tests that a slot keeps its reservations and host ports while it is without a task for a moment, and that stack
 //! copies give way to other services.
 use crate::common::*;
-use crate::volume_holds::{database, hold, hold_volume, release};
-use crate::volumes::{explain, hosts, mounting, node, only_on};
+use crate::volume_holds::{hold, hold_volume, release};
+use crate::volumes::{database, explain, hosts, mounting, node, only_on};
 use features::volume_operations::start_move;
 use model::*;
 use std::sync::Arc;

@@ -222,7 +222,6 @@ fn migrated_task_restarts_next_to_its_bind_mount() {
     let tasks = vec![PastTask { id, slot: 1, node, state, non_local_volumes: Vec::new() }];
     let (id, history): (ServiceId, _) = (world.id().parse().unwrap(), History { tasks, ..History::default() });
     world.apply_unchecked(&import::create(&world.snapshot(), id.clone(), spec, history, world.now).unwrap());
-    // Managers of release 0.2.0 compare this message.
     assert!(world.tasks(&id).iter().any(|task| task.status.message == "stopped to migrate from Docker Swarm"));
     for exit in [TaskState::Failed, TaskState::Complete, TaskState::Failed, TaskState::Failed] {
         world.pass(std::time::Duration::from_secs(1));

@@ -1,8 +1,8 @@
 //! Tests how the services that a deployment leaves unchanged affect its outcome.
 
 use crate::common::*;
-use crate::volume_holds::{database, hold, release};
-use crate::volumes::{mounting, only_on};
+use crate::volume_holds::{hold, release};
+use crate::volumes::{database, mounting, only_on};
 use model::RolloutState::{Failed, InProgress, Succeeded, Superseded};
 use model::*;
 use rollouts::{RolloutRequest, UnsetOptions};

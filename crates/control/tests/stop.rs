@@ -1,9 +1,9 @@
 //! Tests stopped services: what they keep, what pauses, and how they start again.
 use crate::common::*;
-use crate::volume_holds::{database, hold, release};
+use crate::volume_holds::{hold, release};
 use crate::volume_operations as operations;
 use crate::volume_operations_swarm::Swarm;
-use crate::volumes::{explain, hosts};
+use crate::volumes::{database, explain, hosts};
 use features::one_off;
 use model::*;
 use swarmlite_control::change;

@@ -14,8 +14,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 use store::Snapshot;
 
-/// The swarm labels of DNS failover.
-const LABELS: [&str; 2] = [ROUTE_DNS, ROUTE_DNS_TTL];
 /// The maximum number of names. A failover needs requests to the provider for each of them.
 const NAMES_MAX: usize = 20;
 const TTL_DEFAULT: Duration = Duration::from_secs(60);

@@ -41,7 +41,7 @@ pub fn service(s: &model::Service) -> Service {
         updated_at: time(s.meta.updated_at),
         endpoint: Endpoint { spec: endpoint_spec, ports: published(s), virtual_ips },
         previous_spec: s.previous_spec.as_ref().map(service_spec_out),
-        update_status: update_status.map(docker_api::UpdateStatus::unambiguous),
+        update_status,
         service_status: None,
         is_stopped: s.is_stopped(),
         one_off_of: s.progress.one_off.as_ref().map(|job| job.of.to_string()).unwrap_or_default(),

@@ -62,8 +62,7 @@ export function audit(main) {
     stopPolling();
     draw([], "Loading…");
     stopPolling = api.poll(`/swarmlite/audit?${query}`, INTERVAL_MS, draw, (error) => {
-      const isOld = error instanceof api.ApiError && error.status === 404;
-      draw([], `Failed to load the audit log: ${isOld ? "this manager's release has none; upgrade the managers" : error.message}`);
+      draw([], `Failed to load the audit log: ${error.message}`);
     });
   }
   load(periodHours);

@@ -68,9 +68,7 @@ function watchDns(section) {
       ));
   }
   return api.poll("/swarmlite/routes/dns?stale=1", INTERVAL_MS, draw, (error) => {
-    // A manager of an earlier release lacks the endpoint.
-    const isMissing = error instanceof api.ApiError && error.status === 404;
-    draw({ Names: [], Nodes: [], Problems: isMissing ? [] : [`Failed to load the status: ${error.message}`], Warnings: [] });
+    draw({ Names: [], Nodes: [], Problems:  [`Failed to load the status: ${error.message}`], Warnings: [] });
   });
 }
 

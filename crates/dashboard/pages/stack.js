@@ -62,9 +62,7 @@ function stackStatus(services, tasksByService) {
  */
 function watchStatus(stack, onReport) {
   return api.poll(`/swarmlite/status?stale=1${stack && `&stack=${encodeURIComponent(stack)}`}`, STATUS_INTERVAL_MS, onReport, (error) => {
-    // A manager of an earlier release lacks the endpoint.
-    const isMissing = error instanceof api.ApiError && error.status === 404;
-    onReport({ Stacks: [], Problems: isMissing ? [] : [`Failed to load the versions, links and backups: ${error.message}`] });
+    onReport({ Stacks: [], Problems:  [`Failed to load the versions, links and backups: ${error.message}`] });
   });
 }
 

@@ -16,7 +16,7 @@ const PATH: &str = "/swarmlite/commit";
 /// The number of images in one request.
 const LOOKUP_BATCH: usize = 200;
 
-/// The backend for managers from release 0.5.0 on. Changes that exceed one request are checked in sequence.
+/// The backend for Swarmlite's managers. Changes that exceed one request are checked in sequence.
 pub(crate) struct AtomicBackend;
 
 /// Asks the manager to commit changes. The response tells whether it has.

@@ -50,7 +50,7 @@ pub async fn list(ctx: &dyn Context, scope: &BackupScope) -> Result<Vec<ListedBa
     stream::iter(volumes.map(&listed)).buffered(CONCURRENT_LISTS_MAX).try_concat().await
 }
 
-/// Sends a request that may have to wait for the repository, and that earlier releases do not know.
+/// Sends a request that may have to wait for the repository, and that Docker does not know.
 ///
 /// # Errors
 /// Fails if the manager does.

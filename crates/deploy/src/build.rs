@@ -144,10 +144,9 @@ async fn choose_platforms(
         } else {
             plan.platforms = if suitable.is_empty() { of_nodes.clone() } else { suitable };
         }
-        // The first platform is the one that remains if the swarm accepts only one.
+        // The platforms of the nodes come first.
         plan.platforms
             .sort_compact_by_key(|own| of_nodes.iter().position(|other| is_same(own, other)).unwrap_or(usize::MAX));
-        platform::limit_to_supported(ctx, &plan.name, &mut plan.platforms).await?;
         let parsed: Vec<Platform> = plan.platforms.iter().map(|platform| parse(platform)).collect();
         check_runnable(stack, nodes, &plan.name, &parsed)?;
         let in_use = deployed_platforms(&existing, &plan.name, &users);

@@ -1,12 +1,10 @@
-//! Works with daemons that are Docker's or of an earlier release.
+//! Works with Docker's daemon.
 //!
-//! Such a daemon cannot commit a set of changes, so [`SequentialBackend`] sends one request for each object. That also
+//! That daemon cannot commit a set of changes, so [`SequentialBackend`] sends one request for each object. That also
 //! serves changes that exceed one commit. The rest of the crate asks for a [`Capability`], and never for a release.
 
 mod dry_run;
-mod host_ip;
 mod registry_auth;
-mod secret_variables;
 mod sequence;
 mod undo;
 
@@ -21,21 +19,20 @@ use crate::record::DeploymentRecord;
 use crate::resolve::{self, RegistryTimeouts};
 use crate::{grant, validate};
 use async_trait::async_trait;
-use docker_api::client::{ClientError, Transport};
-use docker_api::{DryRunReport, Hazard, ImageLookup, ResolvedImage, Service, StackChanges};
+use docker_api::client::{ClientError, SERVER_PREFIX, Transport};
+use docker_api::{DryRunReport, HOST_IP_LABEL, Hazard, ImageLookup, ResolvedImage, StackChanges};
 use serde::de::DeserializeOwned;
-use stack::Stack;
-use std::collections::BTreeMap;
+use stack::{SECRET_ENV_LABEL, Stack};
 
-/// How Docker and all releases of Swarmlite begin their response to an unknown route.
-const RELEASED_UNKNOWN_ROUTE: &str = "page not found";
+/// How Docker and Swarmlite begin their response to an unknown route.
+const UNKNOWN_ROUTE: &str = "page not found";
 
-/// The backend for Docker, and for managers up to release 0.4.0.
+/// The backend for Docker, and for changes that exceed one commit.
 pub(crate) struct SequentialBackend;
 
 /// Returns true if the daemon lacks the route of a request, rather than the object that it names.
 pub fn is_unknown_route(error: &ClientError) -> bool {
-    matches!(error, ClientError::Daemon { status: 404, message } if message.starts_with(RELEASED_UNKNOWN_ROUTE))
+    matches!(error, ClientError::Daemon { status: 404, message } if message.starts_with(UNKNOWN_ROUTE))
 }
 
 /// Returns the error for a daemon that lacks `feature`. `alternative` says what works without an upgrade.
@@ -65,14 +62,38 @@ pub(crate) async fn get_if_known<T: DeserializeOwned>(
     }
 }
 
-/// Fails if the swarm would silently ignore a part of the stack, and removes the parts that it does not need.
-pub(crate) async fn adapt(
-    ctx: &dyn Context,
-    stack: &mut Stack,
-    existing: &BTreeMap<String, Service>,
-) -> Result<(), CommandError> {
-    secret_variables::check_support(ctx, stack).await?;
-    host_ip::adapt(ctx, stack, existing).await
+/// Fails if the daemon would silently ignore a part of the deployment.
+pub(crate) async fn check_daemon(ctx: &dyn Context, stack: &Stack) -> Result<(), CommandError> {
+    if ctx.state().is_some_and(|state| state.checks_releases) {
+        return Ok(());
+    }
+    if let Some(rest) = ctx.client().server_name().await?.strip_prefix(SERVER_PREFIX) {
+        let Some(release) = rest.split(' ').next().filter(|own| model::is_unsupported_release(own)) else {
+            return Ok(());
+        };
+        return Err(CommandError::text(format!(
+            "cannot deploy: the manager runs release {release}, which this CLI does not support; run `swarmlite node \
+             upgrade` first\nNothing was changed."
+        )));
+    }
+    let with_label = |label: &'static str| {
+        stack.services.iter().map(|service| &service.spec).filter(move |spec| spec.labels.contains_key(label))
+    };
+    if let Some(spec) = with_label(SECRET_ENV_LABEL).next() {
+        return Err(CommandError::text(format!(
+            "service {}: cannot pass a secret as an environment variable: the target swarm runs Docker Swarm; \
+             deploy to Swarmlite, or mount the secret as a file\nNothing was changed.",
+            spec.name
+        )));
+    }
+    for spec in with_label(HOST_IP_LABEL) {
+        ctx.warn(&format!(
+            "Note: service {}: the target swarm runs Docker Swarm, which ignores host IPs, so the ports are open at \
+             all addresses",
+            spec.name
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if a grant denies a step that the validation of the changes leaves out, because it concerns services that stay
@@ -138,6 +159,6 @@ impl Backend for SequentialBackend {
     }
 
     async fn apply(&self, ctx: &dyn Context, set: &ChangeSet<'_>) -> Result<Attempt, CommandError> {
-        apply(ctx, set, "the daemon is Docker's or of an earlier release").await
+        apply(ctx, set, "the daemon is Docker's").await
     }
 }

@@ -303,7 +303,7 @@ impl CopyDeployment {
         }
         match (old.ttl, self.request.ttl) {
             (Some(before), Some(ttl)) if before != ttl => changes.push(format!("time limit {before} -> {ttl}")),
-            // Release 0.3.0 reports only the time of the expiry.
+            // A copy that release 0.3.0 stored has only the time of its expiry.
             (None, Some(ttl)) if old.expires_at.is_none() => changes.push(format!("time limit none -> {ttl}")),
             _ => {}
         }

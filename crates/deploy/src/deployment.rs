@@ -148,8 +148,6 @@ pub struct AppliedStack {
     pub is_copy: bool,
     /// The pruned services that still serve the routes of their successors.
     pub retired: Vec<String>,
-    /// Whether the leader removes those after a success. Otherwise, the caller must.
-    pub leader_retires: bool,
     /// The manager's response, unless the changes were applied in sequence.
     pub committed: Option<Box<CommitResponse>>,
     /// The services before the deployment, by name.
@@ -339,13 +337,13 @@ impl<'a> Deployment<'a> {
 
     async fn run(mut self, mut stack: Stack) -> Result<Outcome, CommandError> {
         self.read_services(&stack).await?;
-        compat::adapt(self.ctx, &mut stack, &self.existing).await?;
+        compat::check_daemon(self.ctx, &stack).await?;
         self.choose_images(&mut stack).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
         if self.options.plan {
             return Ok(Outcome::Planned(Box::new(self.plan(&stack).await?)));
         }
-        let (mut committed, can_retire) = (None, self.leader_retires());
+        let mut committed = None;
         let deployed = self.change(&stack).await.map(|response| committed = response);
         match self.copy.as_ref().filter(|_| self.has_begun) {
             Some(copy) => copy.finish(self.ctx, deployed).await?,
@@ -354,13 +352,8 @@ impl<'a> Deployment<'a> {
         let is_judged = committed.as_ref().is_some_and(|response| response.deployment.is_some());
         if self.options.policy.rolls_back_stack && !is_judged {
             self.ctx.warn(
-                "Warning: the managers cannot judge this deployment, because one runs an earlier release or the stack \
-                 is too large. It follows only the file's update_config, and the stack is not rolled back if it fails.",
-            );
-        } else if self.options.policy.checks_routes && !can_retire {
-            self.ctx.warn(
-                "Warning: a manager runs an earlier release, so this deployment lacks some checks of routes, jobs and \
-                 data. Upgrade it with `swarmlite node upgrade`.",
+                "Warning: the managers cannot judge this deployment, because the daemon is Docker's or the stack is \
+                 too large. It follows only the file's update_config, and the stack is not rolled back if it fails.",
             );
         }
         let Deployment { ids, existing, restores, copy, retired, .. } = self;
@@ -370,7 +363,6 @@ impl<'a> Deployment<'a> {
             ids,
             is_copy,
             retired,
-            leader_retires: can_retire && is_judged,
             committed,
             existing,
             is_rollback,
@@ -578,7 +570,7 @@ impl<'a> Deployment<'a> {
         // `docker compose stop` leaves the project's networks. They stay, so that Compose can take over again.
         let is_of_compose =
             existing.labels.iter().any(|labels| labels.contains_key(model::ComposeMember::PROJECT_LABEL));
-        if is_of_compose && existing.scope == "local" && self.supports(Capability::Takeovers) {
+        if is_of_compose && existing.scope == "local" && self.supports(Capability::Commits) {
             return Ok(false);
         }
         if !existing.labels.as_ref().is_some_and(|labels| self.owns(labels)) {

@@ -3,7 +3,7 @@
 use crate::context::Context;
 
 /// Returns whether a grant limits the user to some stacks. A deployment then omits the optional requests that the daemon
-/// would deny, because each denial enters the audit log. Docker and earlier releases have no grants.
+/// would deny, because each denial enters the audit log. Docker has no grants.
 pub(crate) async fn is_limited(ctx: &dyn Context) -> bool {
     limited_user(ctx).await.is_some()
 }

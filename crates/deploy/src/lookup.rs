@@ -13,21 +13,12 @@ use stack::STACK_LABEL;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Something that Docker and some releases of Swarmlite cannot do.
+/// Something that Docker, or the engines of some nodes, cannot do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capability {
-    /// The manager lists a stack's objects in one request, and commits a set of changes in another.
+    /// The manager lists a stack's objects in one request, looks up its images in another, and commits and judges a set
+    /// of changes in a third.
     Commits,
-    /// The manager looks up many images at once, and tells which are gone or were rebuilt.
-    ImageLookups,
-    /// A stack can take over a Compose project, beside that project's networks.
-    Takeovers,
-    /// The leader removes the services that a deployment retires, and judges partial changes.
-    ReleaseChecks,
-    /// All nodes deliver a project's files into volumes.
-    FileDelivery,
-    /// All nodes take over a single file as a volume.
-    FileAdoption,
     /// All engines mount a part of a volume.
     Subpaths,
 }

@@ -60,7 +60,7 @@ pub async fn combine(
                 merge(&mut combined, DryRunReport { objects: Vec::new(), ..joint });
                 return Ok(combined);
             }
-            Err(ClientError::Daemon { status: 404, .. }) => "the manager runs an earlier release",
+            Err(ClientError::Daemon { status: 404, .. }) => "the daemon is Docker's",
             Err(error) => return Err(error.into()),
         },
     };

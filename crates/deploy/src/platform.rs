@@ -4,7 +4,6 @@ use crate::context::Context;
 use crate::error::CommandError;
 use compact::Sort;
 use docker_api::ServiceSpec;
-use docker_api::client::ClientError;
 use model::{Availability, EngineDescription, Node, NodeDescription, NodeStatus, Placement, Platform};
 use std::collections::BTreeMap;
 use text::count;
@@ -49,31 +48,6 @@ fn by_frequency<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
     counts.dedup_by_key(|(platform, _)| parse(platform));
     counts.sort_compact_by_key(|(_, nodes)| std::cmp::Reverse(*nodes));
     counts.into_iter().map(|(platform, _)| platform).collect()
-}
-
-/// Returns the reason why the swarm does not accept images with several platforms, if there is one.
-pub async fn multi_platform_obstacle(ctx: &dyn Context) -> Result<Option<String>, CommandError> {
-    match ctx.client().get::<serde_json::Value>("/swarmlite/images/multi-platform", &[]).await {
-        Ok(_) => Ok(None),
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(Some(
-            "the manager runs an earlier release that does not support pushed images with several platforms; upgrade \
-             it first"
-                .to_owned(),
-        )),
-        Err(ClientError::Daemon { status: 409, message, .. }) => Ok(Some(message)),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Keeps only the first of an image's platforms or variants, with a warning, if the swarm does not accept several.
-pub async fn limit_to_supported<T>(ctx: &dyn Context, image: &str, variants: &mut Vec<T>) -> Result<(), CommandError> {
-    if variants.len() > 1
-        && let Some(reason) = multi_platform_obstacle(ctx).await?
-    {
-        ctx.warn(&format!("Warning: image {image} gets only one platform: {reason}"));
-        variants.truncate(1);
-    }
-    Ok(())
 }
 
 /// Warns about each platform whose nodes cannot run an image.

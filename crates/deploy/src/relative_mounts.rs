@@ -45,19 +45,8 @@ pub fn replace<'a>(
             return Ok(Vec::new());
         }
         let mut facts = search::facts(ctx, name, dialect, copy).await?;
-        if dialect == Dialect::Compose && !facts.is_compose {
-            ctx.warn("Note: relative mounts follow the rules of `stack deploy` until all nodes run this release");
-        }
         let mut sources = source::sources(stack, &facts, checkout).await;
-        if !search::search(ctx, checkout, &mut sources, &mut facts).await? {
-            if sources.iter().all(|source| source.earlier.meaning.is_none()) {
-                ctx.warn("Note: relative mounts need their paths on the nodes until all nodes run this release");
-                return Ok(Vec::new());
-            }
-            return Err(CommandError::text(
-                "cannot add a relative mount while a node runs an earlier release: upgrade all nodes",
-            ));
-        }
+        search::search(ctx, checkout, &mut sources, &mut facts).await?;
         search::add_unused_volumes(ctx, &sources, &mut facts).await?;
         let (mut plans, mut errors) = (Vec::new(), Vec::new());
         for (source, decision) in sources.iter().zip(rule::decide(&sources, &facts)) {

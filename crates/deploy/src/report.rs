@@ -275,20 +275,10 @@ Note: health checks are taken to pass
     }
 
     #[test]
-    fn limit_is_read_from_its_field_or_from_the_text_of_an_earlier_release() {
-        for plan in [
-            json!({"Changes": true, "Ends": "reworded", "Limit": "100 task changes"}),
-            json!({"Changes": true, "Ends": "failed to settle within 100 task changes"}),
-        ] {
-            assert!(render(plan).contains("stopped at its limit of 100 task changes, before"));
-        }
-    }
-
-    #[test]
     fn empty_plan_reports_no_changes() {
         assert_eq!(render(json!({"Changes": false, "Ends": "settled"})), "Nothing would change.\n");
         assert!(
-            render(json!({"Changes": true, "Ends": "failed to settle within 10m"}))
+            render(json!({"Changes": true, "Ends": "failed to settle", "Limit": "10m of simulated time"}))
                 .contains("stopped at its limit of 10m of simulated time,")
         );
     }

@@ -198,7 +198,7 @@ impl UnpinnedImage {
         spec: &mut ServiceSpec,
         existing: &ServiceSpec,
     ) -> Option<String> {
-        // Docker and releases up to 0.4.0 look an image up with this command's credentials only. If it sent none, the
+        // Docker looks an image up with this command's credentials only. If it sent none, the
         // nodes may still pull a newer image with those of an earlier deployment.
         if self.is_unauthorized && !self.has_tried_stored_logins && !auth.iter().any(|(_, header)| is_login(header)) {
             return None;

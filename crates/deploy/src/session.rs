@@ -18,7 +18,7 @@ use std::time::Duration;
 pub struct StackSession<'a> {
     inner: &'a dyn Context,
     pub(crate) stack: &'a str,
-    /// `None` for Docker and for releases up to 0.4.0, which also cannot commit a set of changes.
+    /// `None` for Docker, which also cannot commit a set of changes.
     state: RefCell<Option<Rc<StackState>>>,
     notes: RefCell<BTreeSet<String>>,
 }

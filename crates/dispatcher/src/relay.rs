@@ -188,30 +188,22 @@ struct InFlightGuard<P: RelayProtocol> {
 
 // === impl RelayError ===
 
-/// Release 0.2.0 knows no `RELAY_FULL`, and recognizes a full relay by these texts, so they must not change. Users
-/// never see them, because the manager that receives one reports [`RelayProtocol::TOO_MANY`].
 impl From<RelayError> for Status {
     fn from(error: RelayError) -> Status {
-        let text = match error {
-            RelayError::NodeUnavailable(_) => return Status::not_found(error.to_string()),
-            RelayError::Incomplete { .. } | RelayError::TooManyTransfers => {
-                return Status::resource_exhausted(error.to_string());
+        let text = error.to_string();
+        match error {
+            RelayError::NodeUnavailable(_) => Status::not_found(text),
+            RelayError::Incomplete { .. } | RelayError::TooManyTransfers => Status::resource_exhausted(text),
+            RelayError::TooManyReaders | RelayError::TooManyCalls => {
+                Status::with_details(Code::ResourceExhausted, text, RELAY_FULL.into())
             }
-            RelayError::TooManyReaders => {
-                "the manager that the node is connected to is already serving 1000 log streams; try again later"
-            }
-            RelayError::TooManyCalls => {
-                "the manager that the node is connected to is already relaying 256 commands, such as exec; try again \
-                 later"
-            }
-        };
-        Status::with_details(Code::ResourceExhausted, text, RELAY_FULL.into())
+        }
     }
 }
 
 /// Returns whether another manager rejected a request because its relay is full.
-fn is_full<P: RelayProtocol>(status: &Status) -> bool {
-    status.details() == RELAY_FULL || status.message() == Status::from(P::TOO_MANY).message()
+fn is_full(status: &Status) -> bool {
+    status.details() == RELAY_FULL
 }
 
 // === impl RelayState ===
@@ -345,7 +337,7 @@ impl<P: RelayProtocol> Relay<P> {
         while let Some(response) = queries.next().await {
             let (relayed_request, first) = match response {
                 Some(Ok(accepted)) => accepted,
-                Some(Err(status)) if is_full::<P>(&status) => {
+                Some(Err(status)) if is_full(&status) => {
                     error = P::TOO_MANY;
                     continue;
                 }
@@ -441,14 +433,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_relay_is_recognized_by_its_details_or_its_released_text() {
-        let released = |rest: &str| {
-            Status::resource_exhausted(format!("the manager that the node is connected to is already {rest}"))
-        };
-        assert!(is_full::<TaskLogs>(&released("serving 1000 log streams; try again later")));
-        assert!(is_full::<ExecCalls>(&released("relaying 256 commands, such as exec; try again later")));
-        let details = Status::from(RelayError::TooManyCalls).details().to_vec();
-        assert!(is_full::<ExecCalls>(&Status::with_details(Code::ResourceExhausted, "any text", details.into())));
-        assert!(!is_full::<ExecCalls>(&Status::resource_exhausted("any text")));
+    fn full_relay_is_recognized_by_its_details() {
+        assert!(is_full(&RelayError::TooManyCalls.into()) && is_full(&RelayError::TooManyReaders.into()));
+        assert!(!is_full(&RelayError::TooManyTransfers.into()));
     }
 }

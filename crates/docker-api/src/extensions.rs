@@ -2,14 +2,14 @@
 //! extension endpoints are under `/swarmlite/`. In addition, `?plan=1` turns a request that changes state into a dry
 //! run.
 
+use crate::VolumeMovePlan;
 use crate::go::omit;
-use crate::{GoDuration, VolumeMovePlan};
 use std::collections::BTreeMap;
 
 bodies! {
     /// The response to `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why`: the reasons why a
     /// service or task has not converged.
-    pub struct Diagnosis => with_details {
+    pub struct Diagnosis {
         /// The diagnosed service.
         "Service" service: DiagnosedService;
         /// Findings about the service as a whole, one sentence each. The first serves as the summary.
@@ -173,7 +173,7 @@ bodies! {
 
     /// The predicted effect of a change that was not applied. This is the response to any change with `?plan=1`, and to
     /// `POST /swarmlite/simulate`.
-    pub struct DryRunReport => with_limit {
+    pub struct DryRunReport {
         /// Whether the change would have any effect.
         "Changes" changes: bool;
         /// Changes to the objects themselves, such as `node n1: availability active -> drain`.
@@ -297,16 +297,5 @@ impl DryRunReport {
             (_, Some(limit)) => PlanEnd::Limited(limit),
             (reason, None) => PlanEnd::Failed(reason),
         }
-    }
-
-    /// Releases up to 0.2.0 report the limit only in `Ends`, with this text.
-    fn with_limit(mut self) -> DryRunReport {
-        if self.limit.is_none()
-            && let Some(limit) = self.ends.strip_prefix("failed to settle within ")
-        {
-            let is_time = limit.parse::<GoDuration>().is_ok_and(|limit| limit.0 >= 0);
-            self.limit = Some(if is_time { format!("{limit} of simulated time") } else { limit.to_owned() });
-        }
-        self
     }
 }

@@ -61,7 +61,6 @@ mod task;
 mod time_arg;
 mod token;
 mod unsupported;
-mod update_details;
 mod validation;
 mod volume;
 mod watch;

@@ -116,8 +116,8 @@ impl NodeStatus {
     /// The cause of a node on which tasks fail to start.
     pub const START_FAULT: &str = "start-fault";
 
-    /// Returns true if the node's disk is nearly full. A daemon of release 0.2.0 reports only the message.
+    /// Returns true if the node's disk is nearly full.
     pub fn is_disk_full(&self) -> bool {
-        self.cause == NodeStatus::DISK_FULL || (self.cause.is_empty() && self.message == "disk nearly full")
+        self.cause == NodeStatus::DISK_FULL
     }
 }

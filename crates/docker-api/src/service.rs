@@ -100,7 +100,7 @@ bodies! {
     }
 
     /// The progress of an update.
-    pub struct UpdateStatus => with_details {
+    pub struct UpdateStatus  {
         /// `updating`, `paused`, `completed`, `rollback_started`, `rollback_paused` or `rollback_completed`.
         "State" state: String, "omit";
         /// The start time.

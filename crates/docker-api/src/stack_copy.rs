@@ -50,7 +50,7 @@ bodies! {
         "Phase" phase: String;
         /// The time of the first deployment.
         "CreatedAt" created_at: GoTime;
-        /// How long the copy lives after each deployment, in nanoseconds. Release 0.3.0 omits it.
+        /// How long the copy lives after each deployment, in nanoseconds.
         "TTL" ttl: Option<GoDuration>, "omit";
         /// The time at which the copy is removed, or `null`.
         "ExpiresAt" expires_at: Option<GoTime>;

@@ -7,7 +7,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 const HEADER_BYTES: usize = 8;
 /// With this header, a client asks for the output of a command in frames even if it has a terminal, and for [`END`]
-/// after the last one. A daemon that agrees repeats the header. Docker and releases up to 0.4.0 ignore it.
+/// after the last one. A daemon that agrees repeats the header. Docker ignores it.
 pub const CONFIRM_END_HEADER: &str = "x-swarmlite-confirm-end";
 /// The frame that confirms that the output is complete: an error without a message.
 pub const END: &[u8] = &[Stream::SystemErr as u8, 0, 0, 0, 0, 0, 0, 0];

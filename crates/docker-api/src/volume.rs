@@ -271,9 +271,9 @@ bodies! {
     pub struct VolumeRestoreRequest {
         /// Selects the newest backup that was taken at or before this time. `null` selects the newest backup.
         "At" at: Option<GoTime>, "omit";
-        /// Selects a backup by its ID, or a prefix of it, instead of by time. Release 0.2.0 ignores this field.
+        /// Selects a backup by its ID, or a prefix of it, instead of by time.
         "Backup" backup: String, "omit";
-        /// The name under which the backups are stored, if it is not the volume's. Release 0.2.0 ignores this field.
+        /// The name under which the backups are stored, if it is not the volume's.
         "From" from: String, "omit";
         /// The node to restore the volume on. If it is empty, the swarm selects one.
         "Node" node: String, "omit";

@@ -8,12 +8,12 @@ use std::fmt;
 use std::marker::PhantomData;
 
 /// Defines body types. Each field starts with its JSON key. A trailing `"omit"` skips an empty value during
-/// serialization, like Go's `omitempty`. `=> method` after a type's name applies it to each deserialized value.
+/// serialization, like Go's `omitempty`.
 ///
 /// Deserialization follows Go and not serde's derive: keys are case-insensitive, `null` is the same as absent, the last
 /// duplicate key wins, and a JSON array is not accepted as an object.
 macro_rules! bodies {
-    ($($(#[$doc:meta])* pub struct $name:ident $(=> $finish:ident)? {
+    ($($(#[$doc:meta])* pub struct $name:ident {
         $($(#[$field_doc:meta])* $json:literal $field:ident: $ty:ty $(, $omit:literal)?;)*
     })*) => {$(
         $(#[$doc])*
@@ -28,7 +28,7 @@ macro_rules! bodies {
         impl<'de> serde::Deserialize<'de> for $name {
             #[inline(never)] // so that a crate reuses the copy that a dependency has compiled
             fn deserialize<D: serde::Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-                d.deserialize_map(crate::wire::Body::<Self>(std::marker::PhantomData))$(.map(Self::$finish))?
+                d.deserialize_map(crate::wire::Body::<Self>(std::marker::PhantomData))
             }
         }
 

@@ -6,8 +6,9 @@
 //! node may have joined or been promoted in entries that the replica has not applied yet.
 
 use ca::IssuanceClaim;
-use model::{NodeId, Role};
-use rpc::Admission;
+use model::persisted::{FORMAT, PREVIOUS_FORMAT};
+use model::{NodeId, OutdatedRelease, Role};
+use rpc::{AccessDenied, Admission};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use store::{Snapshot, StoreClient};
@@ -24,6 +25,10 @@ impl Admission for StoreAdmission {
     fn is_raft_peer(&self, node: &NodeId, issued: &IssuanceClaim) -> bool {
         let state = self.0.local();
         approved_at(&state, issued).is_some_and(|index| is_raft_peer(&state, node, index))
+    }
+
+    fn check_format(&self, node: &NodeId, stated: Option<u32>) -> Result<(), AccessDenied> {
+        check_format(&self.0.local(), node, stated).map_err(AccessDenied::Outdated)
     }
 
     fn has_manager_at(&self, address: IpAddr) -> bool {
@@ -51,6 +56,15 @@ pub fn demoted_after(state: &Snapshot, id: &NodeId) -> Option<u64> {
     // Neither a forced cluster nor a release up to 0.5.0 records the index.
     let unrecorded = state.history().known_after.max(forks.forced.map_or(0, |(index, _)| index));
     certificates.demoted_after.get(id).copied().max(is_former_member.then_some(unrecorded))
+}
+
+/// Checks the release of a calling manager. One that states no format runs release 0.6.0 or, if its record says so, an
+/// earlier one. A replica trusts that record only once it has seen a node of this release: while it replays older
+/// entries, it would otherwise refuse the leader that it needs to catch up.
+fn check_format(state: &Snapshot, id: &NodeId, stated: Option<u32>) -> Result<(), OutdatedRelease> {
+    let is_recent = || state.nodes_by_format().next_back().is_some_and(|newest| newest.format() >= FORMAT);
+    let Some(node) = state.node(id).filter(|_| is_recent()) else { return Ok(()) };
+    node.check_format(stated.unwrap_or_else(|| node.format().min(PREVIOUS_FORMAT)))
 }
 
 /// Returns the Raft log index at which a certificate was approved, or `None` if the swarm never approved it.
@@ -368,6 +382,29 @@ mod tests {
                     prop_assert_ne!(current_role(&now, &id(), *certificate), Some(Role::Manager));
                 }
             }
+        }
+    }
+
+    // Promise: upgrade-refusal
+    #[test]
+    fn manager_of_a_refused_release_is_recognized() {
+        let old = PREVIOUS_FORMAT - 1;
+        for (case, own, stored, stated, is_accepted) in [
+            ("a rolling upgrade", FORMAT, PREVIOUS_FORMAT, None, true),
+            ("all daemons were just switched", FORMAT, old, Some(FORMAT), true),
+            ("this replica replays old entries", old, old, None, true),
+            ("the caller was not switched", FORMAT, old, None, false),
+            ("the caller was downgraded", FORMAT, FORMAT, None, false),
+        ] {
+            let (store, mut tx) = (store::Store::new(), store::Transaction::default());
+            for (name, format) in [("own", own), ("caller", stored)] {
+                let mut node = model::testing::node(name);
+                node.description.as_mut().unwrap().reads_format = format;
+                tx.create(node);
+            }
+            store.apply(1, &tx).unwrap();
+            let checked = check_format(&store.snapshot(), &model::testing::node("caller").id, stated);
+            assert_eq!(checked.is_ok(), is_accepted, "{case}: {checked:?}");
         }
     }
 }

@@ -227,11 +227,6 @@ pub struct UnlockKey {
 // === impl Cluster ===
 
 impl Cluster {
-    /// Returns true if the policy `encryption=all` is on, or the swarm is still leaving it.
-    pub fn uses_full_encryption(&self) -> bool {
-        self.spec.policy.encrypts_all || self.encryption != crate::EncryptionStage::Off
-    }
-
     /// Returns the root CA that signs new certificates. During a rotation, this is the new root.
     pub fn signing_root(&self) -> &RootCa {
         self.security.root_rotation.as_ref().map_or(&self.root_ca, |r| &r.new)

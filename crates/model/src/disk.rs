@@ -44,7 +44,7 @@ impl ClusterSpec {
 }
 
 impl Node {
-    /// The status message of a ready node whose disk is nearly full. The CLI of release 0.2.0 compares it.
+    /// The status message of a ready node whose disk is nearly full.
     pub const DISK_FULL_MESSAGE: &str = "disk nearly full";
 
     /// Returns true if the node reports that the disk of its engine is nearly full.

@@ -65,11 +65,6 @@ impl Image {
         std::iter::once(&self.platform).chain(&self.other_platforms)
     }
 
-    /// Returns true if the image has more than one platform.
-    pub fn is_multi_platform(&self) -> bool {
-        !self.other_platforms.is_empty()
-    }
-
     /// Returns true if the image has a platform that the node can run.
     pub fn runs_on(&self, node: &Node) -> bool {
         node.description.as_ref().is_some_and(|d| self.platforms().any(|platform| platform.runs_on(&d.platform)))

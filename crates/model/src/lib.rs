@@ -187,7 +187,7 @@ pub use reference::{
     ConfigReference, ConfigTarget, DataSelection, DependencyFile, DependencyRef, FileMode, FileTarget, InvalidFileMode,
     InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
 };
-pub use release::{OutdatedRelease, UpgradeRequired};
+pub use release::{OutdatedRelease, UpgradeRequired, is_unsupported_release};
 pub use released_update::ReleasedUpdate;
 pub use rollout::{
     KeptReason, RestorePoint, Rollout, RolloutFailure, RolloutState, ServiceChange, ServiceRollout, StackRollouts,

@@ -25,7 +25,7 @@ pub struct ProbeRequest {
     pub seen_at: Option<IpAddr>,
     /// The nodes to send packets to.
     pub peers: Vec<ProbePeer>,
-    /// Connections to test instead of the paths to peers. Releases up to 0.4.0 ignore them.
+    /// Connections to test instead of the paths to peers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub traffic: Vec<TrafficProbe>,
 }

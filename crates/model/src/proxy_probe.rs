@@ -30,7 +30,7 @@ pub struct ProxyProbeReport {
     pub tasks: BTreeSet<IpAddr>,
     /// The node's public addresses that one of its interfaces has, each with whether the link works.
     pub links: BTreeMap<IpAddr, bool>,
-    /// Whether the DNS provider accepted a connection. Releases up to 0.4.0 do not try.
+    /// Whether the DNS provider accepted a connection.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reaches_provider: bool,
 }

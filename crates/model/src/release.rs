@@ -50,6 +50,15 @@ impl OutdatedRelease {
     }
 }
 
+/// Returns true if `version`, such as `0.5.0`, is that of a release which cannot run beside this one.
+pub fn is_unsupported_release(version: &str) -> bool {
+    let major_minor = |version: &str| {
+        let mut numbers = version.split('.').map(str::parse::<u32>);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    };
+    major_minor(version).is_some_and(|own| Some(own) < major_minor(PREVIOUS_RELEASE))
+}
+
 impl Node {
     /// Returns the newest store format that the node has reported, in a session or else when it joined. Returns 0 if it
     /// has reported none.
@@ -77,6 +86,12 @@ mod tests {
     use super::OutdatedRelease::{Superseded, Unsupported};
     use super::*;
     use crate::testing;
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        let versions = ["0.1.0", "0.5.9-rc.1", "0.6.0", "0.10.0", "1.0.0", "unknown"];
+        assert_eq!(versions.map(is_unsupported_release), [true, true, false, false, false, false]);
+    }
 
     // Promise: upgrade-refusal
     #[test]

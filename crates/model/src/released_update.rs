@@ -1,5 +1,5 @@
-//! The facts that releases up to 0.2.0 report about an update only in its message. Both the stored state and the API
-//! of these releases contain such messages.
+//! The facts that releases up to 0.2.0 report about an update only in its message. The stored state of
+//! these releases contains such messages.
 
 /// The facts in an update's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -52,9 +52,6 @@ pub(crate) fn client(addr: SocketAddr, channels: &Channels, runtime: &DedicatedR
 }
 
 /// Asks all managers at once for the ID and platforms of the pushed image with this name, and returns the first answer.
-///
-/// Managers of earlier releases refuse the call. If only such managers respond, the name counts as not pushed, so that
-/// clients can still resolve a registry's images during an upgrade.
 pub(crate) async fn find(
     managers: Vec<SocketAddr>,
     channels: &Channels,
@@ -70,28 +67,25 @@ pub(crate) async fn find(
         let request = pb::FindRequest { name: name.to_owned() };
         async move {
             let call = client.call(LOOKUP_TIMEOUT, |mut client| async move {
-                let pb::FindResponse { id, os, architecture, other_platforms } = match client.find(request).await {
-                    Err(status) if status.code() == Code::PermissionDenied => return Ok(None),
-                    response => response?.into_inner(),
-                };
+                let pb::FindResponse { id, os, architecture, other_platforms } =
+                    client.find(request).await?.into_inner();
                 let mut platforms = vec![Platform { os, architecture }];
                 platforms
                     .extend(other_platforms.into_iter().map(|p| Platform { os: p.os, architecture: p.architecture }));
-                Ok(Some(id.as_ref().map(decode).transpose()?.map(|id| (id, platforms))))
+                Ok(id.as_ref().map(decode).transpose()?.map(|id| (id, platforms)))
             });
             call.await
         }
     };
     let mut responses: FuturesUnordered<_> = managers.into_iter().map(ask).collect();
-    let (mut is_refused, mut errors) = (false, Vec::new());
+    let mut errors = Vec::new();
     while let Some(response) = responses.next().await {
         match response {
-            Ok(Some(answer)) => return Ok(answer),
-            Ok(None) => is_refused = true,
+            Ok(answer) => return Ok(answer),
             Err(error) => errors.push(error.to_string()),
         }
     }
-    if is_refused { Ok(None) } else { Err(ImageError::Peer(format!("no manager answered ({})", errors.join("; ")))) }
+    Err(ImageError::Peer(format!("no manager answered ({})", errors.join("; "))))
 }
 
 fn encode(digest: &Digest) -> pb::Digest {
@@ -115,7 +109,6 @@ fn decode_hold(hold: pb::Hold) -> Result<Hold, Status> {
 }
 
 fn status(error: ImageError) -> Status {
-    // A node of an earlier release also waits after `Aborted`, as it does for a manager that is restarting.
     let code = if error == ImageError::Recovering { Code::Aborted } else { Code::FailedPrecondition };
     Status::new(code, error.to_string())
 }

@@ -50,6 +50,8 @@ pub(crate) struct Facts {
     pub(crate) swarm: Option<SwarmInfo>,
     /// The daemon's process ID, if it is running.
     pub(crate) daemon_pid: Option<u32>,
+    /// The version of the running daemon, or an empty string if it is unknown.
+    pub(crate) release: String,
     /// The checksums of the running daemon's binary and of the package that it came from.
     running: Vec<String>,
     /// The difference between the machine's clock and the local one.
@@ -86,6 +88,7 @@ impl Facts {
                 "user-without-access" => facts.user_without_access = Some(value.into()),
                 "swarm" => facts.swarm = serde_json::from_slice(value.as_bytes()).ok(),
                 "daemon-pid" => facts.daemon_pid = value.parse().ok(),
+                "release" => facts.release = second.into(),
                 "running" => facts.running.push(value.into()),
                 "time" => facts.clock_skew = Duration::from_secs(value.parse().unwrap_or(0)).abs_diff(now),
                 _ => {}

@@ -42,6 +42,11 @@ pub(crate) const PREREQUISITES: &str = include_str!("scripts/prerequisites.sh");
 pub(crate) const RESTIC: &str = include_str!("scripts/restic.sh");
 /// Installs Swarmlite.
 pub(crate) const INSTALL: &str = include_str!("scripts/install.sh");
+/// Like [`INSTALL`], but leaves the old daemon running.
+pub(crate) const INSTALL_WITHOUT_RESTART: &str =
+    concat!(include_str!("scripts/keep-daemon.sh"), "(\n", include_str!("scripts/install.sh"), ")\n");
+/// Restarts the daemon.
+const RESTART: &str = include_str!("scripts/restart.sh");
 /// Prints the source address that the machine uses to reach a manager.
 pub(crate) const ROUTE: &str = include_str!("scripts/route.sh");
 const INSPECT: &str = include_str!("scripts/inspect.sh");
@@ -118,6 +123,17 @@ impl Machine {
     /// Adds a user to the group of the API socket.
     pub(crate) async fn grant_access(&self, user: &str) -> Result<(), CommandError> {
         self.run("add the user to the group swarmlite", GRANT, &[user], b"").await.map(drop)
+    }
+
+    /// Like [`Machine::install`], but the old daemon keeps running until [`Machine::restart`].
+    pub(crate) async fn install_without_restart(&self, software: &Software) -> Result<(), CommandError> {
+        let arguments = software.install_arguments();
+        self.run("install Swarmlite", INSTALL_WITHOUT_RESTART, &arguments, &software.content).await.map(drop)
+    }
+
+    /// Restarts the daemon.
+    pub(crate) async fn restart(&self) -> Result<(), CommandError> {
+        self.run("restart the daemon", RESTART, &[], b"").await.map(drop)
     }
 
     /// Runs `swarmlite` on the machine. An error is reported as `failed to {purpose}`.

@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods)] // The tests read the files that the scripts write.
 
 use crate::cloud_init::user_data;
-use crate::machine::{AS_ROOT, COMMON, INSTALL, PREREQUISITES, RESTIC};
+use crate::machine::{AS_ROOT, COMMON, INSTALL, INSTALL_WITHOUT_RESTART, PREREQUISITES, RESTIC};
 use crate::release::checksum;
 use crate::software::Software;
 use std::process::Command;
@@ -30,6 +30,7 @@ fn run_whole(setup: &str, script: &str, arguments: &[&str]) -> Run {
         "/usr/bin/swarmlite",
         "/etc/systemd/",
         "/etc/needrestart/",
+        "/run/systemd/",
         "/lib/modules/",
         "/sys/module/",
     ] {
@@ -144,6 +145,24 @@ fn binary_is_installed_and_labeled_without_dpkg() {
     let run = install("binary 0.9.0 0 >bin/swarmlite; chmod +x bin/swarmlite", "binary 0.10.0 0", "binary");
     assert!(run.is_ok && run.has_binary(), "{}", run.stderr);
     assert_eq!(run.log.matches("restorecon ").count(), 2, "{}", run.log);
+}
+
+// Promise: upgrade-switch
+#[test]
+fn installation_can_leave_the_daemon_running() {
+    let script = format!("set -- $1 \"$(checksum input)\"\n{INSTALL_WITHOUT_RESTART}");
+    let binary = run("binary 0.7.0 0 >input", &script, &["binary"]);
+    assert!(binary.is_ok && binary.has_binary(), "{}", binary.stderr);
+
+    // This `rpm` fails unless systemd would refuse the restart that a package's scripts request.
+    let guard = "run/systemd/system/swarmlite.service.d/upgrade.conf";
+    let rpm = format!("#!/bin/sh\n[ $1 = --query ] || grep -q RefuseManualStop=yes {guard} || exit\necho swarmlite");
+    let setup = format!("fake swarmlite; echo '{rpm}' >bin/rpm; chmod +x bin/rpm; echo package >input");
+    let package = run(&setup, &script, &["rpm"]);
+    assert!(package.is_ok && !package.root.path().join(guard).exists(), "{}", package.stderr);
+    for log in [binary.log, package.log] {
+        assert!(!log.contains("systemctl restart") && !log.contains("systemctl stop"), "{log}");
+    }
 }
 
 #[test]

@@ -1,15 +1,19 @@
-//! Upgrades the nodes over SSH, one at a time.
+//! Upgrades the nodes over SSH.
+//!
+//! Nodes are upgraded one at a time, unless one runs a release that cannot run beside this one. All daemons are then
+//! switched together, which stops no container either.
 
 use crate::context::Context;
 use crate::error::{collect_all, with_advice};
 use crate::facts::Facts;
-use crate::machine::{HEALTH_TIMEOUT, Machine, POLL_INTERVAL, SSH_LABEL, parallel_logins, run_all};
+use crate::machine::{HEALTH_TIMEOUT, MAX_PARALLEL, Machine, POLL_INTERVAL, SSH_LABEL, parallel_logins, run_all};
 use crate::software::Software;
 use crate::source::Source;
 use crate::ssh::Destination;
 use compact::Collect;
 use deploy::CommandError;
 use docker_api::{Node, Swarm, UnlockKey};
+use model::is_unsupported_release;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -22,8 +26,32 @@ const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// A node that is not upgraded yet.
 struct Job<'a> {
+    node: &'a Node,
     destination: Destination,
     software: &'a Software,
+}
+
+/// The swarm's settings that a restart needs. They are read before it, while the swarm is sure to have a quorum.
+struct Settings {
+    /// Set if the swarm uses autolock.
+    unlock_key: Option<UnlockKey>,
+    /// How long a restarted node must stay healthy.
+    stable_for: Duration,
+}
+
+impl Settings {
+    async fn read(ctx: &dyn Context) -> Result<Settings, CommandError> {
+        let swarm: Swarm = ctx.client().get("/swarm", &[]).await?;
+        let mut unlock_key = None;
+        if swarm.spec.encryption_config.auto_lock_managers {
+            unlock_key = Some(ctx.client().get("/swarm/unlockkey", &[]).await?);
+        }
+        let heartbeat = swarm.spec.dispatcher.heartbeat_period.to_std().filter(|period| !period.is_zero());
+        Ok(Settings {
+            unlock_key,
+            stable_for: heartbeat.unwrap_or(DEFAULT_HEARTBEAT).saturating_mul(STABLE_HEARTBEATS),
+        })
+    }
 }
 
 /// The result of [`run`].
@@ -42,37 +70,86 @@ pub async fn run(
     is_plan: bool,
 ) -> Result<Outcome, CommandError> {
     let unchanged = with_advice("No node was upgraded.");
-    let nodes = healthy_nodes(ctx).await.map_err(&unchanged)?;
-    let checks = nodes.iter().map(|node| check(ctx, node, ssh_user));
+    let nodes = sorted_nodes(ctx).await.map_err(&unchanged)?;
+    // A node that is down may only have been refused for its release. If it cannot be inspected, it is really down.
+    let checks = nodes.iter().map(|node| async move {
+        check(ctx, node, ssh_user).await.map_err(|error| require_healthy(node).err().unwrap_or(error))
+    });
     let checked = run_all(parallel_logins(), checks).await.map_err(&unchanged)?;
     let machines: Vec<(&Destination, &Facts)> = checked.iter().map(|node| (&node.0, &node.1)).collect();
     let software = source.fetch(ctx, &machines).await.map_err(&unchanged)?;
-    let plans = checked.iter().map(|(destination, facts)| plan(destination, facts, &software));
-    let jobs = collect_all(plans.collect()).map_err(&unchanged)?;
-    let mut pending: BTreeMap<&str, Job<'_>> =
-        nodes.iter().zip(jobs).filter_map(|(node, job)| Some((node.id.as_str(), job?))).collect_map();
+    let plans =
+        nodes.iter().zip(&checked).map(|(node, (destination, facts))| plan(node, destination, facts, &software));
+    let jobs: Vec<Job<'_>> = collect_all(plans.collect()).map_err(&unchanged)?.into_iter().flatten().collect();
 
-    let managers: Vec<&Node> = nodes.iter().filter(|node| node.manager_status.is_some()).collect();
-    if managers.len() < 3 && managers.iter().any(|node| pending.contains_key(node.id.as_str())) {
+    let unsupported = nodes.iter().zip(&checked).find(|(_, (_, facts))| is_unsupported_release(&facts.release));
+    // Restarting only nodes that are out of service cannot cost the quorum.
+    let is_together = unsupported.is_some() || jobs.iter().all(|job| health_problem(job.node).is_some());
+    let is_switched = |node: &&Node| is_together && jobs.iter().any(|job| job.node.id == node.id);
+    nodes.iter().filter(|node| !is_switched(node)).try_for_each(require_healthy).map_err(&unchanged)?;
+    if jobs.is_empty() {
+        return Ok(Outcome::UpToDate);
+    }
+    let is_manager = |node: &Node| node.manager_status.is_some();
+    if let Some((node, (_, facts))) = unsupported {
+        ctx.warn(&format!(
+            "Node {} runs release {}, which cannot run beside this one, so the daemons restart together. The swarm \
+             accepts no changes while its managers restart. Tasks keep running.",
+            node.description.hostname, facts.release
+        ));
+    } else if nodes.iter().filter(|node| is_manager(node)).count() < 3 && jobs.iter().any(|job| is_manager(job.node)) {
         ctx.warn(
             "With fewer than three managers, the swarm accepts no changes while a manager restarts. Tasks keep running.",
         );
     }
-    if is_plan && !pending.is_empty() {
-        let jobs = nodes.iter().filter_map(|node| pending.remove(node.id.as_str()));
-        return Ok(Outcome::Planned(jobs.map(|job| job.destination).collect()));
+    if is_plan {
+        return Ok(Outcome::Planned(jobs.into_iter().map(|job| job.destination).collect()));
     }
-    let stopped =
-        with_advice("The upgrade has stopped. Correct the problem, and run the same command again to continue.");
+    let upgraded = if is_together { switch(ctx, &jobs).await } else { roll(ctx, &jobs).await };
+    upgraded.map(|()| Outcome::UpToDate).map_err(with_advice(
+        "The upgrade has stopped. Correct the problem, and run the same command again to continue.",
+    ))
+}
+
+/// Upgrades one node at a time.
+async fn roll(ctx: &dyn Context, jobs: &[Job<'_>]) -> Result<(), CommandError> {
+    let mut pending: BTreeMap<&str, &Job<'_>> = jobs.iter().map(|job| (job.node.id.as_str(), job)).collect_map();
     while !pending.is_empty() {
         // The leader may have changed, or another node may have failed.
-        let nodes = healthy_nodes(ctx).await.map_err(&stopped)?;
-        let next = nodes.iter().find_map(|node| Some((node, pending.remove(node.id.as_str())?)));
-        // `next` is `None` if all nodes in `pending` have been removed from the swarm.
-        let Some((node, job)) = next else { break };
-        upgrade(ctx, node, &job).await.map_err(&stopped)?;
+        let nodes = sorted_nodes(ctx).await?;
+        nodes.iter().try_for_each(require_healthy)?;
+        // There is no next node if all nodes in `pending` have been removed from the swarm.
+        let Some(job) = nodes.iter().find_map(|node| pending.remove(node.id.as_str())) else { break };
+        let settings = Settings::read(ctx).await?;
+        let machine = Machine::connect(ctx, &job.destination).await?;
+        machine.report(ctx, "installing Swarmlite")?;
+        machine.install(job.software).await?;
+        let restarted = unlock(ctx, &machine, &settings).await?;
+        confirm(ctx, job, &machine, &restarted, &settings).await?;
     }
-    Ok(Outcome::UpToDate)
+    Ok(())
+}
+
+/// Installs the software while all old daemons keep running, and then restarts them at the same moment. A slow or
+/// failed installation therefore never leaves daemons of both releases in the swarm.
+async fn switch(ctx: &dyn Context, jobs: &[Job<'_>]) -> Result<(), CommandError> {
+    let machines = run_all(parallel_logins(), jobs.iter().map(|job| Machine::connect(ctx, &job.destination))).await?;
+    let installations = jobs.iter().zip(&machines).map(|(job, machine)| async move {
+        machine.report(ctx, "installing Swarmlite")?;
+        machine.install_without_restart(job.software).await
+    });
+    run_all(MAX_PARALLEL, installations).await?;
+    let settings = &Settings::read(ctx).await?;
+    machines.iter().try_for_each(|machine| machine.report(ctx, "restarting the daemon"))?;
+    let restarts = machines.iter().map(|machine| async move {
+        machine.restart().await?;
+        unlock(ctx, machine, settings).await
+    });
+    let restarted = run_all(machines.len(), restarts).await?;
+    let all = jobs.iter().zip(&machines).zip(&restarted);
+    run_all(MAX_PARALLEL, all.map(|((job, machine), facts)| confirm(ctx, job, machine, facts, settings)))
+        .await
+        .map(drop)
 }
 
 /// Returns the reason why a node is unhealthy, or `None` if it is healthy.
@@ -98,18 +175,18 @@ fn sort(nodes: &mut [Node]) {
     });
 }
 
-/// Returns the nodes in the order of the upgrade. Fails if any node is unhealthy, because restarting a manager while
-/// another manager is down could lose quorum.
-async fn healthy_nodes(ctx: &dyn Context) -> Result<Vec<Node>, CommandError> {
+/// Returns the nodes in the order of the upgrade.
+async fn sorted_nodes(ctx: &dyn Context) -> Result<Vec<Node>, CommandError> {
     let mut nodes: Vec<Node> = ctx.client().get("/nodes", &[]).await?;
-    if let Some((node, problem)) = nodes.iter().find_map(|node| Some((node, health_problem(node)?))) {
-        let demote = if node.spec.role == "manager" { "`swarmlite node demote` and then " } else { "" };
-        return Err(CommandError::text(format!(
-            "{problem}: bring the node back, or remove it with {demote}`swarmlite node rm`"
-        )));
-    }
     sort(&mut nodes);
     Ok(nodes)
+}
+
+/// Fails if the node is unhealthy, because restarting a manager while another manager is down could lose quorum.
+fn require_healthy(node: &Node) -> Result<(), CommandError> {
+    let Some(problem) = health_problem(node) else { return Ok(()) };
+    let demote = if node.spec.role == "manager" { "`swarmlite node demote` and then " } else { "" };
+    Err(CommandError::text(format!("{problem}: bring the node back, or remove it with {demote}`swarmlite node rm`")))
 }
 
 /// Returns the SSH destination from the node's [`SSH_LABEL`] label, falling back to the node's hostname.
@@ -149,6 +226,7 @@ async fn check(ctx: &dyn Context, node: &Node, user: Option<&str>) -> Result<(De
 
 /// Chooses a node's new software. Returns `None` if the node is up to date.
 fn plan<'a>(
+    node: &'a Node,
     destination: &Destination,
     facts: &Facts,
     software: &'a [Software],
@@ -157,31 +235,32 @@ fn plan<'a>(
         return Ok(None);
     }
     let software = facts.choose(software).map_err(|problem| CommandError::text(format!("{destination}: {problem}")))?;
-    Ok(Some(Job { destination: destination.clone(), software }))
+    Ok(Some(Job { node, destination: destination.clone(), software }))
 }
 
-async fn upgrade(ctx: &dyn Context, node: &Node, job: &Job<'_>) -> Result<(), CommandError> {
-    let swarm: Swarm = ctx.client().get("/swarm", &[]).await?;
-    // With autolock, a restarted manager is locked. Get the key now, while the swarm is sure to have a quorum.
-    let mut key: Option<UnlockKey> = None;
-    if swarm.spec.encryption_config.auto_lock_managers && node.manager_status.is_some() {
-        key = Some(ctx.client().get("/swarm/unlockkey", &[]).await?);
-    }
-    let machine = Machine::connect(ctx, &job.destination).await?;
-    machine.report(ctx, "installing Swarmlite")?;
-    machine.install(job.software).await?;
+/// Inspects a machine whose daemon has restarted, and unlocks that if it is a locked manager.
+async fn unlock(ctx: &dyn Context, machine: &Machine, settings: &Settings) -> Result<Facts, CommandError> {
     let restarted = machine.inspect(ctx).await?;
-    if let Some(key) = key
+    if let Some(key) = &settings.unlock_key
         && restarted.swarm.as_ref().is_some_and(|swarm| swarm.local_node_state == "locked")
     {
         machine.swarmlite("unlock the manager", &["swarm", "unlock"], &key.unlock_key.0).await?;
     }
+    Ok(restarted)
+}
+
+/// Waits until the node is healthy, and checks that its `restarted` daemon still runs, with the new software.
+async fn confirm(
+    ctx: &dyn Context,
+    job: &Job<'_>,
+    machine: &Machine,
+    restarted: &Facts,
+    settings: &Settings,
+) -> Result<(), CommandError> {
     machine.report(ctx, "waiting until the node is healthy")?;
     let unhealthy = |reason: &str| machine.error(format!("{reason}: see `journalctl -u swarmlite` on that node"));
-    let heartbeat = swarm.spec.dispatcher.heartbeat_period.to_std().filter(|period| !period.is_zero());
-    let stable_for = heartbeat.unwrap_or(DEFAULT_HEARTBEAT).saturating_mul(STABLE_HEARTBEATS);
-    let waited = wait_until_stable(ctx, &node.id, stable_for).await;
-    let name = &node.description.hostname;
+    let waited = wait_until_stable(ctx, &job.node.id, settings.stable_for).await;
+    let name = &job.node.description.hostname;
     waited.map_err(|reason| unhealthy(&format!("node {name} is not healthy after {HEALTH_TIMEOUT:?} ({reason})")))?;
     let now = machine.inspect(ctx).await?;
     if now.daemon_pid != restarted.daemon_pid || now.membership().is_none() {

@@ -54,8 +54,6 @@ pub(crate) struct Backend {
     /// Unique in this process, even if a later task gets the same address.
     pub(crate) id: usize,
     pub(crate) address: SocketAddr,
-    /// Whether clients may hold an unkeyed sticky-session cookie for this backend.
-    pub(crate) has_unkeyed_cookies: AtomicBool,
     /// Whether the task no longer gets new requests.
     is_draining: AtomicBool,
     /// Whether the task runs on this node.
@@ -151,7 +149,6 @@ impl Backend {
         Backend {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             address,
-            has_unkeyed_cookies: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             is_local,
             added_at: Instant::now(),

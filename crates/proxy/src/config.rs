@@ -38,8 +38,6 @@ pub struct Config {
     /// each file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub users_files: BTreeMap<String, UsersFile>,
-    /// Whether all proxies of the swarm understand keyed sticky-session cookies, so that this one may issue them.
-    pub keyed_cookies: bool,
 }
 
 /// A certificate, its chain and its key, in the format that [`ca::WebCertificate::parse`] reads. `Debug` omits the
@@ -94,7 +92,7 @@ pub struct TaskDetails {
     pub id: TaskId,
     /// Whether the task is a canary.
     pub is_canary: bool,
-    /// The task's node. `None` from a daemon of an earlier release.
+    /// The task's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
 }

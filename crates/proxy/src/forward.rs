@@ -306,13 +306,10 @@ impl Forwarder {
         }
         *request.uri_mut() = target;
         let cookie = route.middlewares.cookie.as_ref();
-        let cookie_value = |name: &str| cookie_of(request.headers(), name).map(str::to_owned);
-        let current_id = cookie.and_then(|cookie| cookie_value(&cookie.name));
-        let sticky_id = current_id.clone().or_else(|| cookie_value(cookie?.legacy_name()?));
+        let current_id = cookie.and_then(|cookie| cookie_of(request.headers(), &cookie.name)).map(str::to_owned);
         let session = cookie.map(|_| {
-            let session = sticky_id.as_deref().map(Session::parse).unwrap_or_default();
-            let is_keyed = self.snapshot.borrow().keyed_cookies;
-            Session { percentile: is_keyed.then(|| session.percentile.unwrap_or_else(next_percentile)), ..session }
+            let session = current_id.as_deref().map(Session::parse).unwrap_or_default();
+            Session { percentile: Some(session.percentile.unwrap_or_else(next_percentile)), ..session }
         });
         *request.version_mut() = if use_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         let limits = route.middlewares.limits;
@@ -345,8 +342,8 @@ impl Forwarder {
             Ok((response, task, backend_id)) => {
                 record.count_response(response.status().is_server_error());
                 let mut response = self.relay_response(response, client_upgrade, &task, slot, record);
-                if let Some(cookie) = cookie.filter(|_| current_id != backend_id)
-                    && let Ok(cookie) = cookie.set_cookie_value(&backend_id.unwrap_or_default()).parse()
+                if let Some((cookie, value)) = cookie.zip(backend_id.filter(|id| current_id.as_ref() != Some(id)))
+                    && let Ok(cookie) = cookie.set_cookie_value(&value).parse()
                 {
                     response.headers_mut().append(SET_COOKIE, cookie);
                 }
@@ -404,7 +401,7 @@ impl Forwarder {
                     Ok(mut response) => {
                         outcome.begin_response(&response);
                         response.body_mut().track(outcome);
-                        let cookie = session.map(|session| task.cookie_value(session));
+                        let cookie = session.and_then(|session| task.cookie_value(session));
                         return Ok((response, Arc::clone(&task.backend), cookie));
                     }
                     Err(SendError::ConnectionLost(error)) => {

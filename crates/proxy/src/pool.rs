@@ -64,7 +64,7 @@ pub(crate) struct PoolMember {
     pub(crate) backend: Arc<Backend>,
     pub(crate) meter: Option<Arc<Meter>>,
     pub(crate) is_canary: bool,
-    /// The IDs of the service and the task. `None` if the daemon is of a release that sends no IDs.
+    /// The IDs of the service and the task. `None` if the configuration has no details of the service.
     ids: Option<(ServiceId, TaskId)>,
     /// The task's node, if the daemon sent it.
     node: Option<NodeId>,
@@ -118,23 +118,14 @@ impl PoolMember {
         PoolMember { backend, meter, is_canary, ids, node, keyed_id: OnceLock::new() }
     }
 
-    /// Returns the cookie value that leads to this task. It is keyed if the session has a percentile.
-    pub(crate) fn cookie_value(&self, session: Session<'_>) -> String {
-        match session.percentile.and_then(|percentile| Some((self.keyed_id()?, percentile))) {
-            Some((id, percentile)) => format!("{id}-{percentile}"),
-            None => sticky::unkeyed_id(self.backend.address),
-        }
+    /// Returns the cookie value that leads the session to this task.
+    pub(crate) fn cookie_value(&self, session: Session<'_>) -> Option<String> {
+        Some(format!("{}-{}", self.keyed_id()?, session.percentile?))
     }
 
     fn keyed_id(&self) -> Option<&str> {
         let id = || self.ids.as_ref().map(|(service, task)| sticky::keyed_id(service, task, self.backend.address));
         self.keyed_id.get_or_init(id).as_deref()
-    }
-
-    fn has_sticky_id(&self, id: &str) -> bool {
-        self.keyed_id() == Some(id)
-            || self.backend.has_unkeyed_cookies.load(Ordering::Relaxed)
-                && sticky::unkeyed_id(self.backend.address) == id
     }
 }
 
@@ -155,11 +146,9 @@ impl BackendPool {
     /// Silent tasks come last, regardless of all that. A task with a recent overdue connection attempt comes last
     /// within its group, but keeps its sessions.
     pub(crate) fn candidates(&self, pinned: Option<usize>, session: Session<'_>) -> Candidates<'_> {
-        let sticky = session.task.and_then(|id| self.members.iter().find(|member| member.has_sticky_id(id)));
-        // A session without a percentile keeps its task, unless that task's group is to get no requests at all.
-        let percentile = session.percentile.or(sticky.map(|member| if member.is_canary { 0 } else { 99 }));
+        let sticky = session.task.and_then(|id| self.members.iter().find(|member| member.keyed_id() == Some(id)));
         let wants_canary =
-            self.canary_percent.is_some_and(|percent| percentile.unwrap_or_else(next_percentile) < percent);
+            self.canary_percent.is_some_and(|percent| session.percentile.unwrap_or_else(next_percentile) < percent);
         Candidates {
             remaining: self.members.iter().collect(),
             pinned: pinned.and_then(|at| self.members.get(at)).map(|member| member.backend.id),

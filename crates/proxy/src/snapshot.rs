@@ -16,7 +16,6 @@ use routes::{
 use rustls::sign::CertifiedKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 /// Identifies a backend by its address, its protocol and whether it is on this node.
@@ -43,8 +42,6 @@ pub(crate) struct RoutingSnapshot {
     /// The certificates for TLS-ALPN-01 challenges, by host.
     pub(crate) challenge_certs: BTreeMap<String, Arc<CertifiedKey>>,
     pub(crate) access_log: bool,
-    /// See [`Config::keyed_cookies`].
-    pub(crate) keyed_cookies: bool,
     /// The load balancers that use the PROXY protocol.
     pub(crate) balancers: Vec<IpNet>,
     /// The proxies whose `X-Forwarded-*` headers are trusted.
@@ -253,17 +250,7 @@ impl RoutingSnapshot {
         for auth_service in &routes.auth_services {
             let found = match &auth_service.resolution {
                 Resolution::Service(name) => config.services.iter().find(|service| service.name == *name),
-                Resolution::Failed => None,
-                Resolution::Unavailable => {
-                    // A manager of an earlier release does not map the auth host name to a service, so look it up here.
-                    // Search only services that have routes: with such a manager, the proxy cannot reach any others.
-                    let candidates = config
-                        .services
-                        .iter()
-                        .zip(&routes.destinations)
-                        .filter(|(_, destinations)| !destinations.is_empty());
-                    auth_service.find(candidates.map(|(service, _)| (service, service.name.as_str())))
-                }
+                Resolution::Failed | Resolution::Unavailable => None,
             };
             if let Some(service) = found {
                 let tasks = tasks.backends_at(auth_service.port, auth_service.protocol, service);
@@ -290,9 +277,7 @@ impl RoutingSnapshot {
         }
         merge_shared_routes(&mut services, &routes);
         let certificates = Certificates::update(&previous.certificates, &config.certificates);
-        let Config {
-            containers, acme_responses, access_log: is_logged, balancers, trusted_proxies, keyed_cookies, ..
-        } = config;
+        let Config { containers, acme_responses, access_log: is_logged, balancers, trusted_proxies, .. } = config;
         let challenges = acme_responses.iter().filter_map(|(key, response)| {
             let host = key.strip_suffix(ca::ACME_PORT_SUFFIX)?;
             let certificate = ca::challenge_certificate(host, response);
@@ -305,7 +290,6 @@ impl RoutingSnapshot {
         let (draining, tasks) = (tasks.draining(), tasks.all);
         for task in tasks.values() {
             task.set_draining(false);
-            task.has_unkeyed_cookies.fetch_or(!keyed_cookies, Ordering::Relaxed);
         }
         draining.values().filter_map(Weak::upgrade).for_each(|task| task.set_draining(true));
         let snapshot = RoutingSnapshot {
@@ -319,7 +303,6 @@ impl RoutingSnapshot {
             acme_responses,
             challenge_certs: challenges,
             access_log: is_logged,
-            keyed_cookies,
             balancers,
             trusted_proxies,
         };

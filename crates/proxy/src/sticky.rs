@@ -1,13 +1,11 @@
 //! The values of sticky-session cookies.
 //!
-//! A *keyed* value has the form `TASK-PERCENTILE`. `TASK` is an HMAC of the task's address. Its key consists of the
+//! A value has the form `TASK-PERCENTILE`. `TASK` is an HMAC of the task's address. Its key consists of the
 //! random IDs of the service and the task, which every proxy knows and clients do not. `PERCENTILE` is a random number
 //! below 100 that the session keeps. The session uses a canary while that number is below the canaries' share.
-//!
-//! Earlier releases understand only an *unkeyed* value, which is a plain hash of the address.
 
 use model::{ServiceId, TaskId};
-use ring::{digest, hmac};
+use ring::hmac;
 use std::net::SocketAddr;
 
 /// The length of a task's ID in a cookie.
@@ -29,13 +27,5 @@ impl<'a> Session<'a> {
 
 pub(crate) fn keyed_id(service: &ServiceId, task: &TaskId, address: SocketAddr) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, format!("{service}{task}").as_bytes());
-    to_id(hmac::sign(&key, address.to_string().as_bytes()).as_ref())
-}
-
-pub(crate) fn unkeyed_id(address: SocketAddr) -> String {
-    to_id(digest::digest(&digest::SHA256, address.to_string().as_bytes()).as_ref())
-}
-
-fn to_id(digest: &[u8]) -> String {
-    text::hex(&digest[..ID_BYTES])
+    text::hex(&hmac::sign(&key, address.to_string().as_bytes()).as_ref()[..ID_BYTES])
 }

@@ -106,7 +106,9 @@ async fn login_at_a_forward_auth_service_stays_with_its_client() {
         ("middlewares.sso.forwardauth.address", "http://auth:18080/"),
     ];
     let auth = service("auth", &[("routers.auth.rule", "Host(`auth.org`)")], login_backend(&world, 4).await);
-    let services = vec![auth, service("app", &labels, world.spawn_backend(|_| ok_response("page")).await)];
+    let mut app = service("app", &labels, world.spawn_backend(|_| ok_response("page")).await);
+    app.labels.insert("swarmlite.route.authenticator.auth".into(), "auth".into());
+    let services = vec![auth, app];
     world.proxy.configure(Config { services, ..Config::default() });
     let mut ann = connect(&world).await;
     assert_eq!(user(&mut ann, "Authorization: NTLM hello\n").await, "challenged");

@@ -356,7 +356,8 @@ async fn auth_request_survives_a_lost_host() {
         "{ROUTER}
         swarmlite.route.authenticator.gate=gate
         traefik.http.routers.a.middlewares=sso
-        traefik.http.middlewares.sso.forwardauth.address=http://gate:{PORT}/"
+        traefik.http.middlewares.sso.forwardauth.address=http://gate:{PORT}/
+        swarmlite.route.authenticator.gate=gate"
     );
     let addresses = [0u8, 1, 2].map(|index| IpAddr::from([10, 0, 0, index]));
     let services = vec![service("gate", "", &addresses[..2]), service("web", &labels, &addresses[2..])];

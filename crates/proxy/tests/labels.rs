@@ -2,13 +2,14 @@
 
 use crate::{Message, PORT, TestProxy, call, echo_request, ok_response, serve_grpc};
 use ca::WebCertificate;
+use model::testing::id;
 use rustls::ServerConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use seams::Clock as _;
 use seams::real::{OsRand, SystemClock};
 use std::net::IpAddr;
 use std::sync::Arc;
-use swarmlite_proxy::{Config, Pem, Service, TaskAddress};
+use swarmlite_proxy::{Config, Pem, Service, ServiceDetails, TaskAddress, TaskDetails};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -75,21 +76,18 @@ async fn sticky_cookie_selects_the_same_task() {
         ("traefik.http.middlewares.www.redirectregex.regex", "^http://b.org/(.*)"),
         ("traefik.http.middlewares.www.redirectregex.replacement", "https://www.b.org/$1"),
     ];
-    world.set_service(&labels, tasks);
+    let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let known = [1, 2].map(|number| TaskDetails { id: id(number), is_canary: false, node: None }).to_vec();
+    world.proxy.configure(Config {
+        services: vec![Service { name: "web".into(), labels, port: PORT, tasks }],
+        details: [("web".into(), ServiceDetails { id: id(1), tasks: known, canary_percent: 0 })].into(),
+        ..Config::default()
+    });
     let first = world.get("GET / HTTP/1.1\nHost: a.org\n\n").await;
     let cookie = first.header("set-cookie").unwrap().split(';').next().unwrap();
     for _ in 0..4 {
         let again = world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: x=1; {cookie}\n\n")).await;
         assert_eq!((&again.body, again.header("set-cookie")), (&first.body, None));
-    }
-    let (_, sticky_id) = cookie.split_once('=').unwrap();
-    for _ in 0..4 {
-        let again = world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: swarmlite-task={sticky_id}\n\n")).await;
-        assert_eq!(
-            (&again.body, again.header("set-cookie")),
-            (&first.body, first.header("set-cookie")),
-            "the legacy cookie name still works"
-        );
     }
     assert_ne!(world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.body, first.body, "other clients are balanced");
     let redirect = world.get("GET /x?y HTTP/1.1\nHost: b.org\n\n").await;
@@ -140,7 +138,8 @@ async fn forward_auth_controls_access() {
         ("middlewares.auth.forwardauth.authresponseheaders", "Remote-User,Remote_User,Remote-Groups"),
         ("middlewares.none.forwardauth.address", "http://none/"),
     ];
-    let auth = service("sso_auth", &labels, auth);
+    let mut auth = service("sso_auth", &labels, auth);
+    auth.labels.insert("swarmlite.route.authenticator.auth".into(), "sso_auth".into());
     let labels = [
         ("routers.a.rule", "Host(`a.org`)"),
         ("routers.a.middlewares", "auth"),

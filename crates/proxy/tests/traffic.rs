@@ -113,9 +113,8 @@ async fn waiting_request_follows_a_new_port_but_no_new_middleware() {
     }
 }
 
-fn sticky(tasks: &[IpAddr], canary_percent: u8, keyed_cookies: bool) -> Config {
-    let label = "traefik.http.services.a.loadbalancer.sticky.cookie.name=task";
-    Config { keyed_cookies, ..config(label, tasks, canary_percent) }
+fn sticky(tasks: &[IpAddr], canary_percent: u8) -> Config {
+    config("traefik.http.services.a.loadbalancer.sticky.cookie.name=task", tasks, canary_percent)
 }
 
 /// Sends a request with the cookie, stores the cookie that the proxy sets, and returns the response body.
@@ -133,15 +132,8 @@ async fn sticky_sessions_follow_the_canary_share() {
     let world = TestProxy::new().await;
     let tasks = [world.spawn_backend(|_| ok_response("old")).await, world.spawn_backend(|_| ok_response("new")).await];
     let mut cookies = vec![String::new(); 100];
-    for (percent, is_keyed, expected) in [
-        (0, false, 0..=0),
-        (100, false, 100..=100),
-        (0, false, 0..=0),
-        (50, true, 20..=80),
-        (100, true, 100..=100),
-        (0, true, 0..=0),
-    ] {
-        world.proxy.configure(sticky(&tasks, percent, is_keyed));
+    for (percent, expected) in [(0, 0..=0), (50, 20..=80), (100, 100..=100), (0, 0..=0)] {
+        world.proxy.configure(sticky(&tasks, percent));
         let mut on_canary = 0;
         for cookie in &mut cookies {
             let version = visit(&world, cookie).await;
@@ -156,22 +148,14 @@ async fn sticky_sessions_follow_the_canary_share() {
 async fn keyed_cookie_continues_a_session_on_every_proxy() {
     let (world, other) = (TestProxy::new().await, TestProxy::new().await);
     let tasks = [world.spawn_backend(|_| ok_response("one")).await, world.spawn_backend(|_| ok_response("two")).await];
-    let without_canary = |is_keyed| {
-        let mut config = sticky(&tasks, 0, is_keyed);
-        config.details.get_mut("web").unwrap().tasks[1].is_canary = false;
-        config
-    };
-    world.proxy.configure(without_canary(false));
-    let mut unkeyed = String::new();
-    let task = visit(&world, &mut unkeyed).await;
-    [&world, &other].iter().for_each(|world| world.proxy.configure(without_canary(true)));
-    let mut keyed = unkeyed.clone();
+    let mut config = sticky(&tasks, 0);
+    config.details.get_mut("web").unwrap().tasks[1].is_canary = false;
+    [&world, &other].iter().for_each(|world| world.proxy.configure(config.clone()));
+    let mut cookie = String::new();
+    let task = visit(&world, &mut cookie).await;
     for world in [&world, &world, &other, &other] {
-        assert_eq!(visit(world, &mut keyed).await, task);
-        assert!(!keyed.starts_with(&unkeyed), "{keyed}");
+        assert_eq!(visit(world, &mut cookie).await, task);
     }
-    let guesses = [visit(&other, &mut unkeyed.clone()).await, visit(&other, &mut unkeyed).await];
-    assert_ne!(guesses[0], guesses[1], "an unkeyed cookie selects no task that never had one");
 }
 
 // Promise: canary-outcome

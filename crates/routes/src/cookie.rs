@@ -4,7 +4,7 @@ use crate::problem::Problem;
 use crate::values::parse_bool;
 use std::collections::BTreeMap;
 
-/// The prefix of generated cookie names. Earlier releases use it as the whole name.
+/// The prefix of generated cookie names.
 const DEFAULT_NAME_PREFIX: &str = "swarmlite-task";
 
 /// The name and attributes of a sticky-session cookie.
@@ -35,11 +35,6 @@ impl Cookie {
             self.name = format!("{DEFAULT_NAME_PREFIX}-{:08x}", server.bytes().fold(0x811c_9dc5, mix));
         }
         self
-    }
-
-    /// Returns the name that earlier releases used for this cookie, or `None` if a label sets the name.
-    pub fn legacy_name(&self) -> Option<&'static str> {
-        self.name.strip_prefix(DEFAULT_NAME_PREFIX)?.starts_with('-').then_some(DEFAULT_NAME_PREFIX)
     }
 
     /// Returns the `Set-Cookie` header value that sets the cookie to `value`.
@@ -100,13 +95,11 @@ mod tests {
     fn cookie_attributes_follow_labels() {
         let mut cookie = Cookie::default().with_default_name("a");
         assert_eq!(cookie.set_cookie_value("1"), "swarmlite-task-e40c292c=1; HttpOnly; Path=/");
-        assert_eq!(cookie.legacy_name(), Some("swarmlite-task"));
         for (option, value) in
             [("name", "io"), ("secure", "true"), ("samesite", "none"), ("maxage", "60"), ("domain", "a.org")]
         {
             cookie.set(option, value).unwrap();
         }
-        assert_eq!(cookie.legacy_name(), None);
         assert_eq!(
             cookie.set_cookie_value("1"),
             "io=1; Domain=a.org; HttpOnly; Max-Age=60; Path=/; SameSite=None; Secure"

@@ -37,7 +37,7 @@ pub struct AuthService {
 /// The result of resolving the host of a `forwardauth` address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Resolution {
-    /// The manager runs an earlier release, which does not resolve hosts.
+    /// No manager has resolved the host.
     #[default]
     Unavailable,
     /// The host resolves to no service, or is ambiguous.
@@ -107,24 +107,6 @@ fn parse_address(text: &str) -> Result<(AuthService, String), Problem> {
     Ok((AuthService { host: host.to_owned(), port, protocol, resolution: Resolution::Unavailable }, path_and_query))
 }
 
-// === impl AuthService ===
-
-impl AuthService {
-    /// Finds the authentication service by matching the host against service names, as earlier releases do. This keeps
-    /// logins working during an upgrade, while the resolution is [`Resolution::Unavailable`].
-    pub fn find<'a, T>(&self, services: impl Iterator<Item = (T, &'a str)>) -> Option<T> {
-        let mut in_stacks = Vec::new();
-        for (service, name) in services {
-            match name.strip_suffix(self.host.as_str()) {
-                Some("") => return Some(service),
-                Some(stack) if stack.ends_with('_') => in_stacks.push(service),
-                _ => {}
-            }
-        }
-        in_stacks.pop().filter(|_| in_stacks.is_empty())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::parse_address;
@@ -156,18 +138,5 @@ mod tests {
             assert_eq!(read, expected, "{text}");
         }
         assert_eq!(parse_address("https://auth").unwrap().0.protocol, Protocol::Https);
-    }
-
-    #[test]
-    fn host_matches_service_name_within_stack() {
-        let auth_service = parse_address("http://auth/").unwrap().0;
-        for (names, expected) in [
-            (&["web", "sso_auth"][..], Some(1)),
-            (&["sso_auth", "auth"], Some(1)),
-            (&["sso_auth", "other_auth"], None),
-            (&["oauth", "auth_x"], None),
-        ] {
-            assert_eq!(auth_service.find(names.iter().copied().enumerate()), expected, "{names:?}");
-        }
     }
 }

@@ -123,6 +123,14 @@ pub trait Admission: Send + Sync + 'static {
         self.current_role(&peer.node_id, issued).map(drop).ok_or_else(|| AccessDenied::NotMember(peer.node_id.clone()))
     }
 
+    /// Checks the release of a manager whose call states this store format, or none.
+    ///
+    /// # Errors
+    /// Fails if the swarm refuses that release.
+    fn check_format(&self, _node: &NodeId, _stated: Option<u32>) -> Result<(), AccessDenied> {
+        Ok(())
+    }
+
     /// Returns whether this manager has stopped voting, and serves only [`RequiredRole::Certified`] calls.
     fn has_stopped(&self) -> bool {
         false
@@ -173,6 +181,9 @@ pub enum AccessDenied {
     /// The manager has stopped voting.
     #[error("this manager has stopped, and `swarmlite info` there says why")]
     Stopped,
+    /// The swarm refuses the caller's release.
+    #[error(transparent)]
+    Outdated(model::OutdatedRelease),
 }
 
 // === impl AccessDenied ===
@@ -185,7 +196,7 @@ impl AccessDenied {
             AccessDenied::Expired(_) | AccessDenied::UntrustedRoot(_) => {
                 tonic::Status::unauthenticated(self.to_string())
             }
-            AccessDenied::Stopped => tonic::Status::unavailable(self.to_string()),
+            AccessDenied::Stopped | AccessDenied::Outdated(_) => tonic::Status::unavailable(self.to_string()),
             AccessDenied::Revoked(_) => {
                 let mut status = tonic::Status::permission_denied(self.to_string());
                 status.metadata_mut().insert(REVOKED_KEY, tonic::metadata::MetadataValue::from_static("1"));

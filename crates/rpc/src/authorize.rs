@@ -1,6 +1,6 @@
 //! The authorization layer in front of every handler.
 
-use crate::access::{self, AccessDenied, AccessRule, Admission, RpcKind};
+use crate::access::{self, AccessDenied, AccessRule, Admission, RequiredRole, RpcKind};
 use crate::status::RemoteAddr;
 use bytes::Bytes;
 use ca::{Identity, IssuanceClaim, Peer};
@@ -20,6 +20,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
+
+/// Precedes the caller's store format in the header `User-Agent`. Releases up to 0.6.0 do not send it.
+pub(crate) const FORMAT_PRODUCT: &str = "swarmlite-format/";
 
 /// Per-connection state, shared by all its requests.
 pub(crate) struct Connection {
@@ -110,14 +113,24 @@ impl ClientCert {
 // === impl Connection ===
 
 impl Connection {
-    fn authorize_path(&self, path: &str) -> Result<(Option<Peer>, &'static AccessRule), AccessDenied> {
+    fn authorize_call(
+        &self,
+        path: &str,
+        headers: &http::HeaderMap,
+    ) -> Result<(Option<Peer>, &'static AccessRule), AccessDenied> {
         let rule = access::find(path).ok_or(AccessDenied::Unlisted)?;
-        Ok((self.authorize(rule)?, rule))
+        let caller = self.authorize(rule)?;
+        // A worker's release is checked when it opens a session.
+        let is_for_managers = matches!(rule.required_role, RequiredRole::Manager | RequiredRole::RaftPeer);
+        if let Some(manager) = caller.as_ref().filter(|_| is_for_managers) {
+            self.admission.check_format(&manager.node_id, stated_format(headers))?;
+        }
+        Ok((caller, rule))
     }
 
     fn authorize(&self, rule: &AccessRule) -> Result<Option<Peer>, AccessDenied> {
         let client_cert = self.client_cert.as_ref();
-        if rule.required_role != access::RequiredRole::Anonymous
+        if rule.required_role != RequiredRole::Anonymous
             && let Some(client_cert) = client_cert
         {
             let now = self.clock.unix_now();
@@ -134,6 +147,11 @@ impl Connection {
         let caller = client_cert.map(|s| (&s.peer, &s.issued));
         access::authorize(rule.required_role, caller, &self.our_cluster, self.admission.as_ref())
     }
+}
+
+fn stated_format(headers: &http::HeaderMap) -> Option<u32> {
+    let mut products = headers.get(http::header::USER_AGENT)?.to_str().ok()?.split(' ');
+    products.find_map(|product| product.strip_prefix(FORMAT_PRODUCT))?.parse().ok()
 }
 
 // === impl Authorize ===
@@ -154,7 +172,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let (caller, rule) = match self.connection.authorize_path(request.uri().path()) {
+        let (caller, rule) = match self.connection.authorize_call(request.uri().path(), request.headers()) {
             Ok(decision) => decision,
             Err(denied) => {
                 tracing::debug!(remote = %self.connection.remote, path = request.uri().path(), %denied, "call denied");

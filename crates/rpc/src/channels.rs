@@ -291,6 +291,8 @@ impl Channels {
         let ChannelTimings { keep_alive_interval, keep_alive_timeout, .. } = self.shared.timings;
         // The connector handles TLS, so tonic sees a plain scheme. The URI's authority is unused.
         Endpoint::from_static("http://swarm-manager")
+            .user_agent(format!("{}{}", crate::authorize::FORMAT_PRODUCT, model::persisted::FORMAT))
+            .expect("a name and a number are a valid header")
             .http2_keep_alive_interval(keep_alive_interval)
             .keep_alive_timeout(keep_alive_timeout)
             .keep_alive_while_idle(true)

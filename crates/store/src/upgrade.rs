@@ -1,7 +1,7 @@
 //! Whether all nodes run this release: the one fact that switches on behavior which the previous release lacks.
 //!
-//! The fact never goes down. A node cannot report an older format than before ([`model::Node::check_format`]), and a new
-//! node cannot have an older one than the swarm ([`Snapshot::admit_format`]).
+//! The fact never goes down. A node cannot report an older format than before ([`model::Node::check_format`]), and a
+//! new node cannot have an older one than the swarm ([`Snapshot::admit_format`]).
 
 use crate::{Check, Snapshot, Transaction};
 use model::persisted::FORMAT;
@@ -62,7 +62,7 @@ mod tests {
     }
 
     fn upgrade(store: &Store, name: &str) {
-        let meta = store.snapshot().node(&testing::node(name).id).unwrap().meta;
+        let meta = store.snapshot().node(&testing::node(name).id).unwrap().meta.clone();
         commit(store, |tx| _ = tx.update(Node { meta, ..node(name, FORMAT) }));
     }
 

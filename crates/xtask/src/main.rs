@@ -68,7 +68,7 @@ cargo xtask bench [--quick] [--rows 1,2]  measure speed and size, and compare th
 cargo xtask bench --help                  list the benchmark options
 cargo xtask explore [OPTION…]             find faults with generated scenarios on real engines; see --help
 cargo xtask soak [OPTION…]                run such scenarios on one swarm for two hours, to detect leaks
-cargo xtask upgrade [REVISION]            upgrade a swarm from an earlier release, node by node
+cargo xtask upgrade [REVISION]            upgrade a swarm from an earlier release
 cargo xtask package                       build a Debian package and an archive for this host
 cargo xtask dist [--target NAME]…         build and sign a release for Linux and macOS
 cargo xtask site                          build the manual as a site in target/site, and check its links

@@ -5,22 +5,14 @@ use crate::{artifacts, docker, end_to_end, run};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// The commit of the first release, which has no swarm networks, routing mesh or HTTP routes.
-const FIRST_RELEASE: &str = "a7a6904";
-/// The commit of release 0.2.0.
-pub(crate) const RELEASE_0_2: &str = "2686d0be";
-/// The commits of the releases that have no tag. Every later commit must stay compatible with the data of all releases
-/// and with users' scripts for them.
-const RELEASES: [&str; 6] = [FIRST_RELEASE, "377fb0c", RELEASE_0_2, "4920bd8e", "542cc370", "1ed5b488"];
+/// The commit of release 0.5.0, the last one that cannot run beside the current code.
+pub(crate) const REFUSED_RELEASE: &str = "1ed5b488";
+/// The commit of release 0.6.0, from which an upgrade is a rolling one.
+const PREVIOUS_RELEASE: &str = "7def90bf";
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
     match args {
-        [] => {
-            let [.., last] = RELEASES;
-            let earlier = ["--contains", last, "--merged", "HEAD", "--no-contains", "HEAD"];
-            let tags = run::output(git().args(["tag", "--list", "v*"]).args(earlier))?;
-            RELEASES.into_iter().chain(tags.lines()).try_for_each(upgrade_from)
-        }
+        [] => [PREVIOUS_RELEASE, REFUSED_RELEASE].into_iter().try_for_each(upgrade_from),
         [revision] if !revision.starts_with('-') => upgrade_from(revision),
         _ => Err("usage: cargo xtask upgrade [REVISION]".into()),
     }
@@ -31,9 +23,8 @@ fn upgrade_from(revision: &str) -> Result<(), String> {
     artifacts::build_binaries(&["swarmlite", "swarmlite-upgrade"])?;
     docker::ensure_installed()?;
     let mut upgrade = Command::new(artifacts::binary("swarmlite-upgrade"));
-    upgrade.arg(old_binary).args((!revision.starts_with(FIRST_RELEASE)).then_some("--networks"));
-    // Volume records came with the third release.
-    upgrade.args((!RELEASES[..2].iter().any(|release| revision.starts_with(release))).then_some("--volumes"));
+    let is_rolling = run::output(git().args(["merge-base", "--is-ancestor", PREVIOUS_RELEASE, revision])).is_ok();
+    upgrade.arg(old_binary).args((!is_rolling).then_some("--switch"));
     run::show(end_to_end::set_test_env(&mut upgrade, None))
 }
 
@@ -44,7 +35,7 @@ fn build(revision: &str) -> Result<PathBuf, String> {
         let directory = sources(revision)?;
         println!("building {revision} (this takes minutes) …");
         let mut cargo = run::cargo(&["build", "--locked", "--package", "swarmlite", "--bins"]);
-        // With debug info and incremental state, six builds exceed the disk of a CI runner.
+        // With debug info and incremental state, the builds can exceed the disk of a CI runner.
         cargo.env("CARGO_PROFILE_DEV_DEBUG", "0").env("CARGO_INCREMENTAL", "0");
         run::show(cargo.current_dir(&directory).env("CARGO_TARGET_DIR", directory.join("target")))?;
     }

@@ -23,7 +23,7 @@ const RELEASE_TOOLS: &[tools::Tool] =
 pub(crate) fn run(context: Context) -> StepResult {
     let prepare = || {
         let mut command = command()?;
-        let earlier = upgrade::sources(upgrade::RELEASE_0_2)?;
+        let earlier = upgrade::sources(upgrade::REFUSED_RELEASE)?;
         let old = package::build_deb_from(&earlier, &package::build_release(&earlier, &earlier.join("target"))?, "1")?;
         command.args([old, dist::build_host_deb()?]);
         Ok(command)

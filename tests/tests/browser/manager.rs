@@ -49,7 +49,8 @@ pub(crate) struct MockManager(Arc<MockState>);
 struct MockState {
     /// The swarm state that the watch stream sends.
     state: Value,
-    /// Takes a request in the form `METHOD PATH BODY`, and returns its response. `None` results in a 404.
+    /// Takes a request in the form `METHOD PATH BODY`, and returns its response. `None` results in an empty
+    /// report of the status or of DNS failover, and otherwise in a 404.
     handler: fn(&str) -> Option<MockResponse>,
     requests: Mutex<Vec<String>>,
     /// Whether the session has been revoked.
@@ -149,8 +150,15 @@ impl MockManager {
         {
             return MockResponse::json(*status, body);
         }
-        (self.0.handler)(request)
-            .unwrap_or_else(|| MockResponse::json(404, &json!({"message": "there is no such thing"})))
+        (self.0.handler)(request).unwrap_or_else(|| {
+            if request.starts_with("GET /swarmlite/status") {
+                MockResponse::json(200, &json!({"Stacks": [], "Problems": []}))
+            } else if request.starts_with("GET /swarmlite/routes/dns") {
+                MockResponse::json(200, &json!({"Names": [], "Nodes": [], "Problems": [], "Warnings": []}))
+            } else {
+                MockResponse::json(404, &json!({"message": "there is no such thing"}))
+            }
+        })
     }
 
     /// Serves one request.

@@ -331,7 +331,6 @@ pub(crate) async fn forget_removed_services(
         let services: BTreeSet<String> = files.iter().map(|file| file.log.service.to_string()).collect_set();
         let request =
             WatchServicesRequest { session_id: session_id.to_owned(), service_ids: services.into_iter().collect() };
-        // A manager of release 0.2.0 does not serve the call.
         let watch = async { client.watch_services(request).await.ok()?.into_inner().message().await.ok().flatten() };
         let outdated = async {
             changed.notified().await;

@@ -62,7 +62,7 @@ pub(crate) struct ManagerState {
     /// The manager rejects every report that includes this task.
     pub(crate) rejected_task: Option<TaskId>,
     pub(crate) published: Vec<log_proto::PublishRequest>,
-    /// The response to image checks. If `None`, the call fails as unimplemented, as in earlier releases.
+    /// The response to image checks. If `None`, the call fails as unimplemented.
     pub(crate) images: Option<proto::CheckImagesResponse>,
     /// The IDs of the services that no longer exist.
     pub(crate) removed_services: Vec<String>,

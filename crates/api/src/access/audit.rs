@@ -3,7 +3,7 @@
 
 use crate::swarm::Swarm;
 use crate::transport::caller::Caller;
-use features::audit::{Subject, is_kept};
+use features::audit::Subject;
 use model::{AuditEntry, AuditSection, PackedAuditEntry, Timestamp};
 use parking_lot::Mutex;
 use seams::Tasks;
@@ -115,9 +115,9 @@ async fn store(swarm: &dyn Swarm, audit: Vec<PackedAuditEntry>) {
     };
     let mut is_logged = false;
     loop {
-        let outcome = match swarm.store().ok().filter(|store| is_kept(&store.local())) {
-            Some(store) => store.propose(transaction.clone()).await,
-            None => Err(ProposeError::NotManager),
+        let outcome = match swarm.store() {
+            Ok(store) => store.propose(transaction.clone()).await,
+            Err(_) => Err(ProposeError::NotManager),
         };
         let Err(error) = outcome else { return };
         if !std::mem::replace(&mut is_logged, true) {

@@ -66,7 +66,6 @@ pub(crate) fn explain(service: &Service, load: &Load, now: Timestamp, lines: &mu
         let traffic = load.canaries.of(service);
         (traffic.canary.requests > 0).then(|| traffic.to_string())
     })?;
-    // The CLI of release 0.2.0 searches for this prefix.
     lines.push(format!("canary analysis: {summary}"));
     Some(summary)
 }
@@ -95,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn analysis_keeps_the_wording_of_earlier_releases() {
+    fn analysis_is_also_a_line_of_the_explanation() {
         let (mut service, now, mut lines) = (model::testing::service("web"), Timestamp(1), Vec::new());
         service.spec.labels.insert(canary::COUNT_LABEL.into(), "1".into());
         service.spec.labels.insert(canary::AUTO_PROMOTE_LABEL.into(), "after=60s,on-timeout=promote".into());

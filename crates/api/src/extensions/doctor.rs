@@ -6,7 +6,7 @@ use crate::transport::reply::{Reply, json};
 use compact::Collect;
 use convert::secrets::certificate_scope;
 use diagnostics::alerts::AlertInputs;
-use diagnostics::doctor::{self, Evidence, Finding, MissingRules, NoFacts, TrafficRound};
+use diagnostics::doctor::{self, Evidence, Finding, MissingRules, TrafficRound};
 use diagnostics::why::connectivity;
 use docker_api::{DoctorFinding, DoctorHost, DoctorReport, Failure, FirewallChange, FirewallRule};
 use futures::future::join_all;
@@ -89,12 +89,11 @@ async fn traffic_round(api: &Api, evidence: Evidence) -> Result<TrafficRound, Fa
     Ok(round)
 }
 
-async fn host_facts(api: &Api, node: NodeId) -> (NodeId, Result<HostFacts, NoFacts>) {
+async fn host_facts(api: &Api, node: NodeId) -> (NodeId, Result<HostFacts, String>) {
     let facts = match timeout(FACTS_TIMEOUT, api.deps().swarm.host_facts(node.clone())).await {
         Ok(Ok(facts)) => Ok(facts),
-        Ok(Err(error)) if error.status == 501 => Err(NoFacts::Unsupported),
-        Ok(Err(error)) => Err(NoFacts::Failed(error.message)),
-        Err(_elapsed) => Err(NoFacts::Failed(format!("no answer within {} s", FACTS_TIMEOUT.as_secs()))),
+        Ok(Err(error)) => Err(error.message),
+        Err(_elapsed) => Err(format!("no answer within {} s", FACTS_TIMEOUT.as_secs())),
     };
     (node, facts)
 }

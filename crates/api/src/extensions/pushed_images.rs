@@ -73,8 +73,8 @@ pub(crate) async fn known_layers(api: &Api, mut request: Request) -> Result<Repl
     Ok(json(&repository(api)?.known_layers(&diff_ids).await.map_err(failed)?))
 }
 
-/// `GET /swarmlite/images/multi-platform`: succeeds, because the swarm accepts images with several platforms. The CLI of
-/// release 0.6.0 asks before it builds.
+/// `GET /swarmlite/images/multi-platform`: succeeds, because the swarm accepts images with several platforms. The CLI
+/// of release 0.6.0 asks before it builds.
 pub(crate) async fn multi_platform(api: &Api, request: &Request) -> Result<Reply, Failure> {
     api.read(request).await?;
     Ok(json(&serde_json::json!({})))

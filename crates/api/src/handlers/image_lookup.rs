@@ -298,7 +298,7 @@ impl Lookup<'_> {
         }
     }
 
-    /// Returns `None` if the node does not answer, or runs an earlier release.
+    /// Returns `None` if the node does not answer.
     async fn ask_node(&self, node: &NodeId, query: &ImageQuery) -> Option<Vec<ImageAccess>> {
         let swarm = &self.api.deps().swarm;
         // The empty query tells a silent node from a slow registry.

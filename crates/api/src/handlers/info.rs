@@ -12,6 +12,7 @@ use convert::Reachability;
 use docker_api::{Failure, GoTime, Peer, SwarmInfo};
 use features::backup_health::{self, BackupHealth};
 use model::limits::STATE_BYTES_MAX;
+use model::persisted::{PREVIOUS_FORMAT, PREVIOUS_RELEASE};
 use model::{NodeDescription, Role, Timestamp};
 use serde_json::{Map, Value, json as value};
 use store::Snapshot;
@@ -111,6 +112,7 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     if block.managers == 2 {
         block.warnings.push(TWO_MANAGERS_WARNING.into());
     }
+    block.warnings.extend(release_warning(&snapshot));
     block.warnings.extend(diagnostics::certificate_health::warnings(&snapshot, api.now()));
     block.warnings.extend(control::volumes::swarm_warnings(&snapshot));
     block.warnings.extend(state_backup_warning(&snapshot, api.now()));
@@ -121,6 +123,18 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
         block.warnings.push(NEARLY_FULL_WARNING.into());
     }
     block
+}
+
+/// Names a node that keeps the upgrade from completing.
+fn release_warning(snapshot: &Snapshot) -> Option<String> {
+    let node = snapshot.nodes_by_format().next().filter(|_| !snapshot.is_upgraded())?;
+    let name = node.hostname_or_id();
+    let state = if node.format() < PREVIOUS_FORMAT {
+        format!("Node {name} last reported a release before {PREVIOUS_RELEASE}, which the managers refuse")
+    } else {
+        format!("The upgrade is not complete, because node {name} last reported release {PREVIOUS_RELEASE}")
+    };
+    Some(format!("WARNING: {state}. Run `swarmlite node upgrade`, or remove that node if it no longer exists."))
 }
 
 /// Returns a warning if the last backup of the swarm's state failed, or a scheduled one is overdue.

@@ -70,7 +70,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
         let change = if spec.role == Role::Manager { "promotion" } else { "demotion" };
         let failure = |reason| Failure::new(503, format_args!("the {change} of node {name} is not complete: {reason}"));
         api.deps().swarm.wait_for_role(&node, spec.role).await.map_err(failure)?;
-        // Earlier releases and Docker ignore this option, so a client can tell whether it must wait itself.
+        // Docker ignores this option, so a client can tell whether it must wait itself.
         if request.query.is_on("confirm") {
             return Ok(json(&serde_json::json!({ "Role": spec.role.as_str() })));
         }

@@ -2,7 +2,6 @@
 
 use super::{PATIENCE, Team, User, assert_denied, read_until};
 use http_body_util::BodyExt as _;
-use model::Role;
 use serde_json::{Value, json};
 use swarmlite_api::{AccessLevel, Credential};
 

@@ -1,7 +1,6 @@
 //! The `swarmlite audit` command, which prints the audit log.
 
 use super::access::unsupported;
-use crate::client::ClientError;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::count;
@@ -64,11 +63,7 @@ pub(crate) async fn run(ctx: &Context, args: AuditArgs) -> Result<(), CliError> 
     ];
     query.retain(|(_, value)| !value.is_empty());
     let records: Vec<AuditRecord> = ctx.client.get("/swarmlite/audit", &query).await.map_err(unsupported)?;
-    let full: Vec<FullAuditPart> = match ctx.client.get("/swarmlite/audit/full", &[]).await {
-        // Release 0.3.0 does not report them.
-        Err(ClientError::Daemon { status: 404, .. }) => Vec::new(),
-        parts => parts?,
-    };
+    let full: Vec<FullAuditPart> = ctx.client.get("/swarmlite/audit/full", &[]).await?;
     if let Some(first) = records.first().filter(|_| args.tail == Some(records.len() as u64)) {
         start = seconds(first.time);
     }

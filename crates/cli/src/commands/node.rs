@@ -52,7 +52,7 @@ pub(crate) enum NodeCommand {
     Stats(stats::NodeStatsArgs),
     /// Update a node
     Update(UpdateArgs),
-    /// Upgrade Swarmlite on all nodes over SSH, one node at a time
+    /// Upgrade Swarmlite on all nodes over SSH
     Upgrade(upgrade::UpgradeArgs),
 }
 
@@ -328,7 +328,7 @@ async fn modify_node(
 
 /// Warns if a drained node still stores volumes that services use. The node must stay up until the data has moved.
 async fn note_volumes(ctx: &Context, node: &Node) {
-    // The drain has succeeded, so ignore an error. A daemon of an earlier release does not have this endpoint.
+    // The drain has succeeded, so ignore an error. Docker does not have this endpoint.
     let volumes: Vec<SwarmVolume> = ctx.client.get("/swarmlite/volumes", &[]).await.unwrap_or_default();
     let is_on_node = |volume: &&SwarmVolume| volume.copies.iter().any(|copy| copy.node.id == node.id);
     let in_use = volumes.iter().filter(is_on_node).filter(|volume| !volume.services.is_empty());
@@ -498,18 +498,6 @@ mod tests {
             "Status": {"State": "ready"}, "ManagerStatus": manager,
         }))
         .unwrap()
-    }
-
-    #[test]
-    fn full_disk_is_recognized_across_releases() {
-        let status = |cause: &str, message: &str| docker_api::NodeStatus {
-            cause: cause.into(),
-            message: message.into(),
-            ..Default::default()
-        };
-        assert!(status("disk-full", "any text").is_disk_full() && status("", "disk nearly full").is_disk_full());
-        assert!(!status("", "").is_disk_full());
-        assert_eq!(model::Node::DISK_FULL_MESSAGE, "disk nearly full", "the CLI of release 0.2.0 compares it");
     }
 
     #[test]

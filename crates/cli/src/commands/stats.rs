@@ -85,7 +85,7 @@ pub(crate) async fn services(ctx: &Context, args: &ServiceStatsArgs) -> Result<(
     if missing > 0 && format.is_none() {
         ctx.note(format_args!(
             "No recent usage data for {missing} of the running tasks. Data is missing if a task has just started, \
-             or if its node is unreachable or runs an earlier release."
+             or if its node is unreachable."
         ));
     }
     Ok(())

@@ -187,22 +187,13 @@ web.2 (u) on node nnnnnnnnnnnn: failed, should be running
     }
 
     #[test]
-    fn waiting_global_service_is_not_excluded() {
-        // These responses are those of release 0.2.0, which has no field for the exclusions.
-        let parse = |body: serde_json::Value| serde_json::from_value::<Diagnosis>(body).unwrap();
-        let why =
-            |first: &str, update: &str| parse(json!({"Lines": [first, "left out: a: drained"], "Update": update}));
-        for (first, update, expected) in [
-            ("it runs on 0 of 0 nodes", "", Some("left out: a: drained")),
-            ("done on 0 of 0 nodes, 0 running", "", Some("left out: a: drained")),
-            ("it runs on 0 of 1 node", "", None),
-            ("it runs on 0 of 0 nodes", "the update is waiting until service db is running (0 of 1 task)", None),
-        ] {
-            assert_eq!(permanent_exclusions(&why(first, update)), expected, "{first} {update}");
+    fn only_lasting_exclusions_are_permanent() {
+        for is_provisional in [false, true] {
+            let exclusions = Some(docker_api::Exclusions { message: "left out: a".into(), is_provisional });
+            let why = Diagnosis { lines: vec!["it runs on 0 of 0 nodes".into()], exclusions, ..Diagnosis::default() };
+            assert_eq!(permanent_exclusions(&why), (!is_provisional).then_some("left out: a"));
+            assert_eq!(summary(&why).unwrap(), "it runs on 0 of 0 nodes; left out: a");
         }
-        let waits = parse(json!({"Lines": ["it runs on 0 of 0 nodes", "left out: a: down (heartbeat failure)"]}));
-        assert_eq!(permanent_exclusions(&waits), None, "a node that is down is not excluded permanently");
-        assert_eq!(summary(&waits).unwrap(), "it runs on 0 of 0 nodes; left out: a: down (heartbeat failure)");
     }
 
     #[test]

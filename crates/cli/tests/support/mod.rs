@@ -16,8 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
 /// The note of a deployment to a [`FakeDaemon`], which cannot commit a set of changes.
-pub(crate) const NOT_ATOMIC: &str =
-    "Note: this deployment is not atomic, because the daemon is Docker's or of an earlier release\n";
+pub(crate) const NOT_ATOMIC: &str = "Note: this deployment is not atomic, because the daemon is Docker's\n";
 
 /// A response: status, content type and body.
 #[derive(Clone)]

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The text that precedes the reason for an automatic rollback in the update status. Release 0.2.0 searches for it.
+/// The text that precedes the reason for an automatic rollback in the update status.
 pub(crate) const FAILED: &str = "canary failed: ";
 
 // === Validation ===
@@ -170,7 +170,7 @@ fn is_in_service(service: &Service) -> bool {
 
 // === The update status ===
 
-/// Sets the update status of a deployment in progress. Release 0.2.0 searches for these messages.
+/// Sets the update status of a deployment in progress.
 pub(crate) fn set_progress(service: &mut Service, policy: &CanaryPolicy, canary: &CanaryDeployment, now: Timestamp) {
     let (phase, message) = match (canary.running_since, &policy.auto_promotion) {
         (None, _) => (CanaryPhase::Starting, "canary: starting new tasks alongside the old ones"),

@@ -304,7 +304,8 @@ mod tests {
     // Promise: image-platforms
     #[test]
     fn service_needs_an_eligible_node_for_its_pushed_image() {
-        let (a, b) = (node("a", "x86_64", 4), node("b", "aarch64", 4));
+        let (a, mut b) = (testing::node("a"), testing::node("b"));
+        b.description.as_mut().unwrap().platform.architecture = "aarch64".into();
         let state = state([a.into(), b.into(), image_for(&["arm64"]).into()]);
         let on = |host: &str| {
             let mut spec = testing::service("web").spec;

@@ -1,6 +1,6 @@
 //! Creation, update, rollback, removal and rebalancing of services.
 
-use super::{PortTaken, Rejection, allow_from, image, names, network, secret_env, stack_copy, stop};
+use super::{PortTaken, Rejection, allow_from, image, names, secret_env, stack_copy, stop};
 use crate::autoscale;
 use crate::backup_settings::ServiceBackup;
 use crate::canary::lifecycle as canary;

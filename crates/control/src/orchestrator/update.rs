@@ -391,7 +391,6 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     // Count only the slots that are part of the update. A global service also keeps its old task on a node that accepts
     // no new tasks, such as a paused node, but no replacement failed there.
     let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s)).count();
-    // Keep the text ", but for ": the CLI of earlier releases searches this message for it.
     let message = match tolerated {
         0 => message.to_owned(),
         1 => format!("{message}, but for 1 task the replacement failed and the old task is still running"),

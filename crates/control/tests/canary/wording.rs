@@ -1,5 +1,4 @@
-//! Tests of the update status of a canary deployment: its details, and the texts that release 0.2.0 searches for. The
-//! scenarios in `scenarios/updates.txt` cover the text ", but for ".
+//! Tests of the update status of a canary deployment: its details and its texts.
 
 use super::{Fixture, analyzed, container};
 use model::{CanaryPhase, TaskState, UpdateStatus};
@@ -9,7 +8,7 @@ fn status(web: &Fixture) -> UpdateStatus {
 }
 
 #[test]
-fn phases_keep_the_wording_of_earlier_releases() {
+fn each_phase_has_its_message() {
     let phase = |web: &Fixture| (status(web).details.canary_phase.unwrap(), status(web).message);
     assert_eq!(
         phase(&analyzed().0),
@@ -31,7 +30,7 @@ fn phases_keep_the_wording_of_earlier_releases() {
 }
 
 #[test]
-fn rollback_keeps_the_wording_of_earlier_releases() {
+fn rollback_message_has_the_reason() {
     let (mut web, mut load) = analyzed();
     web.serve(&mut load, 40);
     let rollback = web.decision(&load).unwrap();

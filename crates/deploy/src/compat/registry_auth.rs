@@ -16,7 +16,7 @@ fn path_and_query(service: &Service) -> (String, [(&'static str, String); 1]) {
 /// Warns instead of failing if the service has to keep its credentials.
 fn warn_if_kept(ctx: &dyn Context, service: &Service, error: CommandError) -> Result<(), CommandError> {
     let reason = match &error {
-        CommandError::Client(ClientError::Daemon { status: 404, .. }) => "the manager runs an earlier release",
+        CommandError::Client(ClientError::Daemon { status: 404, .. }) => "the daemon cannot renew them",
         CommandError::Client(ClientError::Daemon { status: 409, message }) => message,
         _ => return Err(error),
     };
@@ -40,11 +40,6 @@ pub(super) async fn dry_run(ctx: &dyn Context, service: &Service, auth: Auth<'_>
 pub(super) async fn plan(ctx: &dyn Context, service: &Service, auth: Auth<'_>) -> Result<Vec<String>, CommandError> {
     match dry_run(ctx, service, auth).await {
         Ok(lines) => return Ok(lines),
-        // Release 0.2.0 renews credentials, but has no dry run for it.
-        Err(CommandError::Client(ClientError::Daemon { status: 400, .. })) => ctx.warn(&format!(
-            "Note: the plan omits whether the registry credentials of service {} would be renewed",
-            service.spec.name
-        )),
         Err(error) => warn_if_kept(ctx, service, error)?,
     }
     Ok(Vec::new())

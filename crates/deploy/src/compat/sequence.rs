@@ -1,4 +1,4 @@
-//! Applies a deployment request by request: for Docker, for managers up to 0.4.0, and above the transaction limit.
+//! Applies a deployment request by request: for Docker, and above the transaction limit.
 
 use super::registry_auth;
 use super::undo::{self, CreatedObjects};

@@ -59,7 +59,7 @@ impl<'a> Deployment<'a> {
         Ok(set)
     }
 
-    /// Returns the changes that the steps make, in the form that every release since 0.2.0 validates.
+    /// Returns the changes that the steps make.
     pub(super) fn changes(&self, stack: &Stack, steps: &DeploySteps<'_>) -> StackChanges {
         let is_unchanged =
             |spec: &ServiceSpec| self.existing.get(&spec.name).is_some_and(|s| is_equivalent(&s.spec, spec));

@@ -117,7 +117,7 @@ impl Deployment<'_> {
         // A digest needs no resolution, but its image may be gone or private.
         let is_new = self.existing.get(&spec.name).is_none_or(|old| image_of(&old.spec) != familiar_name(image));
         let may_need_login = self.options.sends_logins.is_none() && self.options.resolve_image != ResolveImage::Never;
-        may_need_login || is_new && self.is_rollback() && self.supports(Capability::ImageLookups)
+        may_need_login || is_new && self.is_rollback() && self.supports(Capability::Commits)
     }
 
     async fn look_up(&self, images: Vec<ImageLookup>) -> Result<Vec<ResolvedImage>, CommandError> {
@@ -215,7 +215,7 @@ impl Deployment<'_> {
         }
         let found = self.known.found.get(&familiar_name(image))?;
         let platforms = spec.task_template.placement.as_ref().map(|at| at.platforms.clone()).unwrap_or_default();
-        let pinned = resolve::pin_to(found, self.supports(Capability::ImageLookups), spec);
+        let pinned = resolve::pin_to(found, self.supports(Capability::Commits), spec);
         if !platforms.is_empty() {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
@@ -253,7 +253,7 @@ impl Deployment<'_> {
         if self.has_engine_timed_out.get() || grant::is_limited(self.ctx).await {
             return None;
         }
-        let checked = match self.known.found.get(image).filter(|_| self.supports(Capability::ImageLookups)) {
+        let checked = match self.known.found.get(image).filter(|_| self.supports(Capability::Commits)) {
             Some(found) => (!found.is_rebuild_unknown).then(|| Some(found.rebuilt_for.contains(&existing.id))),
             None => tokio::time::timeout(ENGINE_TIMEOUT, self.runs_earlier_build(existing, image)).await.ok(),
         };

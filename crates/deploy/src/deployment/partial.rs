@@ -163,7 +163,7 @@ async fn new_version(
     cause: VersionCause<'_>,
 ) -> Result<Option<DeploymentRequest>, CommandError> {
     let stack = session.stack;
-    let Some(state) = session.state().filter(|state| state.checks_releases && state.policy.rolls_back_stack) else {
+    let Some(state) = session.state().filter(|state| state.policy.rolls_back_stack) else {
         return Ok(None);
     };
     let mut record = DeploymentRecord::read(session, stack).await?.unwrap_or_default();

@@ -20,11 +20,6 @@ fn can_overlap(spec: &ServiceSpec) -> bool {
 }
 
 impl Deployment<'_> {
-    /// Returns true if the leader removes the retired services. With earlier releases, a client that waits does so.
-    pub(super) fn leader_retires(&self) -> bool {
-        self.supports(Capability::ReleaseChecks)
-    }
-
     /// Checks the services in `left`, which the stack no longer defines. Fails if one would write to the volume of its
     /// successor. One whose route passes to a successor is removed only after the deployment.
     pub(super) fn check_renames(&mut self, stack: &Stack, left: &[String]) -> Result<(), CommandError> {
@@ -48,7 +43,10 @@ impl Deployment<'_> {
                 self.ctx.warn(&format!(
                     "WARNING: service {new} gets no requests while service {name} has its route: deploy with --prune"
                 ));
-            } else if (self.options.waits || self.leader_retires()) && !self.options.plan && can_overlap(old) {
+            } else if (self.options.waits || self.supports(Capability::Commits))
+                && !self.options.plan
+                && can_overlap(old)
+            {
                 self.retired.extend(self.to_remove.take(name));
             }
         }

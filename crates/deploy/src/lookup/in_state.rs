@@ -28,11 +28,7 @@ impl StateLookup<'_> {
 impl Lookup for StateLookup<'_> {
     fn supports(&self, capability: Capability) -> bool {
         match capability {
-            // These came with the state itself.
-            Capability::Commits | Capability::ImageLookups | Capability::Takeovers => true,
-            Capability::ReleaseChecks => self.state.checks_releases,
-            Capability::FileDelivery => self.state.delivers_files,
-            Capability::FileAdoption => self.state.adopts_files,
+            Capability::Commits => true,
             Capability::Subpaths => !self.state.lacks_subpaths,
         }
     }

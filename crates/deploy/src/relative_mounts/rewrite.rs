@@ -323,7 +323,7 @@ impl Rewriter<'_> {
         let is_in_use = source.is_volume() && !source.earlier.is_inherited;
         let is_needed =
             is_tracked || content.has_files() || !parts.is_empty() || is_in_use && source.earlier.config.is_some();
-        if !is_needed && (is_in_use || is_plain || !self.facts.delivers_files) {
+        if !is_needed && (is_in_use || is_plain) {
             return Ok(None);
         }
         // Owners, modes and empty directories differ between checkouts, and must not replace tasks.

@@ -117,5 +117,5 @@ fn first_match(rules: &[Rule], source: &Evidence) -> Option<(&'static str, Outco
 fn deploy_accepts(source: &Evidence) -> bool {
     let alone = Evidence { nesting: Default::default(), ..source.clone() };
     let is_accepted = first_match(DEPLOY, &alone).is_some_and(|(_, outcome)| outcome.is_ok());
-    source.swarm.delivers_files && source.git.is_present && is_accepted
+    source.git.is_present && is_accepted
 }

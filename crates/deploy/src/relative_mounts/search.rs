@@ -25,14 +25,10 @@ pub(super) async fn facts(
 ) -> Result<Facts, CommandError> {
     let specs = |services: Vec<Service>| Vec::from_iter(services.into_iter().map(|service| service.spec));
     let lookup = ctx.lookup();
-    let (delivers_files, has_subpaths) =
-        (lookup.supports(Capability::FileDelivery), lookup.supports(Capability::Subpaths));
     let mut facts = Facts {
         stack: name.to_owned(),
-        is_compose: dialect == Dialect::Compose && delivers_files,
-        delivers_files,
-        adopts_files: lookup.supports(Capability::FileAdoption) && has_subpaths,
-        lacks_subpaths: !has_subpaths,
+        is_compose: dialect == Dialect::Compose,
+        lacks_subpaths: !lookup.supports(Capability::Subpaths),
         running: specs(lookup.services(name).await?),
         ..Facts::default()
     };
@@ -76,13 +72,13 @@ pub(super) async fn add_unused_volumes(
     Ok(())
 }
 
-/// Looks for the undecided sources on the nodes. Returns false if a node runs a release that cannot tell.
+/// Looks for the undecided sources on the nodes.
 pub(super) async fn search(
     ctx: &dyn Context,
     checkout: &dyn Checkout,
     sources: &mut [Source],
     facts: &mut Facts,
-) -> Result<bool, CommandError> {
+) -> Result<(), CommandError> {
     let (mut paths, mut staged) = (BTreeSet::new(), Vec::new());
     for source in &mut *sources {
         let uses_git =
@@ -97,10 +93,7 @@ pub(super) async fn search(
     // A limited user can neither bind the paths of a node, nor learn about them. A copy takes nothing over.
     let is_isolated = facts.is_compose && facts.copy.is_some();
     if !paths.is_empty() && !is_isolated && !is_limited(ctx).await {
-        facts.on_nodes = match request(ctx, facts, &paths).await {
-            Err(ClientError::Daemon { status: 404 | 501, .. }) => return Ok(false),
-            found => Some(found?),
-        };
+        facts.on_nodes = Some(request(ctx, facts, &paths).await?);
     }
     let asked = paths.len();
     for source in sources.iter_mut().filter(|source| facts.is_compose && is_open(source, facts)) {
@@ -118,7 +111,7 @@ pub(super) async fn search(
         }
         source.is_clean_on_nodes = !source.is_staged && is_clean(source, facts, checkout).await;
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Returns true if the meaning of a source may depend on what the nodes have.

@@ -20,10 +20,7 @@ pub(super) struct Facts {
     pub(super) stack: String,
     /// Whether new sources have the meaning that they have for Docker Compose.
     pub(super) is_compose: bool,
-    pub(super) delivers_files: bool,
     pub(super) lacks_subpaths: bool,
-    /// Whether a volume can take over a single file of a node.
-    pub(super) adopts_files: bool,
     pub(super) running: Vec<ServiceSpec>,
     /// The configs of the stack and of its original, possibly without their data.
     pub(super) configs: Vec<SecretOrConfigSpec>,

@@ -2,7 +2,7 @@
 
 use super::finding::Finding;
 use super::finding::Severity::{self, Advice, NotChecked, Problem};
-use super::{Case, NAMED_MAX, NoFacts};
+use super::{Case, NAMED_MAX};
 use crate::why::format::join_list;
 use control::backup_settings::SwarmBackup;
 use control::foreign_ports::ForeignPorts;
@@ -46,15 +46,9 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
         all.extend(usage(case, node, name));
         let facts = match case.evidence.hosts.get(&node.id) {
             Some(Ok(facts)) => facts,
-            Some(Err(error)) => {
-                let (reason, remedy) = match error {
-                    NoFacts::Failed(reason) => (reason.as_str(), RETRY),
-                    NoFacts::Unsupported => {
-                        ("it or a manager runs an earlier release", "Upgrade them with `swarmlite node upgrade`.")
-                    }
-                };
+            Some(Err(reason)) => {
                 let message = format!("the firewall, Docker, restic and address of {name} are unknown: {reason}");
-                all.push(NotChecked.finding("host", name, &message, remedy));
+                all.push(NotChecked.finding("host", name, &message, RETRY));
                 continue;
             }
             // Another finding says why the node was not asked.

@@ -47,18 +47,9 @@ pub struct Evidence {
     /// The test connections through published ports and routes: one round, and a second one if it had failures.
     pub traffic: Vec<TrafficRound>,
     /// The facts of each node that was asked, or the reason why there are none.
-    pub hosts: BTreeMap<NodeId, Result<HostFacts, NoFacts>>,
+    pub hosts: BTreeMap<NodeId, Result<HostFacts, String>>,
     /// When the root CA expires, if its certificate is readable.
     pub root_expires_at: Option<Timestamp>,
-}
-
-/// The reason why a node reported no facts.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NoFacts {
-    /// The node, or the manager that relays the call, runs an earlier release.
-    Unsupported,
-    /// The call failed with this message.
-    Failed(String),
 }
 
 /// The result of all checks.

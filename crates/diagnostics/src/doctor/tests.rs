@@ -213,7 +213,7 @@ fn host_faults_are_problems_and_unknown_facts_are_not_fine() {
     );
     assert!(fixture.findings()[1].remedy.starts_with("Run `systemctl restart docker` on h1."));
     assert_eq!(fixture.findings()[2].message, "the firewall of h1 is unknown: timed out ");
-    fixture.evidence.hosts.insert(fixture.nodes[0].id.clone(), Err(NoFacts::Unsupported));
+    fixture.evidence.hosts.insert(fixture.nodes[0].id.clone(), Err("no answer".into()));
     assert_eq!(fixture.summary(), ["not-checked host h1"]);
 }
 

@@ -20,9 +20,6 @@ const NAMED_MAX: usize = 3;
 const STARTUP_TIME: Duration = Duration::from_secs(30);
 /// How long a task counts as starting if it has not opened any port.
 const STARTUP_TIME_WITHOUT_PORTS: Duration = Duration::from_secs(300);
-/// How release 0.2.0 begins the proxy error for a published port. Its nodes report only the text, and the managers
-/// store only the text while one of them runs that release.
-const PORT_PUBLISHED_IN_0_2: &str = "its port is published";
 
 /// A reason why requests for a service's routes fail.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -206,7 +203,7 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
         if let Some(description) = &node.description
             && let Some(error) = description.proxy_error.as_deref()
         {
-            let is_running = description.is_proxy_port_published || error.starts_with(PORT_PUBLISHED_IN_0_2);
+            let is_running = description.is_proxy_port_published;
             by_error.entry((error, is_running)).or_default().push(DisplayNames(snapshot).node(&node.id));
         }
     }
@@ -360,14 +357,9 @@ mod tests {
 
     #[test]
     fn proxy_whose_port_is_published_is_unreachable() {
-        for (error, is_flagged) in [("any text", true), ("its port is published by service db", false)] {
-            let mut node = testing::node("h1");
-            let description = node.description.as_mut().unwrap();
-            (description.proxy_error, description.is_proxy_port_published) = (Some(error.into()), is_flagged);
-            assert_eq!(
-                faults(&routed("a.org"), node, None, 0)[0].0,
-                format!("the proxy is unreachable on h1: {error}")
-            );
-        }
+        let mut node = testing::node("h1");
+        let description = node.description.as_mut().unwrap();
+        (description.proxy_error, description.is_proxy_port_published) = (Some("any text".into()), true);
+        assert_eq!(faults(&routed("a.org"), node, None, 0)[0].0, "the proxy is unreachable on h1: any text");
     }
 }

@@ -28,7 +28,7 @@ impl Unit {
     }
 }
 
-/// Returns the interval between a node's heartbeats. Managers up to 0.2.0 request [`heartbeat_period`] instead.
+/// Returns the interval between a node's heartbeats.
 pub(crate) fn heartbeat_interval(snapshot: &Snapshot) -> Duration {
     // A zero interval would make every loop spin. The API rejects it, but an old store may contain it.
     snapshot.cluster().map_or(DEFAULT_PERIOD, |c| c.spec.heartbeat_period).max(Duration::from_millis(10))

@@ -150,7 +150,7 @@ fn check_authenticators(
     for other in others {
         let name = other.name.as_str();
         taken.insert(name.to_ascii_lowercase());
-        // The proxies of earlier releases match the host against the end of a service's name.
+        // In its own stack, a service also has its name without the stack's prefix.
         short_names.extend(name.match_indices('_').filter_map(|(at, _)| name.get(at + 1..)));
         short_names.extend(other.task.networks.iter().flat_map(|request| &request.aliases).map(String::as_str));
     }

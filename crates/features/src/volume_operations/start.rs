@@ -148,7 +148,7 @@ pub(crate) fn start_backup_for_copy(
 /// Returns the services whose tasks [`start_backup_for_copy`] stops, even if it first has to wait for another
 /// operation. A backup does not stop a job, but waits for it.
 pub(crate) fn stopped_by_backup_for_copy(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<ServiceName> {
-    let Ok((_, group)) = backup_source(snapshot, name) else { return BTreeSet::new() };
+    let Ok((source, group)) = backup_source(snapshot, name) else { return BTreeSet::new() };
     if !settings::method(snapshot, &group).is_ok_and(|method| stops_for_copy(&method)) {
         return BTreeSet::new();
     }

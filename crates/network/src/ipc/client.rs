@@ -70,7 +70,7 @@ pub struct DataPathConnection {
     pub state: watch::Receiver<Arc<DriverState>>,
     /// The error of the last reconciliation, or `None` after a success.
     pub last_error: watch::Receiver<Option<FabricError>>,
-    /// The encryption stage that the data path has applied. It is `Off` for a data path of an earlier release.
+    /// The encryption stage that the data path has applied.
     pub encryption: watch::Receiver<EncryptionStage>,
     /// The handle for path checks.
     pub paths: PathChecker,
@@ -105,7 +105,7 @@ struct DataPathClient {
 
 impl PathChecker {
     /// Probes the peers with these data path addresses, and returns those that replied. Returns `None` if the data path
-    /// is unreachable or runs an earlier release.
+    /// is unreachable or about to be replaced.
     pub async fn check_paths(&self, peers: Vec<IpAddr>) -> Option<BTreeMap<IpAddr, PeerPath>> {
         let (reply, paths) = oneshot::channel();
         self.0.try_send((peers, reply)).ok()?;
@@ -294,8 +294,6 @@ impl DataPathClient {
             replies,
             waits_for_sync: welcome.has_state,
             replaces,
-            accepts_queries: welcome.encryption.is_some(),
-            max_endpoints: if welcome.accepts_parts { MAX_ENDPOINTS_PER_PART } else { usize::MAX },
         };
         tokio::select! {
             biased;
@@ -344,10 +342,6 @@ struct UpdateSender {
     waits_for_sync: bool,
     /// Whether the data path must be replaced. If true, `Exit` is sent instead of the next update.
     replaces: bool,
-    /// Whether the data path can decode a [`Query`].
-    accepts_queries: bool,
-    /// The maximum number of endpoints in one message.
-    max_endpoints: usize,
 }
 
 // === impl UpdateSender ===
@@ -362,7 +356,7 @@ impl UpdateSender {
         sent_checks: &SentChecks,
     ) -> io::Result<()> {
         let (mut sent, mut is_ending, mut check_number) = (Arc::new(empty_state()), false, 0);
-        if self.accepts_queries {
+        if !self.replaces {
             frames::write(&mut writer, &FromDaemon::Query(Query::FollowEncryption)).await?;
         }
         loop {
@@ -370,7 +364,7 @@ impl UpdateSender {
                 biased;
                 Some((number, result)) = self.replies.recv() => FromDaemon::AddressReply(number, result),
                 Some((peers, reply)) = checks.recv() => {
-                    if !self.accepts_queries || reply.is_closed() {
+                    if self.replaces || reply.is_closed() {
                         continue;
                     }
                     check_number += 1;
@@ -389,7 +383,7 @@ impl UpdateSender {
                         // The data path finishes its pending requests and exits.
                         FromDaemon::Exit
                     } else {
-                        let parts = DesiredUpdate::parts(&sent, &now, self.max_endpoints);
+                        let parts = DesiredUpdate::parts(&sent, &now, MAX_ENDPOINTS_PER_PART);
                         sent = now;
                         for part in parts {
                             frames::write(&mut writer, &FromDaemon::Update(Box::new(part))).await?;

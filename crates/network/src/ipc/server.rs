@@ -159,7 +159,6 @@ impl DaemonSessions {
             unavailable: status.unavailable.clone(),
             has_state: self.desired.borrow().is_some(),
             is_supervised: status.is_supervised,
-            accepts_parts: true,
             encryption: Some(*status.encryption.borrow()),
         };
         frames::write(&mut writer, &FromDataPath::Welcome(welcome)).await?;

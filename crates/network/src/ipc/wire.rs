@@ -24,11 +24,11 @@ pub(super) enum FromDaemon {
     /// Asks the process to exit, so that another build can take over.
     #[serde(rename = "End")]
     Exit,
-    /// A request that is sent only if [`Welcome::encryption`] is set, because earlier releases cannot decode it.
+    /// A request. It is never sent to a data path that is about to be replaced, which can be of any release.
     Query(Query),
 }
 
-/// A request for messages that daemons of earlier releases cannot decode.
+/// A request for further messages.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Query {
     /// Subscribes to [`FromDataPath::Encryption`].
@@ -69,11 +69,7 @@ pub(super) struct Welcome {
     pub(super) has_state: bool,
     /// Whether a service manager restarts the process when it exits.
     pub(super) is_supervised: bool,
-    /// Whether the data path accepts an update in several parts. Earlier releases would treat each part as a complete
-    /// update.
-    #[serde(default)]
-    pub(super) accepts_parts: bool,
-    /// The encryption stage that the data path has applied. `None` from earlier releases, which ignore the stage.
+    /// The encryption stage that the data path has applied. `None` if it has no such stages.
     #[serde(default)]
     pub(super) encryption: Option<EncryptionStage>,
 }

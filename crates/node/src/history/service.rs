@@ -82,6 +82,10 @@ impl Admission for HistoryAdmission {
         }
     }
 
+    fn check_format(&self, node: &NodeId, stated: Option<u32>) -> Result<(), AccessDenied> {
+        self.running.as_ref().map_or(Ok(()), |running| running.check_format(node, stated))
+    }
+
     fn has_stopped(&self) -> bool {
         self.running.is_none()
     }

@@ -46,7 +46,7 @@ pub(crate) async fn run(store: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, call
     }
 }
 
-/// Returns a node's report. A node of an earlier release, or with the embedded engine, has none.
+/// Returns a node's report. A node with the embedded engine has none.
 pub(super) async fn ask(
     calls: &Relay<ExecCalls>,
     node: &NodeId,

@@ -55,7 +55,7 @@ pub(crate) struct JoinGrant {
     pub(crate) admitted_by: SocketAddr,
     /// The membership with the addresses of the [`JoinPlan`].
     membership: Membership,
-    /// The managers' data path addresses. Managers of releases up to 0.3.0 do not send them.
+    /// The managers' data path addresses.
     data_paths: Vec<IpAddr>,
     pub(crate) identity: Identity,
     /// The swarm's unlock key, if autolock applies to this node. It encrypts the node's disk encryption keys.

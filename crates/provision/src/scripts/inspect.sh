@@ -79,6 +79,7 @@ if has swarmlite; then
         running=$(checksum "/proc/$pid/exe")
         echo "daemon-pid=$pid"
         echo "running=$running"
+        echo "release=$(timeout 20 "/proc/$pid/exe" --version 2>/dev/null)"
         # Also report the checksum of the package that the running binary came from.
         sed -n "s/^$running /running=/p" /var/cache/swarmlite/installed 2>/dev/null || true
     fi

@@ -50,7 +50,6 @@ pub(crate) async fn run(ctx: &Context, args: DoctorArgs) -> Result<(), CliError>
 /// connections between nodes finds a fault or cannot run, because `node add` has succeeded despite other problems.
 pub(crate) async fn after_node_add(ctx: &Context) -> Result<(), CliError> {
     let report = examine(ctx).await.ok();
-    // A manager of an earlier release can check only the connections.
     let Some((report, network)) = report.as_ref().and_then(|report| Some((report, report.network.as_ref()?))) else {
         ctx.note("Only the connections between nodes are checked. Run `swarmlite doctor` for the reason.");
         return check::run(ctx, check::CheckArgs::default()).await;

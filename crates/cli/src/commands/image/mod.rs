@@ -69,8 +69,7 @@ pub(crate) async fn run(ctx: &Context, command: ImageCommand) -> Result<(), CliE
             }
             each!(ctx, &args.images, async |given: &String| {
                 let name = checked_name(given)?;
-                let mut variants = export_named(ctx, given, &nodes.platforms(), &mut KnownLayers::default()).await?;
-                platform::limit_to_supported(ctx, &name, &mut variants).await?;
+                let variants = export_named(ctx, given, &nodes.platforms(), &mut KnownLayers::default()).await?;
                 push_variants(ctx, &name, variants, &nodes, args.quiet).await
             })
         }
@@ -96,11 +95,6 @@ async fn export_all(ctx: &Context, name: &str, images: &[String], nodes: &Nodes)
             }
             variants.push(variant);
         }
-    }
-    if variants.len() > 1
-        && let Some(reason) = platform::multi_platform_obstacle(ctx).await?
-    {
-        return Err(failed(&reason));
     }
     Ok(variants)
 }

@@ -1,14 +1,14 @@
 //! Confirms that a promotion or a demotion is complete.
 //!
-//! A manager delays its response to a role change until then. That covers neither a repeated command, which changes
-//! nothing, nor managers of releases up to 0.4.0.
+//! A manager delays its response to a role change until then. That does not cover a repeated command, which changes
+//! nothing.
 
 use crate::client::escape;
 use crate::commands::swarm::Info;
 use crate::context::Context;
 use crate::error::CliError;
 use docker_api::Node;
-use docker_api::client::{ClientError, filters_query};
+use docker_api::client::ClientError;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,14 +56,8 @@ pub(super) async fn confirm(ctx: &Context, node: &Node) -> Result<(), CliError> 
 }
 
 async fn is_promoted(ctx: &Context, id: &str) -> Result<bool, ClientError> {
-    let Info { swarm } = ctx.client.get("/info", &[]).await?;
-    let nodes: Vec<Node> = ctx.client.get("/nodes", &filters_query(&[("role".into(), "manager".into())])).await?;
-    let is_reachable = |node: &&Node| node.manager_status.as_ref().is_some_and(|m| m.reachability == "reachable");
-    // Earlier releases list a manager as reachable before it votes, but derive the fault tolerance from the voters.
-    let quorum = nodes.iter().filter(|node| node.manager_status.is_some()).count() / 2 + 1;
-    let spare = nodes.iter().filter(is_reachable).count().saturating_sub(quorum);
-    Ok(nodes.iter().filter(is_reachable).any(|node| node.id == id)
-        && swarm.managers_may_fail.is_none_or(|tolerated| tolerated >= spare as u64))
+    let node: Node = ctx.client.get(&format!("/nodes/{}", escape(id)), &[]).await?;
+    Ok(node.manager_status.is_some_and(|manager| manager.reachability == "reachable"))
 }
 
 async fn is_demoted(ctx: &Context, id: &str) -> Result<bool, ClientError> {

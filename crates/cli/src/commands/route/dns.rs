@@ -16,7 +16,7 @@ const NODES_MAX: usize = 20;
 pub(super) async fn note(ctx: &Context) {
     match fetch(ctx).await {
         Ok(dns) => lines(&dns, ctx.now()).iter().for_each(|line| ctx.note(printable(line))),
-        // A daemon of an earlier release lacks these endpoints.
+        // Docker lacks these endpoints.
         Err(ClientError::Daemon { status: 404, .. }) => {}
         Err(error) => ctx.note(format_args!("WARNING: the status of DNS failover is unknown. {error}")),
     }

@@ -437,8 +437,9 @@ impl<'a> Invocation<'a> {
             converge::wait(ctx, stack, timeout, quiet).await?;
         }
         let has_succeeded = Verdict::of(&self.report.progress) == Verdict::Succeeded;
-        for retired in stack.retired.iter().filter(|_| has_succeeded || !stack.leader_retires) {
-            if !stack.leader_retires {
+        // The leader removes these services after a success, if it judges the deployment.
+        for retired in stack.retired.iter().filter(|_| has_succeeded || !is_judged) {
+            if !is_judged {
                 ctx.client.delete(&format!("/services/{retired}"), &[]).await?;
             }
             ctx.line(format!("service {retired}: removed"))?;

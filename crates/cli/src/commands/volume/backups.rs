@@ -17,8 +17,6 @@ use docker_api::{DryRunReport, GoDuration, GoTime, SwarmVolume, VolumeBackup, Vo
 use std::time::Duration;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-/// The start of the error with which release 0.2.0 rejects the plan of a restore.
-const RELEASED_NO_PLAN: &str = "this request does not support a dry run";
 
 /// Arguments of `volume backups`.
 #[derive(Args, Debug)]
@@ -92,7 +90,6 @@ pub(super) async fn list(ctx: &Context, args: &ListArgs) -> Result<(), CliError>
 /// Restores a volume.
 pub(super) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliError> {
     let at = args.at.map(|text| parse_time(&text, ctx.now())).transpose().map_err(CliError::Text)?;
-    let needs_plan = args.plan.plan || args.backup.is_some() || args.from.is_some();
     let request = VolumeRestoreRequest {
         at,
         backup: args.backup.unwrap_or_default(),
@@ -100,36 +97,15 @@ pub(super) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         node: args.node.unwrap_or_default(),
     };
     let (name, path) = (&args.volume, format!("{}/restore", path(&args.volume)));
-    let mut report = None;
-    // An earlier daemon would ignore `Backup` and `From`, and restore other data. It cannot plan a restore either.
-    if needs_plan {
-        let planned = deploy::plan::request(ctx, &path, &[], &request, &[]).await;
-        let planned = planned.map_err(|error| explain_plan_error(name, error))?;
-        if args.plan.plan {
-            return plan::show(ctx, &planned);
-        }
-        report = Some(planned);
+    if args.plan.plan {
+        return plan::show(ctx, &deploy::plan::request(ctx, &path, &[], &request, &[]).await?);
     }
     if !args.force && ctx.is_terminal() && terminal::stdin_is_terminal() && has_current_data(ctx, name).await? {
-        if report.is_none() {
-            // The restore itself reports any error, and retries if the repository does not respond.
-            report = deploy::plan::request(ctx, &path, &[], &request, &[]).await.ok();
-        }
-        confirm(ctx, name, report.unwrap_or_default()).await?;
+        // The restore itself reports any error, and retries if the repository does not respond.
+        let report = deploy::plan::request(ctx, &path, &[], &request, &[]).await.unwrap_or_default();
+        confirm(ctx, name, report).await?;
     }
     operation::start(ctx, &path, &request, args.wait).await
-}
-
-fn explain_plan_error(name: &str, error: CliError) -> CliError {
-    match error {
-        CliError::Client(ClientError::Daemon { status: 400, message }) if message.starts_with(RELEASED_NO_PLAN) => {
-            CliError::text(format!(
-                "cannot restore volume {name}: the daemon runs an earlier release that does not support --backup, \
-                 --from and --plan; upgrade the managers first. Nothing was changed"
-            ))
-        }
-        other => other,
-    }
 }
 
 async fn has_current_data(ctx: &Context, name: &str) -> Result<bool, ClientError> {

@@ -22,7 +22,6 @@ use crate::error::CommandError;
 use crate::lookup::{Capability, find_host_paths};
 use crate::{grant, resolve};
 use compact::Collect;
-use docker_api::client::ClientError;
 use docker_api::{ProjectContainer, ProjectImage, ResolvedImage, ServiceSpec};
 use labels::TAKEOVER_IMAGE;
 use model::{ImageReference, familiar_name};
@@ -219,13 +218,10 @@ impl Deployment<'_> {
 
     /// Returns the containers of the Compose project that has the stack's name.
     async fn project_containers(&self) -> Result<Vec<ProjectContainer>, CommandError> {
-        if !self.supports(Capability::Takeovers) || grant::is_limited(self.ctx).await {
+        if !self.supports(Capability::Commits) || grant::is_limited(self.ctx).await {
             return Ok(Vec::new());
         }
-        let found = match find_host_paths(self.ctx.client(), Vec::new(), self.stack.to_owned()).await {
-            Err(ClientError::Daemon { status: 404 | 501, .. }) => return Ok(Vec::new()),
-            found => found?,
-        };
+        let found = find_host_paths(self.ctx.client(), Vec::new(), self.stack.to_owned()).await?;
         if let Some(node) = found.unsearched_with_project.first().filter(|_| found.containers.is_empty()) {
             self.ctx
                 .warn(&format!("Note: node {node} has Compose project {}, but did not tell its images", self.stack));

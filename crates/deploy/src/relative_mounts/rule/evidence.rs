@@ -141,9 +141,7 @@ pub(super) struct Nesting {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Swarm {
     pub(super) is_compose: bool,
-    pub(super) delivers_files: bool,
     pub(super) lacks_subpaths: bool,
-    pub(super) adopts_files: bool,
     /// Whether a node has the source's absolute path.
     pub(super) has_same_path: bool,
     pub(super) silent_node: Option<String>,
@@ -260,9 +258,7 @@ fn swarm(source: &Source, facts: &Facts) -> Swarm {
     let silent = facts.on_nodes.as_ref().and_then(|nodes| nodes.unsearched_with_project.first());
     Swarm {
         is_compose: facts.is_compose,
-        delivers_files: facts.delivers_files,
         lacks_subpaths: facts.lacks_subpaths,
-        adopts_files: facts.adopts_files,
         has_same_path: facts.nodes_with(&source.absolute).is_some(),
         silent_node: facts.silent_node().cloned(),
         silent_project_node: silent.filter(|_| facts.running.is_empty()).cloned(),

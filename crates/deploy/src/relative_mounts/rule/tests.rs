@@ -7,8 +7,7 @@ use super::*;
 fn evidence(facts: &str) -> Evidence {
     let mut source = Evidence::default();
     let Evidence { line, local, git, node, running, nesting, swarm } = &mut source;
-    (line.is_writable, running.is_new, swarm.is_compose, swarm.delivers_files) = (true, true, true, true);
-    swarm.adopts_files = true;
+    (line.is_writable, running.is_new, swarm.is_compose) = (true, true, true);
     for fact in facts.split_whitespace() {
         let text = Some(fact.to_owned());
         match fact {
@@ -30,9 +29,7 @@ fn evidence(facts: &str) -> Evidence {
             "replicas" => line.is_spread = true,
             "ignore-rules" => git.has_ignore_rules = true,
             "filled-template" => git.has_filled_templates = true,
-            "old-engine" => {
-                (swarm.lacks_subpaths, swarm.adopts_files, local.needs_subpath) = (true, false, local.is_file)
-            }
+            "old-engine" => (swarm.lacks_subpaths, local.needs_subpath) = (true, local.is_file),
             "like-configuration" => local.guess = Guess::Configuration,
             "like-neither" => local.guess = Guess::Unclear(String::new()),
             "untracked" => git.is_present = true,

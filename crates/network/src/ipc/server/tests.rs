@@ -237,20 +237,19 @@ async fn daemon_follows_the_applied_stage_and_checks_paths() {
     assert_eq!(paths, Some([(peers[0], path_to(peers[0]))].into()));
 }
 
-// Promise: encryption-releases
+// Promise: upgrade-switch
 #[tokio::test]
-async fn data_path_of_an_earlier_release_applies_no_stage_and_gets_no_query() {
+async fn data_path_of_any_earlier_release_is_only_told_to_exit() {
     let mut data_path = FakeDataPath::start(None);
     data_path.dir = TempDir::new().unwrap();
     let listener = UnixListener::bind(data_path.socket()).unwrap();
     let accept = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         let welcome = Welcome {
-            build: build_id(),
+            build: "of an earlier release".into(),
             unavailable: None,
             has_state: false,
             is_supervised: false,
-            accepts_parts: true,
             encryption: None,
         };
         frames::write(&mut stream, &FromDataPath::Welcome(welcome)).await.unwrap();
@@ -261,6 +260,6 @@ async fn data_path_of_an_earlier_release_applies_no_stage_and_gets_no_query() {
     assert_eq!(daemon.connection.paths.check_paths(Vec::new()).await, None);
     daemon.send_desired(&DesiredNetworks { encryption: EncryptionStage::Accepting, ..no_networks() });
     let first: FromDaemon = frames::read(&mut stream).await.unwrap();
-    assert!(matches!(first, FromDaemon::Update(_)), "{first:?}");
+    assert!(matches!(first, FromDaemon::Exit), "{first:?}");
     assert_eq!(*daemon.connection.encryption.borrow(), EncryptionStage::Off);
 }

@@ -303,7 +303,6 @@ impl ProxySupervisor {
                 access_log: is_logged,
                 load_balancers: balancers,
                 trusted_proxies,
-                keyed_cookies,
             } = routing
             else {
                 self.report(None);
@@ -326,7 +325,6 @@ impl ProxySupervisor {
                 access_log: is_logged,
                 balancers,
                 trusted_proxies,
-                keyed_cookies,
             };
             if let Some(update) = next_update(&mut sent, config) {
                 frames::write(&mut stream, &update).await?;
@@ -414,7 +412,6 @@ mod tests {
         for ports in [[8081, 443], [80, 8081]] {
             let error = port_conflict(&desired, ports).unwrap();
             assert!(error.is_port_published);
-            // Managers of release 0.2.0 recognize the error by its first four words.
             assert!(error.message.starts_with("its port is published by service web"), "{error:?}");
         }
         for (bound, is_conflict) in [(desired.data_path, true), (IpAddr::from([127, 0, 0, 9]), false)] {

@@ -88,7 +88,6 @@ mod tests {
             access_log: false,
             load_balancers: Vec::new(),
             trusted_proxies: Vec::new(),
-            keyed_cookies: true,
         }
     }
 

@@ -1,15 +1,16 @@
-//! `cargo xtask upgrade`: upgrades a swarm from an earlier release node by node, while clients send API writes and web
-//! requests. Before and after that, each release's CLI deploys stacks to the other release's managers. The test then
-//! checks that the current build can restore a backup from the earlier release.
+//! `cargo xtask upgrade`: upgrades a swarm from an earlier release, and then restores a backup of that release.
+//!
+//! The previous release is upgraded node by node, while clients send API writes and web requests. Before and after
+//! that, each release's CLI deploys stacks to the other release's managers. With `--switch`, see [`switch`].
 
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
 mod stacks;
+mod switch;
 mod traffic;
 
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, history, http, image, wait};
 use traffic::Traffic;
 
-/// The web service's port. It is published in host mode, because Swarmlite's first release had no routing mesh.
+/// The web service's port. It is published in host mode, because the first release has no routing mesh.
 const PORT: u16 = 8080;
 /// The port of a service that is published after the upgrade.
 const MESH_PORT: u16 = 8090;
@@ -35,8 +36,7 @@ async fn main() -> ExitCode {
         eprintln!("the path of the earlier release's binary is missing: run `cargo xtask upgrade`");
         return ExitCode::FAILURE;
     };
-    let has = |flag: &str| std::env::args().any(|arg| arg == flag);
-    match upgrade(earlier, has("--networks"), has("--volumes")).await {
+    match upgrade(earlier, std::env::args().any(|arg| arg == "--switch")).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -46,21 +46,21 @@ async fn main() -> ExitCode {
 }
 
 // Promise: upgrade-first, upgrade-traffic
-async fn upgrade(earlier: PathBuf, has_networks: bool, has_volumes: bool) -> Outcome<()> {
+async fn upgrade(earlier: PathBuf, is_switch: bool) -> Outcome<()> {
     let options = ClusterOptions { private_engines: true, binary: Some(earlier.clone()), ..ClusterOptions::default() };
     let (earlier, scratch) = (Cli::at(earlier), tempfile::tempdir().map_err(|error| error.to_string())?);
     let scenario = async |cluster: &mut Cluster| {
-        // A stack needs an overlay network, so the first release has no stacks.
-        if has_networks {
-            stacks::check(&Cli::swarmlite(), &cluster.nodes[0], "new-cli", scratch.path()).await?;
-        }
         let backup = populate(cluster, &earlier, scratch.path()).await?;
-        let traffic = if has_networks { Some(Traffic::start(cluster, &earlier).await?) } else { None };
-        upgrade_nodes(cluster, &earlier).await?;
-        if let Some(traffic) = traffic {
-            traffic.finish(cluster, has_volumes).await?;
+        if is_switch {
+            switch::run(cluster, &earlier).await?;
+        } else {
+            stacks::check(&Cli::swarmlite(), &cluster.nodes[0], "new-cli", scratch.path()).await?;
+            let traffic = Traffic::start(cluster, &earlier, scratch.path()).await?;
+            upgrade_nodes(cluster, &earlier).await?;
+            traffic.finish(cluster).await?;
+            stacks::check(&earlier, &cluster.nodes[0], "old-cli", scratch.path()).await?;
         }
-        stacks::check(&earlier, &cluster.nodes[0], "old-cli", scratch.path()).await?;
+        wait_for_warning(&cluster.nodes[0], None).await?;
         check_new_features(cluster).await?;
         restore(cluster, &backup).await
     };
@@ -107,18 +107,9 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     let leader = cluster.leader().await?;
     let mut order: Vec<usize> = (0..cluster.nodes.len()).collect();
     order.sort_by_key(|node| (!cluster.nodes[*node].manager, *node == leader));
-    // In the first release, the leader replaces a node's global-service tasks when that node's daemon restarts. The
-    // followers restart before the leader is upgraded, so their tasks may be replaced. Check only the tasks on the
-    // leader and on the workers.
-    let after_the_leader = &order[order.iter().position(|node| *node == leader).unwrap_or_default()..];
-    let undisturbed: BTreeSet<String> = after_the_leader.iter().map(|node| cluster.nodes[*node].id.clone()).collect();
-    let undisturbed = |mut tasks: RunningTasks| {
-        tasks.retain(|_, (node, _)| undisturbed.contains(node));
-        tasks
-    };
-    let before = undisturbed(wait_running(&cluster.nodes[0], "web", cluster.nodes.len()).await?);
+    let before = wait_running(&cluster.nodes[0], "web", cluster.nodes.len()).await?;
     let writers = history::start_writers(cluster.apis(), 2);
-    let addresses = after_the_leader.iter().map(|node| cluster.nodes[*node].socket_addr(PORT)).collect();
+    let addresses = cluster.nodes.iter().map(|node| node.socket_addr(PORT)).collect();
     let client = cluster.start_client(addresses)?;
     cluster.use_binary(binary());
     for node in order.iter().copied() {
@@ -136,7 +127,7 @@ async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     for manager in cluster.managers() {
         history.check(&manager.api()).await?;
     }
-    let after = undisturbed(wait_running(&cluster.nodes[0], "web", cluster.nodes.len()).await?);
+    let after = wait_running(&cluster.nodes[0], "web", cluster.nodes.len()).await?;
     if before != after {
         return Err(format!("tasks were restarted:\nbefore {before:#?}\nafter {after:#?}"));
     }
@@ -237,6 +228,16 @@ async fn remove_containers(engine: &str) -> Outcome<()> {
     let remove: Vec<&str> = ["rm", "--force"].into_iter().chain(left.stdout.lines()).collect();
     let removed = docker.run_at(engine, &remove, "").await?;
     if removed.code == 0 { Ok(()) } else { Err(removed.report("expected the containers to be removed")) }
+}
+
+/// Waits until `info` on the manager has a warning about an upgrade that contains `text`, or has no such warning.
+async fn wait_for_warning(manager: &Node, text: Option<&str>) -> Outcome<()> {
+    wait::until("`info` shows whether the upgrade is complete", TIMEOUT, || async {
+        let warnings = manager.api().get("/info").await?["Swarm"]["Warnings"].to_string();
+        let is_expected = text.map_or(!warnings.contains("node upgrade"), |text| warnings.contains(text));
+        if is_expected { Ok(()) } else { Err(format!("the warnings are {warnings}")) }
+    })
+    .await
 }
 
 /// Waits until a service has `count` running tasks.

@@ -10,14 +10,10 @@ use swarmlite_tests::{Cli, Node, Outcome, http, image, wait};
 const COMMAND_PAIRS: [(&[&str], &[&str]); 2] =
     [(&["stack", "deploy"], &["stack", "rollback"]), (&["deploy"], &["rollback"])];
 
-/// Runs each pair of commands that the CLI has, on a stack whose name starts with `prefix`.
+/// Runs each pair of commands on a stack whose name starts with `prefix`.
 // Promise: upgrade-stacks
 pub(crate) async fn check(cli: &Cli, manager: &Node, prefix: &str, scratch: &Path) -> Outcome<()> {
     for (deploy, rollback) in COMMAND_PAIRS {
-        if !has_command(cli, manager, deploy).await? {
-            log_step(&format!("{prefix}: the CLI's release has no `{}`", deploy.join(" ")));
-            continue;
-        }
         let stack = format!("{prefix}-{}", deploy.join("-"));
         let file = scratch.join(format!("{stack}.yaml")).to_string_lossy().into_owned();
         let deploy = [deploy, &["--resolve-image", "never", "--compose-file", &file, &stack]].concat();
@@ -32,21 +28,13 @@ pub(crate) async fn check(cli: &Cli, manager: &Node, prefix: &str, scratch: &Pat
             cli.ok(manager, &deploy).await?;
             wait_for_release(manager, &stack, release).await?;
         }
-        if has_command(cli, manager, rollback).await? {
-            cli.ok(manager, &[rollback, &[&stack]].concat()).await?;
-            wait_for_release(manager, &stack, 1).await?;
-            log_step(&format!("stack {stack} was deployed, updated and rolled back"));
-        } else {
-            log_step(&format!("stack {stack} was deployed and updated; the CLI's release has no rollback"));
-        }
+        cli.ok(manager, &[rollback, &[&stack]].concat()).await?;
+        wait_for_release(manager, &stack, 1).await?;
+        log_step(&format!("stack {stack} was deployed, updated and rolled back"));
         cli.ok(manager, &["stack", "rm", &stack]).await?;
         wait_for_release(manager, &stack, 0).await?;
     }
     Ok(())
-}
-
-async fn has_command(cli: &Cli, node: &Node, command: &[&str]) -> Outcome<bool> {
-    Ok(cli.run(node, &[command, &["--help"]].concat()).await?.code == 0)
 }
 
 /// Returns the services of a release. Release 0 is a stack that does not exist.

@@ -1,8 +1,9 @@
-//! Keeps a published port, an HTTP route, an encrypted network and a volume in use during the upgrade test. This
-//! workload runs only if the earlier release supports overlay networks.
+//! Keeps a published port, an HTTP route, an encrypted network and a stack with data in use during a rolling upgrade.
 
 use crate::{TIMEOUT, wait_running};
+use serde_json::json;
 use std::net::SocketAddr;
+use std::path::Path;
 use swarmlite_tests::checks::RunningTasks;
 use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::external_client::{self, ExternalClient};
@@ -11,17 +12,22 @@ use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 const MESH_PORT: u16 = 8070;
 const HOST: &str = "shop.example.org";
 const SHOP_REPLICAS: usize = 3;
+/// The service that has the data, its published port, and the row that it stores before the upgrade.
+const DB: &str = "notes_db";
+const DB_PORT: u16 = 8071;
+const ROW: &str = "written-before-the-upgrade";
 
 /// Clients that send requests until [`Traffic::finish`], and the tasks that must survive the upgrade.
 pub(crate) struct Traffic {
     mesh: ExternalClient,
     route: ExternalClient,
+    db: ExternalClient,
     tasks: [RunningTasks; 3],
 }
 
 impl Traffic {
     /// Deploys the workload with the earlier release's CLI and starts the clients.
-    pub(crate) async fn start(cluster: &Cluster, earlier: &Cli) -> Outcome<Self> {
+    pub(crate) async fn start(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<Self> {
         let node = &cluster.nodes[0];
         let create = async |args: &str| {
             let words = "service create --no-resolve-image --detach".split(' ').chain(args.split(' '));
@@ -32,7 +38,7 @@ impl Traffic {
         earlier.ok(node, &["network", "create", "--driver", "overlay", "--opt", "encrypted", "backend"]).await?;
         let exposed = format!("--publish {MESH_PORT}:80 --route {HOST}");
         create(&format!("--name shop --replicas {SHOP_REPLICAS} --network backend {exposed} {web}")).await?;
-        create(&format!("--name db --mount type=volume,source=rows,target=/rows {web} sleep")).await?;
+        let db = deploy_database(cluster, earlier, scratch).await?;
         wait_running(node, "shop", SHOP_REPLICAS).await?;
 
         let outside = cluster.network().namespace_path(cluster.nodes.len());
@@ -49,14 +55,15 @@ impl Traffic {
         Ok(Self {
             mesh: cluster.start_client(mesh)?,
             route: ExternalClient::start_with_host(outside, proxies, Some(HOST.into()))?,
+            db: cluster.start_client(vec![db])?,
             tasks,
         })
     }
 
     /// Turns on `encryption=all`, checks that no request failed and no task restarted, then runs [`check_volume`].
-    pub(crate) async fn finish(self, cluster: &Cluster, had_volumes: bool) -> Outcome<()> {
+    pub(crate) async fn finish(self, cluster: &Cluster) -> Outcome<()> {
         encrypt_all(cluster).await?;
-        for (name, client) in [("published port", self.mesh), ("route", self.route)] {
+        for (name, client) in [("published port", self.mesh), ("route", self.route), ("stack with data", self.db)] {
             let stats = client.stop().await?;
             log_step(&format!("{name}: {} requests, {} failed", stats.succeeded() + stats.failed, stats.failed));
             stats.check_no_failures(name)?;
@@ -74,7 +81,7 @@ impl Traffic {
             return Err(format!("tasks were restarted:\nbefore {:#?}\nafter {after:#?}", self.tasks));
         }
         let [_, _, db] = after;
-        check_volume(cluster, db, had_volumes).await
+        check_volume(cluster, db).await
     }
 }
 
@@ -96,31 +103,46 @@ async fn tasks(cluster: &Cluster) -> Outcome<[RunningTasks; 3]> {
     Ok([
         wait_running(node, "shop", SHOP_REPLICAS).await?,
         wait_running(node, "client", cluster.nodes.len()).await?,
-        wait_running(node, "db", 1).await?,
+        wait_running(node, DB, 1).await?,
     ])
 }
 
-/// Drains the node of the `db` task, and checks that `db` starts on another node. The test first sets the policy
-/// `volume-on-node-loss=wait`, so that `db` moves only together with its volume. To move the volume, the upgraded
-/// leader must have learned its location from the running task. `had_volumes` is whether the earlier release
-/// tracked volumes, in which case that policy was already the default.
-async fn check_volume(cluster: &Cluster, db: RunningTasks, had_volumes: bool) -> Outcome<()> {
+/// Deploys a Compose project with a volume, and stores [`ROW`] in it. Returns the address of its published port.
+async fn deploy_database(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<SocketAddr> {
+    for engine in &cluster.private_engines {
+        image::import_app(&engine.api()).await?;
+    }
+    let db = json!({ "image": image::APP, "ports": [format!("{DB_PORT}:80")], "volumes": ["rows:/data"] });
+    let file = scratch.join("notes.yaml").to_string_lossy().into_owned();
+    let project = json!({ "services": { "db": db }, "volumes": { "rows": {} } });
+    std::fs::write(&file, project.to_string()).map_err(|error| error.to_string())?;
+    earlier.ok(&cluster.nodes[0], &["deploy", "--resolve-image", "never", "--compose-file", &file, "notes"]).await?;
+    wait_for_row(cluster, &format!("/add/{ROW}")).await?;
+    Ok(cluster.nodes[0].socket_addr(DB_PORT))
+}
+
+/// Waits until the database responds to `path` with [`ROW`].
+async fn wait_for_row(cluster: &Cluster, path: &str) -> Outcome<()> {
+    wait::until("the database has its row", TIMEOUT, || async {
+        let rows = cluster.fetch(cluster.nodes[0].socket_addr(DB_PORT), path).await?;
+        if rows.contains(ROW) { Ok(()) } else { Err(format!("its rows are {rows:?}")) }
+    })
+    .await
+}
+
+/// Drains the database's node, and checks that the database starts on another node with its data.
+async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let (home, _) = db.into_values().next().ok_or("db has no task")?;
-    let info = cli.run(node, &["info"]).await?;
-    let warns = info.stdout.contains("volume-on-node-loss") || info.stderr.contains("volume-on-node-loss");
-    if warns == had_volumes {
-        let expected = if had_volumes { "no" } else { "a" };
-        return Err(info.report(&format!("expected {expected} warning that tasks fail over without their volumes")));
-    }
-    cli.ok(node, &["swarm", "update", "--policy", "volume-on-node-loss=wait"]).await?;
+    wait_for_row(cluster, "/rows").await?;
     cli.ok(node, &["node", "update", "--availability", "drain", &home]).await?;
     wait::until("db runs on another node", TIMEOUT, || async {
-        match wait_running(node, "db", 1).await?.into_values().next() {
+        match wait_running(node, DB, 1).await?.into_values().next() {
             Some((now, _)) if now != home => Ok(()),
             _ => Err(format!("db still runs on node {home}")),
         }
     })
     .await?;
+    wait_for_row(cluster, "/rows").await?;
     cli.ok(node, &["node", "update", "--availability", "active", &home]).await.map(drop)
 }

@@ -1,7 +1,7 @@
 //! `cargo xtask test vm`: installs the release package on two Debian 13 virtual machines, and checks that the swarm
 //! survives what happens to real servers. It uses only the CLI and SSH.
 //!
-//! The arguments are a working directory, the package of release 0.2.0, and the package under test. For
+//! The arguments are a working directory, the package of release 0.5.0, and the package under test. For
 //! `cargo xtask test release`, they are a working directory and the directory of a release.
 
 #![forbid(unsafe_code)]

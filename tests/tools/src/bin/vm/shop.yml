@@ -8,8 +8,7 @@ services:
       placement: {constraints: [node.labels.db==yes]}
   web:
     image: localhost/swarmlite-postgres:1
-    # With this engine, release 0.2.0 cannot execute a config in place.
-    entrypoint: [/bin/sh, -c, "trap 'exit 0' TERM; /bin/busybox cp -r /www /tmp; /bin/busybox httpd -f -h /tmp/www & wait"]
+    entrypoint: [/bin/sh, -c, "trap 'exit 0' TERM; /bin/busybox httpd -f -h /www & wait"]
     hostname: "{{.Node.Hostname}}"
     ports: ["8080:80"]
     secrets: [greeting]

@@ -7,6 +7,7 @@ use swarmlite_tests::Outcome;
 /// Reinstalls and restarts Docker. Debian 13's package leaves the restart to the administrator or to `needrestart`.
 const REINSTALL_DOCKER: &str = "dpkg --install /srv/docker.io_*.deb; systemctl restart docker";
 
+/// Upgrades from a release that cannot run beside this one, so that both daemons are switched together.
 pub(crate) async fn upgrade(swarm: &Swarm) -> Outcome<()> {
     swarm.use_cli("new").await?;
     let upgrade = swarm.laptop.expect("swarmlite node upgrade --package new/*.deb", 0, &["All nodes are up to date."]);
@@ -15,6 +16,7 @@ pub(crate) async fn upgrade(swarm: &Swarm) -> Outcome<()> {
         let status = format!("/proc/$(systemctl show --property MainPID --value {unit})/status");
         swarm.on_both(&format!("grep -q 'Seccomp:.2' {status}; grep -q 'NoNewPrivs:.1' {status}")).await?;
     }
+    swarm.on_both("systemctl show --property RefuseManualStop --value swarmlite | grep -qx no").await?;
     swarm.doctor_is_content().await
 }
 

@@ -100,30 +100,21 @@ fn update_status_determines_outcome() {
 
 #[test]
 fn canary_phase_determines_outcome() {
-    let poll = |state: &str, message: &str| {
-        (replicated(1, json!({"State": state, "Message": message})), vec![task(1, "running", "")])
+    let poll = |state: &str, field: &str, value: &str| {
+        (replicated(1, json!({"State": state, "Message": "x", field: value})), vec![task(1, "running", "")])
     };
-    let waiting = poll("updating", "canary: waiting for promotion");
-    assert!(matches!(replay(&[waiting.clone(), poll("paused", "canary failed: exited")]).1, Outcome::Failed(_)));
+    let waiting = poll("updating", "CanaryPhase", "waiting");
+    assert!(matches!(replay(&[waiting.clone(), poll("paused", "CanaryPhase", "paused")]).1, Outcome::Failed(_)));
     let (text, outcome) = replay(&vec![waiting; 10]);
     assert!(text.contains("swarmlite service promote"), "{text}");
     assert_eq!(outcome, Outcome::Converged);
 
     // The update has not converged while the comparison is in progress. This holds even if all new tasks are running,
     // as in a blue-green deployment.
-    let mut polls = vec![poll("updating", "canary: comparing the new tasks with the old ones"); 10];
+    let mut polls = vec![poll("updating", "CanaryPhase", "analyzing"); 10];
     assert_eq!(replay(&polls).1, Outcome::InProgress);
-    polls.push(poll("rollback_completed", "rollback completed; canary failed: too slow"));
+    polls.push(poll("rollback_completed", "CanaryFailure", "too slow"));
     assert!(matches!(replay(&polls).1, Outcome::Failed(reason) if reason.ends_with("too slow")));
-}
-
-#[test]
-fn canary_outcome_does_not_depend_on_the_message() {
-    let poll = |status: Value| (replicated(1, status), vec![task(1, "running", "")]);
-    let waiting = poll(json!({"State": "updating", "Message": "x", "CanaryPhase": "waiting"}));
-    assert!(replay(&vec![waiting; 10]).0.contains("swarmlite service promote"));
-    let failed = poll(json!({"State": "rollback_completed", "Message": "x", "CanaryFailure": "too slow"}));
-    assert!(matches!(replay(&[failed]).1, Outcome::Failed(reason) if reason.ends_with("too slow")));
 }
 
 #[test]
@@ -148,7 +139,7 @@ fn deploy_waits_for_tasks_after_update() {
 #[test]
 fn partial_update_does_not_blame_restart_policy() {
     let message = "update completed, but for 1 task the replacement failed and the old task is still running";
-    let service = replicated(1, json!({"State": "completed", "Message": message}));
+    let service = replicated(1, json!({"State": "completed", "Message": message, "OldTasksKept": true}));
     let error = permanent_failure_message(&service, &task(1, "failed", "no such file"));
     assert!(error.ends_with(&format!("ended (failed: no such file); {message}")), "{error}");
 }
