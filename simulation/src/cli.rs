@@ -58,6 +58,9 @@ pub struct Args {
     /// Run the scenario in which machines return from earlier moments, and new clusters are forced.
     #[arg(long, conflicts_with_all = ["expiry", "disks", "deployments", "layer"])]
     restores: bool,
+    /// Run the scenario in which a user changes a database's mount, deletes and prunes it, and restores its disk.
+    #[arg(long, conflicts_with_all = ["expiry", "disks", "deployments", "restores", "layer"])]
+    data: bool,
     /// Number of seeds to run in parallel. Defaults to the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
@@ -94,11 +97,15 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 impl Args {
     fn layer(&self) -> u8 {
-        self.layer.unwrap_or_else(|| self.inject_bug.filter(|_| !self.restores).map_or(3, Bug::layer))
+        self.layer.unwrap_or_else(|| self.inject_bug.filter(|_| !self.restores && !self.data).map_or(3, Bug::layer))
     }
 
     fn runs_restores(&self) -> bool {
-        self.restores || self.inject_bug.is_some_and(|bug| Bug::OF_RESTORES.contains(&bug))
+        self.restores || !self.data && self.inject_bug.is_some_and(|bug| Bug::OF_RESTORES.contains(&bug))
+    }
+
+    fn runs_data(&self) -> bool {
+        self.data || !self.restores && self.inject_bug.is_some_and(|bug| Bug::OF_DATA.contains(&bug))
     }
 
     /// Returns the flag that selects the same kind of run.
@@ -108,6 +115,7 @@ impl Args {
             (_, true) => "--deployments".to_owned(),
             _ if self.expiry => "--expiry".to_owned(),
             _ if self.runs_restores() => "--restores".to_owned(),
+            _ if self.runs_data() => "--data".to_owned(),
             _ => format!("--layer={}", self.layer()),
         }
     }
@@ -180,13 +188,16 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     log_to_stderr();
     exit_on_panic(seed);
     spawn_stall_watchdog(seed);
-    if args.expiry || args.disks || args.runs_restores() {
+    if args.expiry || args.disks || args.runs_restores() || args.runs_data() {
         let (outcome, meaning) = match args.disks {
             true => (layer3::run_disk_scenario(seed, args.trace), "the managers recovered from every disk fault"),
             false if args.runs_restores() => (
                 layer3::run_restore_scenario(seed, args.trace, args.inject_bug),
                 "the swarm continued with one history",
             ),
+            false if args.runs_data() => {
+                (layer3::run_data_scenario(seed, args.trace, args.inject_bug), "every task had its acknowledged rows")
+            }
             false => (
                 layer3::run_expiry_scenario(seed, args.trace),
                 "the partitioned node is down, and all other nodes renewed their certificates in time",
@@ -279,7 +290,7 @@ fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
         }
     });
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if args.inject_bug.is_none() && !args.disks && !args.restores && !args.expiry {
+    if args.inject_bug.is_none() && !args.disks && !args.restores && !args.data && !args.expiry {
         let coverage = coverage.into_inner().unwrap_or_else(PoisonError::into_inner);
         eprintln!("total {coverage}");
         let count = seeds.end - seeds.start;

@@ -1,6 +1,6 @@
 //! Volume tests. A client commits numbered rows to a real PostgreSQL server while the server's volume is moved, backed
-//! up and restored. Each test host has its own Docker Engine. `basic` does the same with a single file. The other
-//! modules test stack copies, restore drills, the choices of a restore, debugging across nodes, the backup method
+//! up and restored. Each test host has its own Docker Engine. `basic` does the same with a single file, and `safety`
+//! checks the rules that keep data. The other modules test stack copies, restore drills, the choices of a restore, debugging across nodes, the backup method
 //! `freeze`, and the example of a replicated PostgreSQL.
 
 #![allow(clippy::disallowed_methods)] // uses real processes and time
@@ -29,5 +29,7 @@ mod moves;
 mod postgres_ha;
 #[path = "volumes/restores.rs"]
 mod restores;
+#[path = "volumes/safety.rs"]
+mod safety;
 #[path = "volumes/support.rs"]
 mod support;

@@ -5,8 +5,8 @@ use crate::handle::WorkerHandle;
 use compact::Collect;
 use engine::data_search::Locations;
 use engine::{Engine, ForeignSummary};
-use model::{ForeignUse, SecondWriter, Task};
-use std::collections::BTreeSet;
+use model::{ForeignContainer, ForeignUse, SecondWriter, Task};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -22,8 +22,8 @@ pub(crate) async fn watch(context: Arc<AgentContext>, worker: WorkerHandle) {
     let (latest, scans) = watch::channel(Vec::new());
     let report = |new: ForeignUse, mut containers: Vec<ForeignSummary>| {
         containers.retain(|found| found.project().is_some());
-        let second_writers = found.borrow().as_ref().map(|old| old.second_writers.clone()).unwrap_or_default();
-        seams::send_if_changed(found, Some(ForeignUse { second_writers, ..new }));
+        let ForeignUse { second_writers, services, .. } = found.borrow().clone().unwrap_or_default();
+        seams::send_if_changed(found, Some(ForeignUse { second_writers, services, ..new }));
         seams::send_if_changed(&latest, containers);
     };
     let follow = async {
@@ -51,11 +51,17 @@ async fn compare_with_tasks(
     loop {
         let (containers, ids) = (scans.borrow_and_update().clone(), worker.running_containers(is_relevant).0);
         let tasks = Vec::from_iter(ids.iter().filter_map(|id| worker.task(id)));
-        let has_projects = crate::past_projects::remember(context, &containers, &tasks).await || !containers.is_empty();
-        let writers = second_writers(&*context.engine, &containers, &tasks).await;
-        context.networks.node.foreign_use.send_if_modified(|found| {
-            found.as_mut().is_some_and(|found| std::mem::replace(&mut found.second_writers, writers.clone()) != writers)
+        let remembered = crate::past_projects::remember(context, &containers, &tasks).await;
+        let has_projects = !remembered.is_empty() || !containers.is_empty();
+        let second_writers = second_writers(&*context.engine, &containers, &tasks).await;
+        let (found, services) = (&context.networks.node.foreign_use, services_of(&remembered));
+        found.send_if_modified(|found| {
+            found.as_mut().is_some_and(|found| {
+                let new = ForeignUse { second_writers, services, ..found.clone() };
+                std::mem::replace(found, new) != *found
+            })
         });
+        context.takeovers.containers_changed();
         let other_tasks = async {
             while worker.running_containers(is_relevant).0 == ids {
                 tokio::time::sleep(TASKS_INTERVAL).await;
@@ -68,6 +74,15 @@ async fn compare_with_tasks(
             else => return,
         }
     }
+}
+
+/// Returns [`model::NodeDescription::compose_services`].
+fn services_of(containers: &[ForeignContainer]) -> BTreeMap<String, BTreeSet<String>> {
+    let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for member in containers.iter().filter(|found| !found.is_taken_over).flat_map(|found| &found.compose) {
+        all.entry(member.project.clone()).or_default().insert(member.service.clone());
+    }
+    all
 }
 
 /// Returns the running containers that write to data that one of the tasks should have for itself.

@@ -1,16 +1,17 @@
-//! Protects volumes from `docker volume prune` while their task is not running: during a backup, move, restore, update
-//! or restart delay, and while its service sleeps. The engine runs a *keeper* for each such volume
-//! ([`engine::Volumes::volume_keep`]).
+//! Protects volumes from `docker volume prune` while no task runs with them. The engine runs a *keeper* for each such
+//! volume ([`engine::Volumes::volume_keep`]).
 //!
-//! The node's tasks determine most keepers. During a volume operation, the next task has no node yet, so the volume has
-//! a lease instead. The lease ends when a task runs with the volume. It expires if the volume has moved away.
+//! The leader names the volumes that have a record ([`model::Protection`]). The node's tasks add those without one,
+//! during an update, a restart delay or sleep. A volume that an operation is writing has a lease, which ends when a
+//! task runs with the volume, and expires if the volume has moved away.
 //!
 //! Protection is best effort, and a failure blocks nothing. If a volume is lost anyway, the next task waits for it
 //! (`Task::required_volumes`).
 
 use compact::Collect;
 use engine::Engine;
-use model::{NodeId, Parked, Task, TaskState, VolumeName};
+use futures::future::BoxFuture;
+use model::{NodeId, Parked, Task, TaskState, VolumeName, limits};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,6 +41,13 @@ pub(crate) struct Keepers {
 #[derive(Default)]
 struct State {
     needs: Needs,
+    /// The volumes that the leader has named. Until it has, those that had a keeper when the agent started.
+    protected: BTreeSet<VolumeName>,
+    has_list: bool,
+    /// The volume with the data of deleted ones, while it has any. Otherwise, scripts would find it dangling.
+    retired: Option<VolumeName>,
+    /// The protected volumes that a user has deleted, until they exist again.
+    deleted: BTreeSet<VolumeName>,
     /// The volumes that may have a keeper.
     kept: BTreeMap<VolumeName, Kept>,
 }
@@ -95,6 +103,8 @@ impl State {
     fn is_needed(&self, volume: &VolumeName) -> bool {
         let lease = self.kept.get(volume).and_then(|kept| kept.lease);
         self.needs.wanted.contains(volume)
+            || self.retired.as_ref() == Some(volume)
+            || self.protected.contains(volume) && !self.needs.in_use.contains(volume)
             || self.needs.awaited.contains(volume)
             || lease.is_some_and(|(_, end)| Instant::now() < end)
     }
@@ -120,6 +130,7 @@ impl Keepers {
         let needs = Needs::of(tasks);
         let state = &mut *self.state.lock();
         if needs != state.needs {
+            state.deleted.retain(|volume| !needs.in_use.contains(volume));
             state
                 .kept
                 .iter_mut()
@@ -130,6 +141,53 @@ impl Keepers {
         }
     }
 
+    /// Replaces the volumes that have a record. Returns those that a user has deleted.
+    pub(crate) async fn protect(&self, volumes: BTreeSet<VolumeName>) -> BTreeSet<VolumeName> {
+        let mut deleted = BTreeSet::new();
+        let candidates = &self.state.lock().deleted & &volumes;
+        for volume in candidates {
+            match self.engine.volume(&volume).await {
+                Ok(None) => _ = deleted.insert(volume),
+                Ok(Some(_)) => _ = self.state.lock().deleted.remove(&volume),
+                Err(_) => {}
+            }
+        }
+        let state = &mut *self.state.lock();
+        if !std::mem::replace(&mut state.has_list, true) || state.protected != volumes {
+            state.protected = volumes;
+            self.changed.notify_one();
+        }
+        deleted
+    }
+
+    pub(crate) fn is_protected(&self, volume: &VolumeName) -> bool {
+        let state = self.state.lock();
+        state.has_list && state.protected.contains(volume)
+    }
+
+    /// Returns true if a user has deleted the volume, so that its absence is no loss.
+    pub(crate) fn is_deleted(&self, volume: &VolumeName) -> bool {
+        self.state.lock().deleted.contains(volume)
+    }
+
+    /// Removes the volume's keeper, and starts no other until `delete`, a user's request to the engine, has ended. That
+    /// returns whether it has deleted the volume.
+    pub(crate) async fn let_delete(&self, volume: &VolumeName, delete: BoxFuture<'_, bool>) {
+        let _exclusive = self.calls.write().await;
+        if let Err(error) = self.engine.volume_release(self.node.as_str(), volume).await {
+            tracing::warn!(%volume, "failed to remove the volume's keeper container: {error}");
+        }
+        self.state.lock().kept.remove(volume);
+        self.changed.notify_one();
+        if delete.await {
+            let deleted = &mut self.state.lock().deleted;
+            if deleted.len() == limits::PROTECTED_VOLUMES_MAX {
+                deleted.pop_first();
+            }
+            deleted.insert(volume.clone());
+        }
+    }
+
     /// Protects the volumes of a task that is about to be stopped, if a later task needs them.
     pub(crate) async fn before_stop(&self, task: &Task) {
         let is_leased = task.status.stop_reason() == Some(model::StopReason::VolumeOperation);
@@ -137,6 +195,15 @@ impl Keepers {
             if is_leased || self.state.lock().is_needed(&volume) {
                 self.keep(&volume, is_leased).await;
             }
+        }
+    }
+
+    /// Starts or stops protecting the data of deleted volumes.
+    pub(crate) async fn keep_retired(&self, has_data: bool) {
+        let volume = engine::RETIRED_VOLUME.parse().ok().filter(|_| has_data);
+        self.state.lock().retired.clone_from(&volume);
+        if let Some(volume) = volume {
+            self.keep(&volume, false).await;
         }
     }
 
@@ -165,6 +232,10 @@ impl Keepers {
         loop {
             // The keepers of an earlier process may belong to an operation that is still in progress.
             if !has_adopted && let Ok(volumes) = self.engine.kept_volumes(self.node.as_str()).await {
+                {
+                    let state = &mut *self.state.lock();
+                    state.protected.extend(volumes.iter().filter(|_| !state.has_list).cloned());
+                }
                 // After a reboot, they have stopped.
                 for volume in &volumes {
                     self.keep(volume, true).await;
@@ -173,7 +244,7 @@ impl Keepers {
             }
             let volumes: BTreeSet<VolumeName> = {
                 let state = self.state.lock();
-                state.kept.keys().chain(&state.needs.wanted).cloned().collect_set()
+                state.kept.keys().chain(&state.needs.wanted).chain(&state.protected).cloned().collect_set()
             };
             for volume in &volumes {
                 let (is_needed, is_due) = {

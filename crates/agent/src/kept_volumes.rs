@@ -56,10 +56,4 @@ impl KeptVolumes {
     pub(crate) fn contains(&self, volume: &VolumeName) -> bool {
         self.0.lock().contains(volume)
     }
-
-    /// Returns true if one of the task's anonymous volumes is kept, or may be about to be.
-    pub(crate) fn may_include(&self, task: &Task) -> bool {
-        !task.data().kept_volumes.is_empty()
-            || task.anonymous_volumes().values().any(|volume| is_candidate(task) || self.contains(volume))
-    }
 }

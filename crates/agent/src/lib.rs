@@ -20,6 +20,7 @@
 //! - `watcher` follows the engine's events.
 //! - `volumes` serves the managers' requests to move, back up, restore and remove volumes.
 //! - `keepers` protects volumes from pruning while their task is not running.
+//! - `collector` deletes volumes, and keeps their data for a while. `marks` notices a volume that has gone back in time.
 //! - `images` removes unused images that the swarm pulled, and `disk` watches the free disk space.
 //! - `logs` streams the output of tasks, and saves it when their containers are removed.
 //! - `start_faults` reports when containers fail to start because of the node.
@@ -34,6 +35,7 @@ mod attach;
 mod attachable;
 mod call_log;
 pub mod calls;
+mod collector;
 mod connector;
 mod disk;
 mod exec;
@@ -43,6 +45,7 @@ mod images;
 mod keepers;
 mod kept_volumes;
 mod logs;
+mod marks;
 mod names;
 mod networks;
 mod outbox;
@@ -123,6 +126,8 @@ pub struct AgentBugs {
     pub adopt_nothing: BugSwitch,
     /// Accept an assignment set that is older than the current one.
     pub accept_stale_assignments: BugSwitch,
+    /// Use a volume although its mark shows that it has gone back in time.
+    pub ignore_marks: BugSwitch,
 }
 
 /// A running agent.
@@ -132,6 +137,7 @@ pub struct Agent {
     view: Arc<Mutex<Vec<Task>>>,
     networks: watch::Receiver<Option<Arc<DesiredNetworks>>>,
     handle: handle::WorkerHandle,
+    context: Arc<AgentContext>,
 }
 
 /// State shared by all components of an agent.
@@ -278,14 +284,24 @@ impl Agent {
             );
             group.spawn("agent standalone containers", standalone::report(Arc::clone(&context)));
             group.spawn("agent standalone restarts", standalone::restart_failed_containers(Arc::clone(&context)));
+            group.spawn("agent collector", collector::collect(Arc::clone(&context)));
+            let own = Arc::clone(&context);
+            group.spawn("agent compose guards", async move { takeover::maintain_guards(&own).await });
             group.spawn("agent disk space", disk::watch(Arc::clone(&context)));
             group.spawn("agent foreign use", foreign_use::watch(Arc::clone(&context), handle.clone()));
             group.spawn("agent saved logs", logs::saved::expire(Arc::clone(&context)));
             group.spawn("agent start faults", start_faults::maintain(Arc::clone(&context)));
             group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
-            group.spawn_graceful("agent session", session::run(context, handle, info, group.clone()));
-            Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })
+            group.spawn_graceful("agent session", session::run(Arc::clone(&context), handle, info, group.clone()));
+            Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle, context })
         })
+    }
+
+    /// Runs `delete`, a user's request to the engine, while the volume has no keeper. If that returns true, the managers
+    /// learn that the volume was deleted on purpose.
+    pub fn let_delete<'a>(&self, volume: model::VolumeName, delete: BoxFuture<'a, bool>) -> BoxFuture<'a, ()> {
+        let context = Arc::clone(&self.context);
+        Box::pin(async move { context.keepers.let_delete(&volume, delete).await })
     }
 
     /// Makes the agent accept the next complete set of assignments, even if it seems older than the current one.
@@ -365,6 +381,10 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
         tracing::warn!("failed to remove the keeper containers of this node's volumes: {error}");
         first_error.get_or_insert(EngineError::Failed(error.message));
     }
+    if let Err(error) = engine.guard_compose_services(config.node_id.as_str(), &Default::default()).await {
+        tracing::warn!("failed to let Compose start the containers that tasks had taken over: {error}");
+        first_error.get_or_insert(error);
+    }
     if let Err(error) = attach::remove_all(config, engine).await {
         tracing::warn!("failed to remove the swarm's networks from the engine (remove them manually): {error}");
         first_error.get_or_insert(error);
@@ -396,7 +416,7 @@ async fn stop_and_remove(
     // The semaphore is never closed.
     let _permit = removals.acquire().await;
     // `leave` names the anonymous volumes, so that the user can still copy their data.
-    engine.remove_keeping_volumes(&container.id).await
+    engine.remove(&container.id).await
 }
 
 /// Stops the containers of a node whose agent is not running. The containers and their data stay.

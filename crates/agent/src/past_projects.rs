@@ -20,19 +20,24 @@ fn file_path(context: &AgentContext) -> PathBuf {
 }
 
 /// Returns the remembered containers, newest first. An unreadable file counts as empty, and is written again.
-async fn read(context: &AgentContext) -> Vec<ForeignContainer> {
+pub(crate) async fn read(context: &AgentContext) -> Vec<ForeignContainer> {
     let bytes = context.env.disk.read(&file_path(context)).await.ok().flatten();
     bytes.and_then(|bytes| model::persisted::decode(&bytes).ok()).unwrap_or_default()
 }
 
-/// Records the containers that exist now, and which of them the `running` tasks have taken over. Returns false if the
-/// node has never had a project.
-pub(crate) async fn remember(context: &AgentContext, listed: &[ForeignSummary], running: &[Task]) -> bool {
+/// Records the containers that exist now, and which of them the `running` tasks have taken over. Returns all that the
+/// node remembers.
+pub(crate) async fn remember(
+    context: &AgentContext,
+    listed: &[ForeignSummary],
+    running: &[Task],
+) -> Vec<ForeignContainer> {
     let known = read(context).await;
     let members = listed.iter().filter(|found| !found.is_one_off && found.project().is_some());
     let mut all = Vec::from_iter(members.map(|found| found.container.clone()));
     for container in &mut all {
         container.variables.clear();
+        container.name = container.compose_name().to_owned();
         inherit_takeover(container, &known);
     }
     let names: std::collections::BTreeSet<String> = all.iter().map(|container| container.name.clone()).collect();
@@ -50,7 +55,7 @@ pub(crate) async fn remember(context: &AgentContext, listed: &[ForeignSummary], 
     {
         tracing::warn!("failed to record the containers of the Compose projects in {}: {error}", path.display());
     }
-    !all.is_empty()
+    all
 }
 
 /// Marks a stopped container as taken over if a task runs in its place. Its image counts until a task runs another one.

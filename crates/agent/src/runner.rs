@@ -255,6 +255,7 @@ impl Runner {
                 let Some(id) = self.container.clone() else { return Ok(()) };
                 self.observed = ObservedContainer::Unknown;
                 self.context.keepers.before_stop(&directive.task).await;
+                self.lift_compose_guard(directive).await;
                 self.context.engine.stop(&id, grace).await?;
             }
             Action::Remove => {
@@ -262,7 +263,7 @@ impl Runner {
                 self.save_companions(&directive.task).await;
                 self.save_log(&directive.task, &id).await;
                 self.observed = ObservedContainer::Unknown;
-                self.remove_container(&directive.task, &id).await?;
+                self.context.engine.remove(&id).await?;
                 self.observed = ObservedContainer::Absent;
             }
             Action::Pause(time) => drop(timeout(time, self.wait()).await),
@@ -395,6 +396,7 @@ impl Runner {
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => return Ok(()),
             mounted => mounted?,
         }
+        self.check_command(&directive.task, &container.spec).await?;
         let Some(endpoints) = self.prepare_networks(directive).await? else { return Ok(()) };
         names::set_networks(&mut container, endpoints);
         let Some(files) = self.write_files(directive).await? else {
@@ -445,6 +447,8 @@ impl Runner {
             self.set_status(directive, TaskStatus { container, ..self.status.clone() }).await;
         }
         self.observed = ObservedContainer::Present(created);
+        // The engine has just created the volumes that were new, and they need a mark too.
+        self.older_volume(&directive.task).await;
         Ok(())
     }
 

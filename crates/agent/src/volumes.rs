@@ -8,15 +8,15 @@ mod sizes;
 mod start_check;
 mod transfer;
 
-use crate::names;
 use crate::requests::{RequestContext, RequestLimiter};
+use crate::{collector, marks, names};
 use compact::Collect;
 use engine::staging::{self, StagingOutcome};
 use engine::{Engine, NewBackup, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::{
-    BackupPass, CopyPass, RegistryAuth, STACK_LABEL, TaskState, TransferProgress, VolumeCall, VolumeFailure,
-    VolumeName, VolumeRequest, VolumeResponse, VolumeUsage, persisted,
+    BackupPass, CopyPass, Protection, RegistryAuth, RemovalFacts, STACK_LABEL, TaskState, TransferProgress, VolumeCall,
+    VolumeFailure, VolumeName, VolumeRequest, VolumeResponse, VolumeUsage, persisted,
 };
 use seams::Tasks;
 use std::collections::BTreeMap;
@@ -119,14 +119,19 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
         | R::Pull { .. }
         | R::RunCommand { .. }
         | R::ProbeRepository { .. }
+        | R::ListRetired
+        | R::Purge { .. }
+        | R::Protect(_)
         | R::ListOfStack { .. } => Vec::new(),
+        R::Undelete { volume, copy, .. } => vec![volume, copy],
         R::Inspect { volumes, .. } | R::BackUpFrozen { volumes, .. } => volumes.iter().collect(),
         R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
         R::Activate { volume, staging } => vec![volume, &staging.name],
         R::Receive { staging, .. } | R::Restore { staging, .. } => vec![&staging.name],
         R::Send { volume, .. }
         | R::Bind { volume, .. }
-        | R::Remove { volume }
+        | R::Remove { volume, .. }
+        | R::Mark { volume, .. }
         | R::RemoveOfStack { volume, .. }
         | R::Backup { volume, .. }
         | R::ListBackups { volume, .. }
@@ -190,7 +195,7 @@ async fn execute(
         VolumeRequest::Activate { volume, staging } => {
             if engine.volume(&volume).await?.is_some_and(|state| state.is_adopted) {
                 staging::verify(engine, &staging).await?;
-                remove(node, &volume).await?;
+                remove(node, &volume, RemovalFacts::default()).await?;
             }
             // Protect the volume before it receives the data.
             staging::create_target(engine, &volume, &staging).await?;
@@ -204,7 +209,19 @@ async fn execute(
             staging::discard(engine, &volume, &staging, directory_id.as_deref(), work).await.map(staging_response)
         }
         VolumeRequest::Bind { volume, directory } => bind(node, &volume, &directory).await.map(done),
-        VolumeRequest::Remove { volume } => remove(node, &volume).await.map(done),
+        VolumeRequest::Remove { volume, facts } => remove(node, &volume, facts).await.map(done),
+        VolumeRequest::ListRetired => collector::list(context).await.map(VolumeResponse::Retired),
+        VolumeRequest::Undelete { id, volume, copy } => {
+            collector::undelete(context, &id, &volume, &copy).await.map(done)
+        }
+        VolumeRequest::Purge { id } => engine.purge_retired(&id).await.map(done),
+        VolumeRequest::Protect(Protection { volumes, compose_services }) => {
+            context.takeovers.guard(compose_services);
+            Ok(VolumeResponse::Deleted(context.keepers.protect(volumes).await))
+        }
+        VolumeRequest::Mark { volume, expected, next } => {
+            marks::advance(context, &volume, expected, next).await.map(done)
+        }
         VolumeRequest::ListOfStack { stack } => {
             let found = engine.volumes_with_label(STACK_LABEL, &stack).await?.into_iter();
             Ok(VolumeResponse::OfStack(found.map(|(name, state)| (name, state.unsupported.is_none())).collect_map()))
@@ -317,9 +334,9 @@ async fn bind(node: &RequestContext, volume: &VolumeName, directory: &str) -> Re
     let engine = &*node.context.engine;
     let is_plain = engine.volume(volume).await?.is_some_and(|state| state.unsupported.is_none() && !state.is_adopted);
     if is_plain && engine.volume_directory(volume).await?.is_some_and(|found| found.is_empty) {
-        remove(node, volume).await?;
+        remove(node, volume, RemovalFacts::default()).await?;
     }
-    match crate::runner::existing_data::bind(engine, volume, directory, &model::Mount::default()).await? {
+    match crate::runner::existing_data::bind(&node.context, volume, directory, &model::Mount::default()).await? {
         None => Ok(()),
         Some(obstacle) => Err(VolumeFailure::permanent(format!("cannot use volume {volume}: {obstacle}"))),
     }
@@ -327,7 +344,7 @@ async fn bind(node: &RequestContext, volume: &VolumeName, directory: &str) -> Re
 
 /// Removes a volume. The engine cannot remove a volume that a container refers to, so the leftover containers of
 /// finished tasks are removed first. If any other container uses the volume, nothing is removed.
-async fn remove(node: &RequestContext, volume: &VolumeName) -> Result<(), VolumeFailure> {
+async fn remove(node: &RequestContext, volume: &VolumeName, facts: RemovalFacts) -> Result<(), VolumeFailure> {
     let engine = &node.context.engine;
     let mut users = engine.volume_users(volume).await?;
     // Containers that bind the directory itself, as those of Compose do, keep it. The engine reports any others.
@@ -339,11 +356,11 @@ async fn remove(node: &RequestContext, volume: &VolumeName) -> Result<(), Volume
     }
     for user in &users {
         // The task's runner deletes those of its anonymous volumes that are not kept.
-        engine.remove_keeping_volumes(&user.container.id).await?;
+        engine.remove(&user.container.id).await?;
     }
     node.context.volume_calls.sizes.forget(volume);
     node.context.keepers.release(volume).await;
-    engine.volume_remove(volume).await
+    collector::delete(&node.context, volume, facts).await
 }
 
 /// Removes a volume only if the stack created it and its data is on this node alone.
@@ -355,7 +372,7 @@ async fn remove_of_stack(node: &RequestContext, stack: &str, volume: &VolumeName
              volume rm` on the node"
         )));
     }
-    remove(node, volume).await
+    remove(node, volume, RemovalFacts::default()).await
 }
 
 fn check_removable(node: &RequestContext, volume: &VolumeName, user: &VolumeUser) -> Result<(), VolumeFailure> {

@@ -378,7 +378,7 @@ impl Worker {
                 let removed = async {
                     crate::shutdown::stop_gracefully(&*context.engine, &container.id).await?;
                     // Without the task, it is unknown whether the anonymous volumes are kept.
-                    context.engine.remove_keeping_volumes(&container.id).await
+                    context.engine.remove(&container.id).await
                 };
                 if let Err(error) = removed.await {
                     tracing::warn!(

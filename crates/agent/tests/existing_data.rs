@@ -70,6 +70,7 @@ async fn search_reports_data_and_foreign_writers() {
         volumes: [rows(), "absent".parse().unwrap()].into(),
         paths: [DIRECTORY.into(), "/gone".into()].into(),
         project: Some("shop".into()),
+        similar_projects: Default::default(),
     };
     let found = data_search::find(&fixture.engine, &query, &[]).await.unwrap();
     assert_eq!((found.containers.len(), found.volumes.len(), found.paths.len()), (1, 2, 1));

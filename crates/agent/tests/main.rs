@@ -3,6 +3,7 @@
 mod adoption;
 mod agent;
 mod attach;
+mod collector;
 mod common;
 mod containers;
 mod disks;

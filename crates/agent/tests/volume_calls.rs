@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 type Outcome = Result<VolumeResponse, VolumeFailure>;
 
-fn name(text: &str) -> VolumeName {
+pub(crate) fn name(text: &str) -> VolumeName {
     text.parse().unwrap()
 }
 
@@ -78,7 +78,7 @@ async fn finish(mut call: ExecCall) -> Outcome {
     }
 }
 
-async fn call(node: &Fixture, request: VolumeRequest) -> Outcome {
+pub(crate) async fn call(node: &Fixture, request: VolumeRequest) -> Outcome {
     finish(start(node, Some(1), request).await).await
 }
 
@@ -230,7 +230,10 @@ async fn stage_checks_space_and_names() {
     node.engine.put_volume("other", &["kept"]);
     let of_user = VolumeRequest::Discard { volume: name("data"), staging: name("other"), directory_id: None };
     assert_fails(call(&node, of_user).await, "an unrelated volume has that name");
-    assert_fails(call(&node, VolumeRequest::Remove { volume: name("../data") }).await, "invalid volume name");
+    assert_fails(
+        call(&node, VolumeRequest::Remove { volume: name("../data"), facts: Default::default() }).await,
+        "invalid volume name",
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -337,7 +340,7 @@ async fn silent_peer_ends_the_transfer() {
 #[tokio::test(start_paused = true)]
 async fn remove_deletes_only_containers_of_ended_tasks() {
     let node = node_with_writer().await;
-    let remove = || call(&node, VolumeRequest::Remove { volume: name("data") });
+    let remove = || call(&node, VolumeRequest::Remove { volume: name("data"), facts: Default::default() });
     assert_fails(remove().await, "still uses it");
     stop_writer(&node).await;
     let standalone = run_standalone(&node).await;

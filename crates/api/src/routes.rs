@@ -11,7 +11,7 @@ use crate::extensions::pushed_images;
 use crate::extensions::stack_copies;
 use crate::extensions::stats;
 use crate::extensions::stop::{self, StopTarget};
-use crate::extensions::volumes::{host_paths, operations, records, scope, setup, unrecorded};
+use crate::extensions::volumes::{host_paths, operations, records, retired, scope, setup, unrecorded};
 use crate::extensions::{access, access_log, route_dns, route_list};
 use crate::extensions::{alerts, change_set, commit, import, stack_deploy, stack_history, stack_state};
 use crate::handlers::image_lookup;
@@ -302,6 +302,9 @@ pub static TABLE: &[ApiRoute] = &[
     write("POST", "/swarmlite/volumes/{id}/revert", Admin, |api, r, id| Box::pin(operations::start_revert(api, r, id))),
     write("POST", "/swarmlite/volumes/{id}/verify", Admin, |api, _, id| Box::pin(drills::start(api, id))),
     read("GET", "/swarmlite/volumes/{id}/verify", Admin, |api, r, id| Box::pin(drills::inspect(api, r, id))),
+    read("GET", "/swarmlite/retired-volumes", Admin, |api, r, _| Box::pin(retired::list(api, r))),
+    write("POST", "/swarmlite/retired-volumes/{id}/undelete", Admin, |api, _, id| Box::pin(retired::undelete(api, id))),
+    write("DELETE", "/swarmlite/retired-volumes/{id}", Admin, |api, _, id| Box::pin(retired::purge(api, id))),
     read("GET", "/swarmlite/volume-operations", View, |api, r, _| Box::pin(operations::list(api, r))),
     read("GET", "/swarmlite/volume-operations/{id}", View, |api, r, id| Box::pin(operations::inspect(api, r, id))),
     write("POST", "/swarmlite/volume-operations/{id}/cancel", Admin, |api, _, id| {
@@ -393,7 +396,9 @@ pub static TABLE: &[ApiRoute] = &[
     engine("POST", "/volumes/create", Admin),
     engine("POST", "/volumes/prune", Admin),
     engine("PUT", "/volumes/{name}", Admin),
-    engine("DELETE", "/volumes/{name}", Admin),
+    both("DELETE", "/volumes/{name}", Admin, |api, r, name| {
+        Box::pin(crate::engine_proxy::volumes::remove(api, r, name))
+    }),
     engine("GET", "/plugins", Viewer),
     engine("GET", "/plugins/privileges", Admin),
     engine("GET", "/plugins/{name..}/json", Viewer),

@@ -161,6 +161,12 @@ pub trait Swarm: Send + Sync + 'static {
     async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         Err(ExecError { status: 503, message: format!("node {} is not available", request.node) })
     }
+    /// Runs `delete`, which asks this node's engine to delete the volume and returns whether it has. The node does not
+    /// protect the volume meanwhile, and then ends its record.
+    async fn let_delete(&self, _volume: model::VolumeName, delete: futures::future::BoxFuture<'_, bool>) {
+        delete.await;
+    }
+
     /// Sends a single volume request to a node. The request is not part of a volume operation such as a move or a
     /// backup. The caller must apply its own timeout. Dropping the future abandons the request.
     async fn call_volume(&self, _node: &NodeId, _request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {

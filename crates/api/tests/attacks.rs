@@ -59,7 +59,7 @@ async fn every_swarm_route_has_a_handler() {
 #[tokio::test(start_paused = true)]
 async fn attack_14_oversized_or_endless_bodies_are_rejected() {
     let world = manager().await;
-    let before = world.store.local().index();
+    let before = world.objects();
     // A declared oversized body is rejected before it is read.
     let declared = post("/services/create", &format!("Content-Length: {}\r\n", (16 << 20) + 1), "");
     let (status, text) = raw(&world, declared.as_bytes()).await;
@@ -83,14 +83,14 @@ async fn attack_14_oversized_or_endless_bodies_are_rejected() {
         post("/services/create", "Transfer-Encoding: chunked\r\n", "ffffffffffffffffff\r\n{}\r\n0\r\n\r\n");
     let (status, text) = raw(&world, overflowing.as_bytes()).await;
     assert!((400..500).contains(&status), "{text}");
-    assert_eq!(world.store.local().index(), before, "the state is unchanged");
+    assert_eq!(world.objects(), before, "the state is unchanged");
 }
 
 // Promise: limit-body, limit-depth
 #[tokio::test]
 async fn attack_16_json_bombs_are_rejected() {
     let world = manager().await;
-    let before = world.store.local().index();
+    let before = world.objects();
     let send = async |body: String| {
         let headers = format!("Content-Length: {}\r\nConnection: close\r\n", body.len());
         raw(&world, post("/services/create", &headers, &body).as_bytes()).await
@@ -122,7 +122,7 @@ async fn attack_16_json_bombs_are_rejected() {
     assert!(status == 400 && text.contains("recursion limit exceeded"), "{text}");
     let filters = support::escape(&format!("{{\"name\":{}1{}}}", "[".repeat(200), "]".repeat(200)));
     assert_eq!(world.get(&format!("/services?filters={filters}")).await.status, 400);
-    assert_eq!(world.store.local().index(), before, "the state is unchanged");
+    assert_eq!(world.objects(), before, "the state is unchanged");
 }
 
 // Promise: limit-compressed
@@ -509,14 +509,14 @@ async fn attack_31_viewer_cannot_write_or_read_secrets() {
     let world = manager().await;
     world.service("web", 1).await;
     world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201);
-    let before = world.store.local().index();
+    let before = world.objects();
     let port = Port::open(&world, VIEWER);
     // Skip the streaming routes that a viewer may use, because their responses never end.
     for route in TABLE.iter().filter(|route| !route.streaming || route.access == AccessLevel::Admin) {
         let (status, text) = port.request(1, route.method, &sample_path(route)).await;
         assert_eq!(status == 403, route.access == AccessLevel::Admin, "{} {}: {text}", route.method, route.path);
     }
-    assert_eq!(world.store.local().index(), before, "nothing was changed");
+    assert_eq!(world.objects(), before, "nothing was changed");
     let (status, text) = port.request(1, "GET", "/swarm").await;
     let cluster = world.store.local().cluster().expect("a cluster").clone();
     assert!(status == 200 && !text.contains("SWMTKN"), "{text}");

@@ -46,7 +46,7 @@ async fn create_dry_run_predicts_placement() {
 async fn dry_run_returns_the_same_errors() {
     let world = manager().await;
     world.service("web", 1).await;
-    let before = state(&world);
+    let before = world.objects();
     world.post("/services/create?plan=1", &minimal("web", 1)).await.is(
         409,
         "rpc error: code = AlreadyExists desc = name conflicts with an existing object: service web already exists",
@@ -58,7 +58,7 @@ async fn dry_run_returns_the_same_errors() {
     let mut privileged = minimal("db", 1);
     privileged["Labels"] = json!({"swarmlite.privileged": "true"});
     world.post("/services/create?plan=1", &privileged).await.ok(403);
-    assert_eq!(state(&world), before);
+    assert_eq!(world.objects(), before);
 }
 
 // Promise: plan-true
@@ -98,7 +98,7 @@ async fn dry_run_is_rejected_on_unsupported_routes() {
         let text = report.to_string();
         assert!(!text.contains("eA==") && !text.contains("SWMTKN"), "{text}");
     }
-    let before = state(&world);
+    let before = world.objects();
     for (method, path) in [
         ("POST", "/swarm/init?plan=1"),
         ("POST", "/swarm/leave?plan=1&force=1"),
@@ -112,7 +112,7 @@ async fn dry_run_is_rejected_on_unsupported_routes() {
         let reply = world.call(method, path, Some(&json!({}))).await.ok(400);
         assert!(reply.message().starts_with("this request does not support a dry run"), "{path}: {}", reply.message());
     }
-    assert_eq!(state(&world), before);
+    assert_eq!(world.objects(), before);
     assert!(world.swarm.leaves.lock().is_empty() && world.swarm.inits.lock().is_empty());
     // Read routes ignore `plan`.
     world.get("/services?plan=1").await.ok(200);

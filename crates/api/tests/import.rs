@@ -30,7 +30,7 @@ async fn import_keeps_ids_and_is_safe_to_repeat() {
 #[tokio::test]
 async fn invalid_import_changes_nothing() {
     let world = manager().await;
-    let (before, id) = (world.store.local().index(), "t".repeat(25));
+    let (before, id) = (world.objects(), "t".repeat(25));
     for request in [
         json!({"ID": id}),
         json!({"ID": "short", "Secret": {"Name": "key", "Data": "eA=="}}),
@@ -39,7 +39,7 @@ async fn invalid_import_changes_nothing() {
     ] {
         world.post(PATH, &request).await.ok(400);
     }
-    assert_eq!(world.store.local().index(), before);
+    assert_eq!(world.objects(), before);
 }
 
 #[test]

@@ -146,7 +146,7 @@ async fn stack_logs_name_an_unavailable_node() {
 
 #[tokio::test]
 async fn logs_that_left_with_their_node_are_not_an_error() {
-    let world = manager().await;
+    let world = manager().await.without_saved_logs(1);
     world.service("web", 2).await;
     run(&world, "web", 1, &[(1, "kept")]).await;
     let service = world.store.local().services().next().cloned().unwrap();

@@ -48,7 +48,7 @@ fn frames(bytes: &[u8]) -> Vec<(Stream, String)> {
 // Promise: logs-anywhere
 #[tokio::test]
 async fn service_logs_are_framed_and_report_missing_tasks() {
-    let world = manager().await;
+    let world = manager().await.without_saved_logs(1);
     world.service("web", 3).await;
     let one = add_task(&world, 1, true).await;
     let two = add_task(&world, 2, true).await;
@@ -166,7 +166,7 @@ async fn follow_logs_includes_new_tasks() {
 // Promise: logs-anywhere
 #[tokio::test(start_paused = true)]
 async fn follow_logs_warns_once_then_resumes() {
-    let world = manager().await;
+    let world = manager().await.without_saved_logs(1);
     world.service("web", 1).await;
     let task = add_task(&world, 1, true).await;
     world.swarm.logs.lock().insert(task.clone(), Err(LogError::Failed("its node is busy".into())));

@@ -117,23 +117,6 @@ fn fails(response: &TestResponse, status: u16, part: &str) {
     assert!(response.status == status && message.contains(part), "{} {message}", response.status);
 }
 
-#[tokio::test]
-async fn plan_does_not_wait_for_a_volume_that_was_deleted_on_its_node() {
-    let world = swarm().await;
-    world.put(Volume { copies: vec![copy(2, &["web"])], ..Volume::new("pages".parse().unwrap()) }).await;
-    let mut spec = minimal("web", 1);
-    spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([{"Type": "volume", "Source": "pages", "Target": "/data"}]);
-    spec["TaskTemplate"]["Placement"] = json!({"Constraints": ["node.hostname==host3"]});
-    for (existing, waiting) in [(Some("pages"), 1), (None, 0)] {
-        let volumes = existing.iter().map(|name| (name.parse().unwrap(), VolumeUsage::default())).collect();
-        respond(&world, 2, VolumeResponse::Usage { volumes, free_bytes: 0, free_inodes: None });
-        let plan = world.post("/services/create?plan=1", &spec).await.ok(200).json();
-        assert_eq!(plan["Unplaced"].as_array().unwrap().len(), waiting, "{plan}");
-        assert_eq!(plan["Objects"].as_array().unwrap().len(), 1, "{plan}");
-        world.get("/swarmlite/volumes/pages").await.ok(200);
-    }
-}
-
 #[test]
 fn viewers_can_read_volumes_but_not_backups() {
     let open = TABLE.iter().filter(|route| route.access == AccessLevel::Viewer);

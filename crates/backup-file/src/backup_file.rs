@@ -125,7 +125,10 @@ impl Backup {
     /// object, the payloads of secrets and configs, and the records of volumes, volume operations and images.
     pub fn contents(&self) -> impl Iterator<Item = (usize, &'static str)> {
         let counted = Kind::ALL.iter().filter(|kind| {
-            !matches!(kind, Kind::Cluster | Kind::Payload | Kind::Volume | Kind::VolumeOperation | Kind::Image)
+            !matches!(
+                kind,
+                Kind::Cluster | Kind::Payload | Kind::Volume | Kind::VolumeOperation | Kind::Image | Kind::MountRecord
+            )
         });
         let kind_name = |kind: &Kind| if *kind == Kind::NetworkAttachment { "attachment" } else { kind.as_str() };
         counted.map(move |kind| (self.state.objects_of(*kind).count(), kind_name(kind)))

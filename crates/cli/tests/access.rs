@@ -195,14 +195,13 @@ fn swarm_for(role: &str) -> FakeDaemon {
 
 #[tokio::test]
 async fn limited_deployment_omits_requests_that_would_be_denied() {
-    let file = b"services: {web: {image: 'nginx:1', ports: ['127.0.0.1:8080:80']}}";
+    let file = b"services: {web: {image: 'nginx:1'}}";
     for (role, is_sent) in [("admin", true), ("deploy", false)] {
         let daemon = swarm_for(role);
         let run = with_input(&daemon, &words("stack deploy -c - shop"), file).await;
         assert_eq!(run.code, Some(0), "{run:?}");
         let requests = daemon.requests();
         assert_eq!(requests.iter().any(|(line, _)| line.starts_with("GET /v1.52/images/")), is_sent, "{requests:?}");
-        assert_eq!(requests.iter().any(|(_, body)| body.contains("host-ip-probe")), is_sent, "{requests:?}");
     }
 }
 

@@ -159,7 +159,7 @@ async fn named_files_limit_a_command_to_their_services() {
     assert_eq!(project.words("ps --format {{.Name}}").await, "myshop_db.1 myshop_web.1");
 
     project.run("-f compose.yaml -f extra.yaml down", 0).await;
-    assert!(project.run("-f extra.yaml down -v -y", 1).await.stderr.contains("do not define: myshop_rows;"));
+    assert!(project.run("-f extra.yaml down -v -y", 0).await.stderr.contains("myshop_rows: the Compose files do not"));
     assert_eq!(project.words("volume ls -q").await, "myshop_rows");
     let mut protected = shop("web:2");
     protected["volumes"]["rows"] = json!({"external": true, "name": "myshop_rows"});

@@ -4,28 +4,28 @@ use crate::stack_copies::Swarm;
 use crate::support::{RunOutput, finish, finish_with_input, in_terminal};
 use serde_json::{Value, json};
 
-const DEPLOY: &str = "deploy --resolve-image never";
+pub(crate) const DEPLOY: &str = "deploy --resolve-image never";
 /// Never completes.
 const SLOW_JOB: &str = "slow:1";
 
 /// A swarm, and a directory with a Compose file.
-struct Project {
+pub(crate) struct Project {
     swarm: Swarm,
     directory: tempfile::TempDir,
 }
 
 impl Project {
-    async fn start(ip: &str) -> Project {
+    pub(crate) async fn start(ip: &str) -> Project {
         Project { swarm: Swarm::start(ip).await, directory: tempfile::tempdir().unwrap() }
     }
 
     #[allow(clippy::disallowed_methods)] // The file is the user's input, not state of a node.
-    fn write(&self, file: &Value) {
+    pub(crate) fn write(&self, file: &Value) {
         std::fs::write(self.directory.path().join("compose.yaml"), file.to_string()).unwrap();
     }
 
     /// Runs a command line, which may begin with assignments of variables. Checks the exit code.
-    async fn run(&self, line: &str, code: i32) -> RunOutput {
+    pub(crate) async fn run(&self, line: &str, code: i32) -> RunOutput {
         let (variables, words): (Vec<&str>, Vec<&str>) = line.split(' ').partition(|word| word.contains('='));
         let mut command = self.swarm.command(&words.join(" "));
         command.current_dir(self.directory.path()).envs(variables.iter().filter_map(|pair| pair.split_once('=')));
@@ -34,7 +34,7 @@ impl Project {
         run
     }
 
-    async fn fails(&self, line: &str, expected: &[&str]) {
+    pub(crate) async fn fails(&self, line: &str, expected: &[&str]) {
         let run = self.run(line, 1).await;
         assert!(expected.iter().all(|text| run.stderr.contains(text)), "{line}: {run:?}");
     }
@@ -51,7 +51,7 @@ impl Project {
     }
 }
 
-fn service(image: &str) -> Value {
+pub(crate) fn service(image: &str) -> Value {
     let quick = json!({"monitor": "10ms"});
     json!({"image": image, "deploy": {"update_config": quick, "rollback_config": quick}})
 }
@@ -180,26 +180,22 @@ async fn unset_variable_does_not_take_the_data_of_a_service() {
         "${ROWS:-test}:/rows:rw",
         "logs:/logs",
         {"type": "volume", "source": "$WAL", "target": "/wal"},
-        "${ROOT}/tmp:/files",
+        "${ROOT}/shop:/files",
     ]);
     project.write(&file);
-    let deploy = format!("{DEPLOY} --detach shop");
-    let all = format!("ROWS=live LOGS=live_logs WAL=live ROOT=/var {deploy}");
+    let deploy = format!("{DEPLOY} shop");
+    let all = format!("ROWS=live LOGS=live_logs WAL=live ROOT=/srv {deploy}");
     project.run(&format!("LEVEL=debug {all}"), 0).await;
     for (variable, data) in [
         ("ROWS=live", "shop_live at /rows"),
         ("LOGS=live_logs", "live_logs at /logs"),
         ("WAL=live", "shop_live at /wal"),
-        ("ROOT=/var", "/var/tmp at /files"),
+        ("ROOT=/srv", "/srv/shop at /files"),
     ] {
-        let refusal = format!("{data}: the last deployment had the variable {}", variable.split('=').next().unwrap());
-        project.fails(&all.replace(&format!("{variable} "), ""), &[&refusal]).await;
+        project.fails(&format!("{} --yes", all.replace(&format!("{variable} "), "")), &[data, "--release-data"]).await;
     }
-    project.fails(&format!("{deploy} --plan"), &["variable ROWS"]).await;
-
-    // Another value is no mistake, even if an unrelated variable is unset.
-    project.run(&all.replace("live_logs", "new_logs"), 0).await;
-    project.run(&format!("{deploy} --yes"), 0).await;
+    project.fails(&format!("{deploy} --plan"), &["shop_live at /rows"]).await;
+    project.run(&format!("{} --release-data live_logs", all.replace("live_logs", "new_logs")), 0).await;
 }
 
 #[tokio::test]

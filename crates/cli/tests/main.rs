@@ -7,6 +7,7 @@ mod commands;
 mod compose_examples;
 mod compose_verbs;
 mod daemon;
+mod data_gate;
 mod debug;
 mod debugging;
 mod deploy;

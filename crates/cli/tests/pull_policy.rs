@@ -30,6 +30,7 @@ fn daemon(before: &Value, image: &str) -> FakeDaemon {
     FakeDaemon::start()
         .on("GET /swarmlite/stacks/shop/state", Reply::json(json!({"Services": services, "Configs": configs})))
         .on(LOOKUP, Reply::json(found))
+        .on("POST /swarmlite/host-paths", Reply::json(json!({})))
         .on("POST /swarmlite/commit", Reply::json(json!({})))
 }
 
@@ -134,6 +135,7 @@ async fn service_keeps_its_image_without_a_build() {
     let with_push = |services: Value, tags: &[&str]| {
         FakeDaemon::start()
             .on("GET /swarmlite/stacks/shop/state", Reply::json(json!({"Services": services})))
+            .on("POST /swarmlite/host-paths", Reply::json(json!({})))
             .on("GET /swarmlite/images", Reply::json(json!([{"RepoTags": tags}])))
             .on(LOOKUP, Reply::json(json!([{"Name": "shop-db:latest", "Digest": pushed}])))
             .on("POST /swarmlite/commit", Reply::json(json!({})))
@@ -160,6 +162,7 @@ async fn plan_with_a_wrong_tag_predicts_no_convergence() {
         let found = json!([{"Name": "app:9", "Error": "manifest unknown: manifest unknown", "NotFound": true}]);
         let daemon = FakeDaemon::start()
             .on("GET /swarmlite/stacks/shop/state", Reply::json(json!({})))
+            .on("POST /swarmlite/host-paths", Reply::json(json!({})))
             .on(LOOKUP, Reply::json(found))
             .on("GET /tasks", Reply::json(task(state)))
             .on("POST /swarmlite/validate", Reply::json(json!({})))

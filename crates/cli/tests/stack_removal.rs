@@ -64,7 +64,7 @@ async fn only_the_stacks_own_volumes_are_deleted_after_confirmation() {
         let run = with_input(&daemon, &["stack", "rm", "--volumes", "a"], answer.as_bytes()).await;
         assert_eq!(deleted(&daemon), expected, "{run:?}");
         assert_eq!(run.code == Some(0), !expected.is_empty(), "{run:?}");
-        assert!(run.stdout.contains("Backups are kept.\n  a_rows\nAre you sure"), "{run:?}");
+        assert!(run.stdout.contains("backups are kept.\n  a_rows\nAre you sure"), "{run:?}");
         for note in ["a_external: it is external", "a_shared: service a_b_db", "any unpinned volumes of stack a"] {
             assert!(run.stderr.contains(note), "{note}: {run:?}");
         }
@@ -127,7 +127,7 @@ async fn volumes_without_a_record_are_deleted_or_named() {
         let run = with_input(&daemon, &args, if flags.is_empty() { "y\n" } else { "" }.as_bytes()).await;
         let expected: Vec<String> = expected.iter().map(|name| format!("volumes?name={name}&node=h1")).collect();
         assert_eq!((deleted(&daemon), run.code), (expected, Some(0)), "{run:?}");
-        assert_eq!(run.stdout.contains("Backups are kept.\n  a_cache\nAre you sure"), flags.is_empty(), "{run:?}");
+        assert_eq!(run.stdout.contains("backups are kept.\n  a_cache\nAre you sure"), flags.is_empty(), "{run:?}");
         assert_eq!(run.stderr.contains("Keeping volume a_late on node h1"), flags.is_empty(), "{run:?}");
         for note in ["Keeping volume a_old: it is external", "stack a on node h2: the node is not ready", "on node h3"]
         {
@@ -207,7 +207,7 @@ async fn copy_is_removed_by_the_leader() {
         .on("DELETE /swarmlite/stack-copies/a", Reply::json(copy));
     let run = daemon.run(&["stack", "rm", "--volumes", "--force", "a"]).await;
     assert!(run.code == Some(0) && run.stdout.contains("node h2 is down"), "{run:?}");
-    assert_eq!(daemon.requests().len(), 4);
+    assert_eq!(deleted(&daemon).len(), 1, "{:?}", daemon.requests());
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@
 pub mod autoscale;
 pub mod drills;
 pub mod host_paths;
+pub mod protection;
 pub mod reconcile;
 pub mod rollouts;
 pub mod stack_copies;

@@ -201,7 +201,9 @@ impl Driver {
     /// Deletes those of the volumes that have the copy's label on the node. Any other existed before the copy.
     async fn sweep_node(&self, node: &NodeId, stack: &str, volumes: &[VolumeName]) -> Result<(), String> {
         for volume in self.find(node, stack, volumes, true).await.map_err(|failure| failure.message)? {
-            self.call(node, VolumeRequest::Remove { volume }).await.map_err(|failure| failure.message)?;
+            self.call(node, VolumeRequest::Remove { volume, facts: model::RemovalFacts::default() })
+                .await
+                .map_err(|failure| failure.message)?;
         }
         Ok(())
     }

@@ -10,13 +10,13 @@ use crate::{BACKOFF, MAX_SLEEP, Stopped};
 use calls::Attempt;
 use control::InjectedBugs;
 use features::volume_operations::advance::{self, Step};
-use features::volume_operations::deleted;
+
 use features::volume_operations::{CLOCK_JUMP_MIN, Scan, arrival, damage, queue};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::future::join_all;
+
 use futures::stream::FuturesUnordered;
-use model::{OperationOutcome, OperationPhase, Timestamp, VolumeCall, VolumeName, VolumeOperation, VolumeOperationId};
+use model::{OperationOutcome, OperationPhase, Timestamp, VolumeName, VolumeOperation, VolumeOperationId};
 use seams::{Clock, Rand, RandExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -24,12 +24,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, Delta, Event, Object, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The shortest time between two passes over all volumes.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node is asked whether it still has a volume that a task waits for, and how long it may take to answer.
-const EXISTENCE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs volume operations until the node is no longer the leader or a manager. Start it when the node becomes the
 /// leader, with a client that accepts proposals only in that term. It is safe to drop the future at any point.
@@ -95,7 +93,7 @@ impl Driver {
             stopped = self.run_operations() => stopped,
             stopped = self.manage_queue() => stopped,
             stopped = self.start_automatic() => stopped,
-            stopped = self.forget_deleted() => stopped,
+
         }
     }
 
@@ -163,36 +161,6 @@ impl Driver {
             sleep(SCAN_INTERVAL).await;
             self.wait(&mut changed, wake_at).await;
         }
-    }
-
-    /// Forgets the volumes that tasks wait for, and that users have deleted from their nodes.
-    async fn forget_deleted(&self) -> Result<Infallible, Stopped> {
-        let mut changed = self.progress_possible.subscribe();
-        let mut asked_at: BTreeMap<deleted::SuspectCopy, Instant> = BTreeMap::new();
-        loop {
-            asked_at.retain(|_, at| at.elapsed() < EXISTENCE_CHECK_INTERVAL);
-            let mut suspects = deleted::suspects(&self.client.local());
-            suspects.retain(|suspect| !asked_at.contains_key(suspect));
-            let missing = join_all(suspects.iter().map(|suspect| self.is_missing(suspect))).await;
-            for (suspect, is_missing) in suspects.into_iter().zip(missing) {
-                let transaction = is_missing.then(|| deleted::forget(&self.client.local(), &suspect, self.now()));
-                if let Some(transaction) = transaction.flatten()
-                    && self.propose(transaction, &mut 0).await?
-                {
-                    tracing::info!(volume = %suspect.volume, node = %suspect.node, "forgot a volume that was deleted");
-                }
-                asked_at.insert(suspect, Instant::now());
-            }
-            sleep(SCAN_INTERVAL).await;
-            self.wait(&mut changed, (!asked_at.is_empty()).then(|| self.now().plus(EXISTENCE_CHECK_INTERVAL))).await;
-        }
-    }
-
-    /// Returns true only if the node answers that it does not have the volume.
-    async fn is_missing(&self, suspect: &deleted::SuspectCopy) -> bool {
-        let call = self.executor.call(&suspect.node, VolumeCall { fence: None, request: suspect.request() });
-        let answer = timeout(EXISTENCE_CHECK_INTERVAL, call).await;
-        matches!(answer, Ok(Ok(answer)) if deleted::is_missing(&answer))
     }
 
     /// Admits queued operations one at a time, and deletes old finished ones.

@@ -15,12 +15,13 @@ use store::Snapshot;
 /// Returns the task's node if the task is lost there, and its service waits for it.
 pub fn awaited_node<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Node> {
     let node = snapshot.node(task.node_id.as_ref()?).filter(|node| is_down(Some(node)))?;
-    let spec = &snapshot.service(&task.service_id)?.spec;
+    let service = snapshot.service(&task.service_id)?;
+    let spec = &service.spec;
     let may_run = !task.status.state.is_terminal() && !task.is_held_back() && !task.failover.was_held_back;
     let has_moved = |volume: VolumeName| {
         observe(snapshot, &volume, Evidence::Started).copy_of(&spec.name).is_some_and(|copy| copy.node != node.id)
     };
-    (may_run && OnNodeLoss::is_explicit_wait(spec) && !pinned_volumes(task, &spec.mode).any(has_moved)).then_some(node)
+    (may_run && OnNodeLoss::is_explicit_wait(spec) && !pinned_volumes(task, service).any(has_moved)).then_some(node)
 }
 
 /// Explains the wait of a task whose slot has a lost one.

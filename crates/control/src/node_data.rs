@@ -29,7 +29,7 @@ pub fn of_node(snapshot: &Snapshot, node: &NodeId) -> Vec<String> {
     for task in tasks {
         let Some(service) = snapshot.service(&task.service_id) else { continue };
         // Global services and replicas that share a volume's name have different data on each node, and no record.
-        let unpinned = task.local_mounts().filter(|mount| !mount.read_only && !mount.is_pinned_in(&service.spec.mode));
+        let unpinned = task.local_mounts().filter(|mount| !mount.read_only && !mount.is_pinned_in(service));
         let is_shared = |path: &&str| service.progress.data.paths.get(*path).is_some_and(|found| found.is_shared);
         let binds = task.spec.data_binds().filter(|path| !is_shared(path)).map(describe_path);
         for place in

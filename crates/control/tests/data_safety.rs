@@ -516,9 +516,9 @@ async fn parked_task_is_deleted_by_an_update_and_with_its_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn next_task_requires_its_volume_unless_a_user_scaled_the_service_down() {
-    for place in [Place::Named, Place::ImageVolume] {
-        for (action, required) in [(Action::Crashes, 1), (Action::Sleep, 1), (Action::ScaleToZero, 0)] {
+async fn next_task_requires_its_volume_unless_it_is_anonymous_and_was_scaled_down() {
+    for (place, after_scaling) in [(Place::Named, 1), (Place::ImageVolume, 0)] {
+        for (action, required) in [(Action::Crashes, 1), (Action::Sleep, 1), (Action::ScaleToZero, after_scaling)] {
             let mut database = Database::start(place, false, PATH).await;
             database.perform(action).await;
             assert_eq!(database.running()[0].required_volumes.len(), required, "{place:?}, {action:?}");

@@ -44,18 +44,33 @@ fn command_runs_only_while_it_has_a_client() {
 
 // Promise: service-run
 #[test]
-fn command_mounts_a_written_volume_only_on_request() {
-    for (is_stopped, shares, mounts) in [(false, false, 0), (false, true, 1), (true, false, 1)] {
+fn command_mounts_the_data_but_is_no_second_instance_of_its_service() {
+    for (is_stopped, shares, args, is_accepted) in [
+        (false, false, None, false),
+        (false, true, None, true),
+        (false, false, Some("psql"), true),
+        (true, false, None, true),
+    ] {
         let (mut world, db, _) = database();
         if is_stopped {
             stop(&mut world, &[&db]);
             world.settle();
         }
-        let (job, notes) = create(&mut world, &db, shares);
+        let command =
+            Command { shares_volumes: shares, args: Vec::from_iter(args.map(str::to_owned)), ..Command::default() };
+        let (job, other): (ServiceId, ServiceId) = (world.id().parse().unwrap(), world.id().parse().unwrap());
+        let created = one_off::create(&world.snapshot(), &world.service(&db), &job, &command, world.now);
+        assert_eq!(created.is_ok(), is_accepted);
+        let Ok((tx, _)) = created else { continue };
+        world.apply(&tx).unwrap();
+        world.run();
         attach(&mut world, &job);
-        assert_eq!((world.running(&job)[0].spec.container().unwrap().mounts.len(), notes.len()), (mounts, 1 - mounts));
-        assert_eq!(hosts(&world, &job) == "a", mounts == 1);
+        assert_eq!((world.running(&job)[0].spec.mounts().len(), hosts(&world, &job)), (1, "a".into()));
+        assert_eq!(world.running(&job)[0].one_off().unwrap().forbids_default_command, args.is_some());
         assert_eq!(one_off::has_data_of(&world.snapshot(), &world.service(&db)), is_stopped);
+        assert!(
+            one_off::create(&world.snapshot(), &world.service(&db), &other, &Command::default(), world.now).is_err()
+        );
     }
 }
 

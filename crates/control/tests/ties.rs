@@ -59,6 +59,38 @@ fn crashing_task_stays_with_its_directory_and_a_failover_is_recorded() {
     assert_eq!(left, [(home, DataSource::Bind("/srv/db".into()))]);
 }
 
+// Promise: data-marks
+#[test]
+fn host_path_must_have_the_mark_of_the_last_task_until_a_user_releases_it() {
+    let mut world = World::with_nodes(1);
+    let db = member(&mut world, "db", binding("/srv/db", false));
+    let expected = |world: &World, id: &ServiceId| world.running(id)[0].data().path_marks["/srv/db"];
+    world.settle();
+    let first = world.running(&db)[0].meta.created_at;
+    assert_eq!(expected(&world, &db), Timestamp::default());
+    crash(&mut world, &db);
+    assert_eq!(expected(&world, &db), first);
+
+    world.edit_service(&db, |service| _ = service.spec.labels.insert(labels::VOLUME_RELEASE.into(), "/srv/db".into()));
+    crash(&mut world, &db);
+    assert_eq!(expected(&world, &db), Timestamp::default());
+
+    let reader = member(&mut world, "reader", binding("/srv/db", true));
+    world.settle();
+    assert!(world.running(&reader)[0].data().path_marks.is_empty());
+}
+
+// Promise: data-replicas
+#[test]
+fn first_replicas_of_a_new_volume_start_on_one_node() {
+    let mut world = World::with_nodes(3);
+    let web = world.create_service("web", 3, crate::volumes::mounting(&["uploads"]));
+    world.edit_service(&web, |service| service.progress.data.is_compose = true);
+    world.settle();
+    let nodes = Vec::from_iter(world.running(&web).iter().map(|task| task.node_id.clone().unwrap()));
+    assert_eq!(nodes, vec![node_of(&world, &web); 3]);
+}
+
 #[test]
 fn only_a_written_directory_keeps_services_together() {
     for (is_written, nodes) in [(true, 1), (false, 3)] {

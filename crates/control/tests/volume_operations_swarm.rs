@@ -45,6 +45,8 @@ pub struct State {
     pub backups: Vec<(VolumeName, BackupInfo, u64)>,
     /// The kind of each request received so far, in order. See `kind_of`.
     pub calls: Vec<&'static str>,
+    /// The volumes that a user has deleted through a node's Docker API.
+    pub deleted: Vec<(NodeId, VolumeName)>,
     /// Injected failures, by request kind.
     pub failing: BTreeMap<&'static str, VolumeFailure>,
     /// Injected delays, by request kind.
@@ -126,6 +128,7 @@ impl Swarm {
         let (clock, rand, executor, bugs) = (hosts.clone(), hosts.clone(), hosts.clone(), InjectedBugs::default());
         let copies = control_drivers::stack_copies::run(store.clone(), clock, rand, executor, |_| None, bugs);
         self.leader.spawn("copies", copies);
+        self.leader.spawn("protection", control_drivers::protection::run(store.clone(), hosts.clone(), hosts.clone()));
         let operations = volume_operations::run(store, hosts.clone(), hosts.clone(), hosts, InjectedBugs::default());
         self.leader.spawn("volumes", operations);
     }
@@ -337,6 +340,9 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::ListOfStack { .. } | VolumeRequest::RemoveOfStack { .. } => "of-stack",
         VolumeRequest::FindPaths { .. } | VolumeRequest::HashFiles { .. } => "find-paths",
         VolumeRequest::FindData(_) => "find-data",
+        VolumeRequest::Mark { .. } => "mark",
+        VolumeRequest::Protect(_) => "protect",
+        VolumeRequest::ListRetired | VolumeRequest::Undelete { .. } | VolumeRequest::Purge { .. } => "retired",
     }
 }
 
@@ -352,7 +358,16 @@ impl VolumeExecutor for Hosts {
             });
             return Ok(VolumeResponse::Data(DataFindings { volumes: volumes.collect(), ..DataFindings::default() }));
         }
-        // Only the searches for deleted volumes and for the volumes of a stack copy belong to no operation.
+        match call.request {
+            VolumeRequest::Mark { .. } => return Ok(VolumeResponse::Done),
+            VolumeRequest::Protect(Protection { mut volumes, .. }) => {
+                let state = self.state.lock().unwrap();
+                volumes.retain(|name| state.deleted.contains(&(node.clone(), name.clone())));
+                return Ok(VolumeResponse::Deleted(volumes));
+            }
+            _ => {}
+        }
+        // Only the searches for the volumes of a stack copy belong to no operation.
         let has_copies = self.store.local().cluster().is_some_and(|cluster| !cluster.stack_copies.is_empty());
         let kind = kind_of(&call.request);
         assert!(call.fence.is_some() || kind == "inspect" || has_copies && kind == "remove");
@@ -404,7 +419,7 @@ impl VolumeExecutor for Hosts {
                 }
                 VolumeResponse::Staging { activated: replaced.is_some(), has_replaced_data: replaced == Some(true) }
             }
-            VolumeRequest::Remove { volume } => {
+            VolumeRequest::Remove { volume, .. } => {
                 state.data.remove(&key(&volume));
                 VolumeResponse::Done
             }

@@ -63,7 +63,7 @@ pub use ports::{port, port_exposure_warning, reconcile_update};
 pub use raft_view::{ManagerView, RaftView, Reachability};
 pub use route_dns::{check_public_addresses, check_route_dns_settings};
 pub use secret::{dependency, templating};
-pub use service_in::service_spec;
+pub use service_in::{asks_for_separate_copies, service_spec};
 pub use service_out::{insert_defaults, service};
 pub use stack_copy::{stack_copy, stack_copy_request};
 pub use standby::DesiredStates;

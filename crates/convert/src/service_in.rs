@@ -19,6 +19,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
+/// Returns [`ServiceSpec::asks_for_separate_copies`] for a spec whose networks and files may not exist yet.
+pub fn asks_for_separate_copies(spec: &docker_api::ServiceSpec) -> bool {
+    let container = docker_api::ContainerSpec { image: "any".into(), ..Default::default() };
+    let mut bare = docker_api::ServiceSpec {
+        name: spec.name.clone(),
+        mode: spec.mode.clone(),
+        endpoint_spec: spec.endpoint_spec.clone(),
+        labels: spec.labels.clone(),
+        ..Default::default()
+    };
+    bare.labels.retain(|key, _| key == labels::VOLUME_ON_NODE_LOSS);
+    bare.task_template.container_spec = Some(container);
+    bare.task_template.placement.clone_from(&spec.task_template.placement);
+    service_spec(&Snapshot::default(), bare, None).is_ok_and(|spec| spec.asks_for_separate_copies())
+}
+
 /// Validates and converts a service spec. Unsupported fields are rejected, never dropped. `state` resolves network
 /// names; the swarm's host access policy is not checked here.
 ///

@@ -144,7 +144,13 @@ impl<'a> Reporter<'a> {
             backed_up_at: volume.backup.last_success.as_ref().map(|backup| crate::time(backup.time)),
             stale_copies: copies(self.state, volume, &CopySizes::new())
                 .into_iter()
-                .filter(|copy| copy.services.is_empty() && !copy.foreign)
+                .filter(|copy| copy.services.is_empty() && (!copy.foreign || copy.has_unique_writes == Some(true)))
+                .collect(),
+            separate_copies: volume
+                .separate
+                .iter()
+                .filter(|_| volume.separate.len() > 1)
+                .map(|copy| crate::node_with_hostname(self.state, &copy.node, &copy.hostname))
                 .collect(),
         });
         let written = protection::data_mounts(self.state, services.iter().copied());

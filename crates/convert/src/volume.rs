@@ -34,7 +34,7 @@ pub fn swarm_volume(
     let (unused, copies): (Vec<_>, Vec<_>) =
         copies(state, volume, sizes).into_iter().partition(|copy| copy.services.is_empty());
     let (originals, stale_copies) = unused.into_iter().partition(|copy| copy.foreign);
-    let names: BTreeSet<_> = volume.copies.iter().flat_map(|copy| &copy.services).collect_set();
+    let names: BTreeSet<_> = volume.copies.iter().chain(&volume.separate).flat_map(|copy| &copy.services).collect_set();
     let services: Vec<_> = names.into_iter().filter_map(|name| state.service_named(name)).collect();
     let (finished, unfinished): (Vec<_>, Vec<_>) = newest_first(state.operations_of(&volume.id))
         .into_iter()
@@ -61,7 +61,7 @@ pub fn swarm_volume(
 /// Converts all copies of a volume, whether they are used or not.
 pub(crate) fn copies(state: &Snapshot, volume: &Volume, sizes: &CopySizes) -> Vec<docker_api::VolumeCopy> {
     let size = |node: &NodeId, name: &VolumeName| sizes.get(&(node.clone(), name.clone())).copied();
-    let own = volume.copies.iter().map(|copy| docker_api::VolumeCopy {
+    let own = volume.copies.iter().chain(volume.only_separate()).map(|copy| docker_api::VolumeCopy {
         node: node_with_hostname(state, &copy.node, &copy.hostname),
         name: volume.id.to_string(),
         size: size(&copy.node, &volume.id),

@@ -75,6 +75,8 @@ pub struct Options {
     pub commit: String,
     /// How the user agrees to the hazards of a deployment.
     pub consent: Consent,
+    /// The names of the data that the services may start without.
+    pub released_data: Vec<String>,
     /// The variables of the files. Without them, no loss counts as an omission.
     pub variables: Option<ProjectVariables>,
     /// The backup to take before the commit.
@@ -98,6 +100,7 @@ impl Default for Options {
             waits: false,
             commit: String::new(),
             consent: Consent::Unattended,
+            released_data: Vec::new(),
             variables: None,
             backup: None,
             restores_data: false,
@@ -401,13 +404,9 @@ impl<'a> Deployment<'a> {
             if !self.has_begun {
                 // A commit validates the changes itself, but questions, backups, images and a copy's record come first.
                 let asks = self.options.consent == Consent::Asked || self.options.backup.is_some();
-                // A refusal because of a mount must also list the other hazards, which `--yes` would accept.
-                let may_refuse = !self.replaced_mounts(stack).is_empty();
-                let commits_first = set.is_atomic()
-                    && !asks
-                    && !may_refuse
-                    && set.changes.copy.is_none()
-                    && set.changes.images.is_empty();
+
+                let commits_first =
+                    set.is_atomic() && !asks && set.changes.copy.is_none() && set.changes.images.is_empty();
                 let hazards = if commits_first { Vec::new() } else { backend.validate(self.ctx, &set).await? };
                 if self.review(stack, hazards).await? {
                     self.read_again(stack).await?;

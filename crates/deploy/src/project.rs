@@ -3,6 +3,7 @@
 use crate::context::{Context, print_notes};
 use crate::copy::{CopyFlags, load_project};
 use crate::error::CommandError;
+
 use crate::session::StackSession;
 use crate::validate::validate_offline;
 use crate::variables::ProjectVariables;
@@ -38,7 +39,7 @@ pub struct ConvertedProject {
 }
 
 /// The objects that a project's files define, by their names in the swarm.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Definitions {
     /// The services, each with its `image` if it has one.
     pub services: BTreeMap<String, Option<String>>,
@@ -151,11 +152,8 @@ impl Project {
         })
     }
 
-    /// Returns the volumes that the files declare as external. Outside a project, there are none.
+    /// Returns the volumes that the files declare as external.
     pub fn external_volumes(&self, stack: &str) -> Result<Vec<String>, CommandError> {
-        if self.find_name(None)?.is_none() {
-            return Ok(Vec::new());
-        }
         let loaded = self.load_all_profiles(stack)?;
         let directory = self.directory(&loaded)?;
         let (converted, _) =

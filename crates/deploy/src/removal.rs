@@ -3,7 +3,7 @@
 mod unrecorded;
 mod volumes;
 
-pub use volumes::StackVolumes;
+pub use volumes::{Scope, StackVolumes};
 
 use crate::context::{Context, list_in_stack};
 use crate::error::CommandError;
@@ -41,18 +41,17 @@ pub struct Removal<'a> {
     pub copy: Option<StackCopy>,
 }
 
-/// Plans the removal of each stack, and fails if the daemon would refuse any of the steps. The volumes in
-/// `external` stay, even if a stack has created them.
+/// Plans the removal of each stack, and fails if the daemon would refuse any of the steps. With a `scope`,
+/// that includes volumes.
 pub async fn plan<'a>(
     ctx: &dyn Context,
     stacks: &'a [String],
-    with_volumes: bool,
-    external: &[String],
+    scope: Option<&Scope>,
 ) -> Result<Vec<Removal<'a>>, CommandError> {
     let mut removals: Vec<Removal<'_>> = Vec::new();
     for stack in stacks {
         if removals.iter().all(|removal| removal.stack != stack) {
-            removals.push(find(ctx, stack, with_volumes, external).await?);
+            removals.push(find(ctx, stack, scope).await?);
         }
     }
     send(ctx, "/swarmlite/validate", &objects(&removals)).await?;
@@ -80,20 +79,15 @@ pub async fn find_copy(ctx: &dyn Context, stack: &str) -> Result<Option<StackCop
     }
 }
 
-async fn find<'a>(
-    ctx: &dyn Context,
-    stack: &'a str,
-    with_volumes: bool,
-    external: &[String],
-) -> Result<Removal<'a>, CommandError> {
+async fn find<'a>(ctx: &dyn Context, stack: &'a str, scope: Option<&Scope>) -> Result<Removal<'a>, CommandError> {
     let volumes = StackVolumes::default();
     let mut removal = Removal { stack, objects: Vec::new(), volumes, copy: None };
-    if with_volumes {
+    if let Some(scope) = scope {
         removal.copy = find_copy(ctx, stack).await?;
         if removal.copy.is_some() {
             return Ok(removal);
         }
-        removal.volumes = volumes::find(ctx, stack, external).await?;
+        removal.volumes = volumes::find(ctx, stack, scope).await?;
     }
     let mut add = |kind, name, id| removal.objects.push(StackObject { kind, name, id });
     let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;

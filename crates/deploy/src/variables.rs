@@ -12,8 +12,6 @@ use stack::{Dialect, Entry, FileSource, LoadOptions, Node, Source, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// The kind of a hazard that only the client finds: a service loses the data at the path in [`Hazard::item`].
-pub(crate) const REPLACED_MOUNT: &str = "replaced-mount";
 /// The value that stands for the one that a variable had. As the path of a file, it names an empty one.
 const TRIAL_VALUE: &str = "swarmlite-trial-value";
 
@@ -106,25 +104,12 @@ fn service<'a>(tree: &'a Node, name: &str) -> Option<&'a Node> {
 /// Returns true if the variable by which the two trees differ decides about the loss.
 fn is_cause(loss: &Loss<'_>, actual: &Node, trial: &Node) -> bool {
     match (service(actual, loss.name), service(trial, loss.name)) {
-        (Some(_), Some(_)) if loss.hazard.kind == REPLACED_MOUNT => mount_of(loss, actual) != mount_of(loss, trial),
         (Some(actual), Some(trial)) if loss.hazard.kind == Hazard::REMOVED_PORT => changes_ports(loss, actual, trial),
         (Some(actual), Some(trial)) => changes_labels(loss, &labels_of(actual), &labels_of(trial)),
         // The service may be in the files that the variable chooses.
         (None, None) => entries(actual.get("services")).iter().any(|other| service(trial, &other.key).is_none()),
         (Some(_), None) | (None, Some(_)) => true,
     }
-}
-
-/// Returns the source that the files give to the lost mount, and the definition of the volume with that name.
-fn mount_of<'a>(loss: &Loss<'_>, tree: &'a Node) -> Option<(String, Option<&'a Node>)> {
-    let source = items(service(tree, loss.name)?.get("volumes")).iter().rev().find_map(|mount| {
-        let text = |key: &str| mount.get(key).and_then(|node| node.value.text()).unwrap_or_default();
-        let short = mount.value.text().unwrap_or_else(|| format!("{}:{}", text("source"), text("target")));
-        let mut parts = short.split(':');
-        parts.next().filter(|_| parts.next() == Some(&loss.hazard.item)).map(str::to_owned)
-    })?;
-    let definition = tree.get("volumes").and_then(|volumes| volumes.get(&source));
-    Some((source, definition))
 }
 
 /// Returns true if a port depends on the variable, unless its default is a port that the service has already.

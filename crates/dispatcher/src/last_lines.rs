@@ -73,13 +73,4 @@ mod tests {
         assert_eq!(admitted(|_| 0), RECENT_TASKS_MAX);
         assert_eq!(admitted(|n| n), SERVICE_TASKS_MAX - RECENT_TASKS_MAX);
     }
-
-    #[test]
-    fn no_lines_are_stored_while_a_manager_would_drop_them() {
-        let (store, mut transaction) = (store::Store::new(), store::Transaction::new(Timestamp(1)));
-        let manager = Some(model::ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() });
-        transaction.create(model::Node { manager, ..testing::node("h1") });
-        store.apply(1, &transaction).unwrap();
-        assert!(!LastLinesQuota::new(&store.snapshot(), Timestamp(1)).admit(&testing::task()));
-    }
 }

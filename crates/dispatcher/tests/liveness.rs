@@ -330,7 +330,7 @@ async fn session_without_engine_keeps_known_engine_info() {
     };
     // Information that does not come from the engine is still updated.
     let tls = Some(NodeTls { attested: true, ..Default::default() });
-    let without = NodeDescription { tls: tls.clone(), ..Default::default() };
+    let without = NodeDescription { tls: tls.clone(), reads_format: known.reads_format, ..Default::default() };
     assert_eq!(description_after(2, &without), Some(NodeDescription { tls, ..known.clone() }));
     let smaller = NodeDescription { resources: Default::default(), ..known };
     assert_eq!(description_after(3, &smaller), Some(smaller.clone()), "the engine's own values take precedence");

@@ -75,6 +75,8 @@ bodies! {
         "Directories" directories: BTreeMap<String, Vec<String>>, "omit";
         /// The volumes that the Compose file declares as external.
         "ExternalVolumes" external_volumes: Vec<String>, "omit";
+        /// The names of the data that the services may start without.
+        "ReleasedData" released_data: Vec<String>, "omit";
         /// The hazards that the client accepts. Any other one prevents the commit. Without this field, none does.
         "Accepted" accepted: Option<Vec<Hazard>>, "omit";
         /// Whether a start without another swarm's backup or a Compose project's data is a hazard, not only a warning.

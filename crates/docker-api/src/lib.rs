@@ -145,9 +145,9 @@ pub use unsupported::{
 };
 pub use validation::{StackChanges, ValidateResponse, ValidationError};
 pub use volume::{
-    AnonymousMount, BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, StackVolume, StackVolumeList,
-    SwarmVolume, UnsearchedNode, VolumeBackup, VolumeCopy, VolumeMovePlan, VolumeMoveRequest, VolumeNode,
-    VolumeOperation, VolumeRestoreRequest, VolumeRevertRequest,
+    AnonymousMount, BackupSummary, FailedAttempt, OperationVolume, RemovedCopy, RetiredVolume, RetiredVolumeList,
+    StackVolume, StackVolumeList, SwarmVolume, UnsearchedNode, VolumeBackup, VolumeCopy, VolumeMovePlan,
+    VolumeMoveRequest, VolumeNode, VolumeOperation, VolumeRestoreRequest, VolumeRevertRequest,
 };
 pub use watch::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 pub use wire::{ObjectVersion, TlsInfo};

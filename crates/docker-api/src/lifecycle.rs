@@ -26,7 +26,7 @@ bodies! {
         "Tty" tty: bool;
         /// Whether it reads the client's input.
         "OpenStdin" open_stdin: bool;
-        /// Whether it also mounts the data that running tasks write to.
+        /// Whether the service's own command may write to its data beside a running task.
         "SharedVolumes" shared_volumes: bool;
     }
 }

@@ -101,6 +101,8 @@ bodies! {
         "BackedUpAt" backed_up_at: Option<GoTime>;
         /// The stale copies, without their sizes.
         "StaleCopies" stale_copies: Vec<VolumeCopy>, "omit";
+        /// The nodes on which replicas have separate data under this name, if there are several.
+        "SeparateCopies" separate_copies: Vec<crate::VolumeNode>, "omit";
     }
 
     /// The state of a node.

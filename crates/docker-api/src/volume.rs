@@ -9,6 +9,9 @@
 //! | `GET /swarmlite/volumes` | viewer | `?size=1` | array of [`SwarmVolume`], by name |
 //! | `GET /swarmlite/volumes/{name}` | viewer | `?size=1` | [`SwarmVolume`] |
 //! | `DELETE /swarmlite/volumes/{name}` | admin | `?stale=1`, `?node=NODE`, `?force=1` | [`VolumeOperation`] |
+//! | `GET /swarmlite/retired-volumes` | admin | | [`RetiredVolumeList`] |
+//! | `POST /swarmlite/retired-volumes/{name}/undelete` | admin | | [`VolumeOperation`], or nothing for a stale copy |
+//! | `DELETE /swarmlite/retired-volumes/{name}` | admin | | |
 //! | `POST /swarmlite/volumes/{name}/move` | admin | [`VolumeMoveRequest`], `?plan=1` | [`VolumeOperation`] |
 //! | `POST /swarmlite/volumes/{name}/backup` | admin | | [`VolumeOperation`] |
 //! | `POST /swarmlite/volumes/{name}/restore` | admin | [`VolumeRestoreRequest`], `?plan=1` | [`VolumeOperation`] |
@@ -140,6 +143,30 @@ bodies! {
         "Node" node: VolumeNode;
         /// The cause.
         "Error" error: String;
+    }
+
+    /// `GET /swarmlite/retired-volumes`: the data of deleted volumes that can still be brought back.
+    pub struct RetiredVolumeList {
+        /// The data, oldest first.
+        "Volumes" volumes: Vec<RetiredVolume>;
+        /// The nodes that may have more.
+        "Unsearched" unsearched: Vec<UnsearchedNode>;
+    }
+
+    /// The data of a deleted volume on one node.
+    pub struct RetiredVolume {
+        /// The name that selects the data: `VOLUME.ID`.
+        "Name" name: String;
+        /// The volume.
+        "Volume" volume: String;
+        /// The node.
+        "Node" node: VolumeNode;
+        /// The time of the deletion.
+        "DeletedAt" deleted_at: GoTime;
+        /// The time at which the node frees the data, unless its disk runs low earlier.
+        "ExpiresAt" expires_at: GoTime;
+        /// Whether it was a stale copy or an original, and so comes back as a stale copy.
+        "Unused" was_unused: bool;
     }
 
     /// The schedule and the results of the backups of a volume.

@@ -39,7 +39,7 @@ pub async fn containers(
 /// Marks a container as taken over if its record says so, and it has not run since.
 pub fn inherit_takeover(container: &mut ForeignContainer, remembered: &[ForeignContainer]) {
     let is_same = |old: &&ForeignContainer| {
-        old.is_taken_over && old.name == container.name && old.started_at == container.started_at
+        old.is_taken_over && old.compose_name() == container.compose_name() && old.started_at == container.started_at
     };
     if let Some(old) = remembered.iter().find(is_same) {
         (container.is_taken_over, container.image) = (true, old.image.clone());

@@ -37,12 +37,16 @@ pub async fn find(
     if let Some(project) = &query.project {
         containers = compose_project::containers(engine, project, &foreign, remembered).await?;
     }
+    let mut similar = Vec::new();
+    for project in &query.similar_projects {
+        similar.extend(compose_project::containers(engine, project, &foreign, remembered).await?);
+    }
     foreign.retain(|c| c.container.is_running);
     if let Some(project) = &query.project {
         neighbors = compose_project::neighbors(engine, project, &containers, &foreign).await?;
     }
 
-    let mounted = || containers.iter().flat_map(|c| &c.mounts).map(|mount| &mount.source);
+    let mounted = || containers.iter().chain(&similar).flat_map(|c| &c.mounts).map(|mount| &mount.source);
     let mut names = query.volumes.clone();
     names.extend(mounted().filter(|source| !is_path(source)).filter_map(|source| source.parse::<VolumeName>().ok()));
     let mut places = Vec::new();
@@ -77,7 +81,7 @@ pub async fn find(
     let paths = examined.iter().filter(|(path, _)| listed.contains(*path) && !is_unanswered(path));
     let paths = paths.map(|(path, found)| (path.clone(), FoundData { writers: writers(path), ..found.clone() }));
     let (volumes, paths) = (volumes.collect_map(), paths.collect_map());
-    Ok(DataFindings { volumes, paths, unanswered, containers, neighbors })
+    Ok(DataFindings { volumes, paths, unanswered, containers, similar, neighbors })
 }
 
 /// Returns whether the engine would accept the path as the source of a bind mount.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 pub(crate) const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
-const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+pub(crate) const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const VERSION_LABEL: &str = "com.docker.compose.version";
 /// A container with one of these labels belongs to Swarmlite or to Docker Swarm.
 pub(crate) const SWARM_LABELS: [&str; 2] = ["com.docker.swarm.task.id", labels::CONTAINER_NODE];
@@ -70,6 +70,16 @@ pub trait Host {
     /// Sets a container's restart policy to `unless-stopped`. Succeeds if it does not exist.
     async fn restart_unless_stopped(&self, id: &str) -> Result<(), EngineError>;
 
+    /// Keeps Docker Compose from starting exactly these services, and lifts the guards that `owner` has on others. Each
+    /// service comes with the name of its last container, if that is known. An engine that Compose cannot reach does nothing.
+    async fn guard_compose_services(
+        &self,
+        _owner: &str,
+        _services: &BTreeMap<model::ServiceName, Option<String>>,
+    ) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Returns the place of a volume's data, or `None` if the volume does not exist.
     async fn volume_place(&self, name: &VolumeName) -> Result<Option<VolumePlace>, VolumeFailure>;
 
@@ -86,6 +96,14 @@ pub trait Host {
     async fn link_file(&self, file: &str) -> Result<String, VolumeFailure> {
         Err(VolumeFailure::permanent(format!("this engine cannot take over the file {file}; mount its absolute path")))
     }
+
+    /// Returns the [mark](model::RecordedMount::marks) of a host directory, or `None` if it has none.
+    async fn path_mark(&self, _path: &str) -> Option<model::Timestamp> {
+        None
+    }
+
+    /// Sets the mark of a host directory. One that cannot store it has no mark afterwards.
+    async fn set_path_mark(&self, _path: &str, _mark: model::Timestamp) {}
 
     /// Describes the paths that exist or may exist, without their writers. A hung file system does not block the call.
     async fn examine_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, FoundData>;

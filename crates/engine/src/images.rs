@@ -62,6 +62,12 @@ pub trait Images {
 
     /// Returns the paths of an image's `VOLUME` instructions. Fails with [`EngineError::NotFound`] without the image.
     async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, EngineError>;
+
+    /// Returns an image's `CMD`. Fails with [`EngineError::NotFound`] without the image. An engine that runs no programs
+    /// knows none.
+    async fn image_command(&self, _reference: &str) -> Result<Vec<String>, EngineError> {
+        Ok(Vec::new())
+    }
     /// Loads a tar archive that contains the image `name`, as `docker load` does. Drop the future to cancel it.
     /// Fails unless the image is then complete and unpacked, and in that case removes `name` again.
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError>;

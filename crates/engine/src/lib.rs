@@ -24,6 +24,7 @@ pub mod linked_file;
 mod log_filter;
 mod networks;
 mod plugins;
+mod retirement;
 pub mod staging;
 mod types;
 mod usage;
@@ -42,6 +43,7 @@ pub use images::{DiskSpace, ImageState, Images};
 pub use log_filter::{InvalidLogPattern, LogFilter};
 pub use networks::{NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
 pub use plugins::{PluginSource, PluginState, Plugins};
+pub use retirement::{RETIRED_VOLUME, Retirement};
 pub use types::{
     ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, HealthCheck, LogChunk, LogOptions,
     NetworkEndpoint, NewContainer,
@@ -62,7 +64,9 @@ use std::time::Duration;
 
 /// The container engine operations that the agent uses.
 #[async_trait]
-pub trait Engine: Execs + Host + Images + Networks + Plugins + Usage + Volumes + Send + Sync + 'static {
+pub trait Engine:
+    Execs + Host + Images + Networks + Plugins + Retirement + Usage + Volumes + Send + Sync + 'static
+{
     /// Describes the engine and its host. Also serves as the reachability check.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
     /// Returns whether the engine's built-in swarm mode is active, that is, whether it belongs to a Docker swarm.
@@ -94,11 +98,9 @@ pub trait Engine: Execs + Host + Images + Networks + Plugins + Usage + Volumes +
     async fn start(&self, id: &str) -> Result<(), EngineError>;
     /// Stops a container, killing it after `grace`. Succeeds if it is not running or does not exist.
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError>;
-    /// Force-removes a container and its anonymous volumes. Succeeds if it does not exist.
+    /// Force-removes a container, but none of its volumes. Succeeds if it does not exist.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
 
-    /// Like [`Engine::remove`], but leaves the container's anonymous volumes.
-    async fn remove_keeping_volumes(&self, id: &str) -> Result<(), EngineError>;
     /// Returns the container's state, or `None` if it does not exist.
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError>;
     /// Returns whether the engine's event history shows that the container exited on its own, rather than being stopped

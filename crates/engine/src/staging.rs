@@ -67,12 +67,22 @@ pub async fn stage(
     let staging_exists = staging_directory(engine, volume, staging).await?.is_some();
     let staged = if staging_exists { engine.volume_measure(staging, work).await? } else { VolumeSize::default() };
     check_space(volume, required, staged, engine.volume_free_space().await?)?;
-    let labels = labels.iter().map(|(key, value)| (format!("{VOLUME_LABEL_PREFIX}{key}"), value.clone()));
-    let labels = labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect_map();
-    engine.volume_create(staging, &labels).await?;
+    engine.volume_create(staging, &staging_labels(volume, labels)).await?;
     engine.volume_prepare_exchange(staging, work).await?;
     let directory = engine.volume_directory(staging).await?.ok_or_else(|| staged_data_is_gone(staging))?;
     Ok(StagingVolume { name: staging.clone(), directory_id: directory.id })
+}
+
+/// Returns the labels of a volume that has other data for `volume`, which is to have `labels`.
+pub fn staging_labels(volume: &VolumeName, labels: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let labels = labels.iter().map(|(key, value)| (format!("{VOLUME_LABEL_PREFIX}{key}"), value.clone()));
+    labels.chain([(STAGING_LABEL.to_owned(), volume.to_string())]).collect_map()
+}
+
+/// Reverses [`staging_labels`]. Returns `None` for the labels of another kind of volume.
+pub fn staged_for(labels: &BTreeMap<String, String>) -> Option<(VolumeName, BTreeMap<String, String>)> {
+    let own = labels.iter().filter_map(|(k, v)| Some((k.strip_prefix(VOLUME_LABEL_PREFIX)?.into(), v.clone())));
+    Some((labels.get(STAGING_LABEL)?.parse().ok()?, own.collect_map()))
 }
 
 /// Checks that the disk has room for the data that remains to be copied: `required` minus `staged`, plus a margin.
@@ -150,8 +160,7 @@ pub async fn create_target(
     }
     verify(engine, staging).await?;
     let stored = engine.volume(&staging.name).await?.ok_or_else(|| staged_data_is_gone(&staging.name))?.labels;
-    let labels = stored.into_iter().filter_map(|(k, v)| Some((k.strip_prefix(VOLUME_LABEL_PREFIX)?.into(), v)));
-    engine.volume_create(volume, &labels.collect_map()).await
+    engine.volume_create(volume, &staged_for(&stored).map(|(_, labels)| labels).unwrap_or_default()).await
 }
 
 /// Removes a staging volume, unless [`activate`] has moved the previous data of `volume` into it. `directory_id` is the

@@ -117,7 +117,15 @@ pub trait Volumes: Send + Sync + 'static {
     -> Result<Vec<(VolumeName, VolumeState)>, VolumeFailure>;
     /// Creates an empty local volume. Succeeds without a change if it exists.
     async fn volume_create(&self, name: &VolumeName, labels: &BTreeMap<String, String>) -> Result<(), VolumeFailure>;
-    /// Removes a volume that no container mounts, and its keepers. Succeeds if it does not exist.
+    /// Returns a volume's [mark](model::Volume::marks), or `None` if it has none or does not exist. An engine may give a
+    /// volume that was never marked the time of its creation.
+    async fn volume_mark(&self, name: &VolumeName) -> Result<Option<model::Timestamp>, VolumeFailure>;
+
+    /// Durably replaces a volume's mark. Does nothing if the volume does not exist, or cannot have one.
+    async fn volume_set_mark(&self, name: &VolumeName, mark: model::Timestamp) -> Result<(), VolumeFailure>;
+
+    /// Removes a volume that no container mounts, with its data and its keepers. Succeeds if it does not exist. Only the
+    /// agent's collector and [`crate::staging`] may call this.
     async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure>;
     /// Protects a volume from pruning with a keeper, a running container that [`Volumes::volume_users`] omits. Does
     /// nothing if `owner` already keeps the volume, or if the volume does not exist.

@@ -52,7 +52,7 @@ pub fn of_volume(snapshot: &Snapshot, volume: &Volume, now: Timestamp) -> Backup
 pub fn schedules(snapshot: &Snapshot, volume: &Volume) -> Vec<BackupSchedule> {
     let names = volume.copies.iter().flat_map(|copy| &copy.services);
     let services = names.filter_map(|name| snapshot.service_named(name)).filter(|service| {
-        let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
+        let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(service));
         mounts.any(|mount| mount.per_slot || mount.name == volume.id)
     });
     schedules_of(snapshot, &Vec::from_iter(services.map(AsRef::as_ref)))

@@ -12,9 +12,13 @@ mod tests;
 pub use decision::ChangeQuestion;
 
 use crate::access::Denial;
-use model::{DataFindings, DataQuery, Grant, NodeId, Service, ServiceName, Volume, VolumeName};
+use crate::data_gate::Consent;
+use compact::Collect;
+use control::change::stop::services_of;
+use control::volumes::has_had_data;
+use model::{DataFindings, DataQuery, Grant, Node, NodeId, STACK_LABEL, Service, ServiceName, Volume, VolumeName};
 use mounts::ServiceMounts;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, Snapshot, Transaction};
 
 /// The answers of the nodes. A node that did not answer is missing.
@@ -33,6 +37,10 @@ pub struct Deployment<'a> {
     pub directories: &'a BTreeMap<String, Vec<String>>,
     /// The volumes that the Compose file declares as external.
     pub external_volumes: &'a [String],
+    /// Whether the client asks its user about a volume that starts without another swarm's backup.
+    pub offers_restore: bool,
+    /// What the request says about data.
+    pub consent: Consent<'a>,
 }
 
 /// The search for one change.
@@ -107,8 +115,9 @@ impl<'a> Search<'a> {
 
     /// Returns the question for the nodes.
     pub fn query(&self) -> DataQuery {
-        let project = self.deployment.filter(|_| self.grant.is_none()).map(|deployment| deployment.stack.to_owned());
-        let mut query = DataQuery { project, ..DataQuery::default() };
+        let project = self.stack().filter(|_| self.grant.is_none()).map(str::to_owned);
+        let similar_projects = self.before.nodes().flat_map(|node| self.similar_projects(node)).cloned().collect_set();
+        let mut query = DataQuery { project, similar_projects, ..DataQuery::default() };
         for own in &self.services {
             query.volumes.extend(own.volumes.iter().map(|volume| volume.name.clone()));
             query.paths.extend(own.volumes.iter().flat_map(|volume| &volume.directories).cloned());
@@ -116,6 +125,51 @@ impl<'a> Search<'a> {
         }
         query
     }
+
+    /// Returns the stack whose Compose project the change may continue. Docker's clients create a stack's services one by
+    /// one, so only their label names it.
+    fn stack(&self) -> Option<&'a str> {
+        let of_service = || self.services.iter().find(|own| own.is_compared)?.service.spec.labels.get(STACK_LABEL);
+        self.deployment.map(|deployment| deployment.stack).or_else(|| of_service().map(String::as_str))
+    }
+
+    /// Returns the name of the stack if the swarm has never had its data.
+    fn new_stack(&self) -> Option<&'a str> {
+        let mut volumes = self.services.iter().flat_map(|own| &own.volumes);
+        let is_new = |stack: &&str| {
+            (self.deployment.is_none() || services_of(self.before, stack).next().is_none())
+                && volumes.all(|mount| self.before.volume(&mount.name).is_none())
+                && !self.changed.iter().any(|service| has_had_data(self.before, &service.spec))
+        };
+        self.stack().filter(is_new)
+    }
+
+    /// Returns the services of the change that Compose would keep a container for, each with its key in the file.
+    fn long_running(&self, stack: &str) -> Vec<(&'a str, &'a Service)> {
+        let key = |service: &'a Service| service.spec.name.as_str().strip_prefix(stack)?.strip_prefix('_');
+        let services = self.changed.iter().filter(|service| !service.spec.mode.is_job());
+        services.filter_map(|service| Some((key(service)?, *service))).collect()
+    }
+
+    /// Returns the node's Compose projects that have another name than a new stack, but all of its services.
+    fn similar_projects<'n>(&self, node: &'n Node) -> Vec<&'n String> {
+        let projects = node.description.iter().flat_map(|own| &own.compose_services);
+        let applies = self.deployment.is_some() && self.grant.is_none() && projects.clone().next().is_some();
+        let Some(stack) = applies.then(|| self.new_stack()).flatten() else { return Vec::new() };
+        let keys = self.long_running(stack);
+        let is_similar = |(project, services): &(&String, &BTreeSet<String>)| {
+            *project != stack
+                && !keys.is_empty()
+                && keys.iter().all(|(key, _)| services.contains(*key))
+                && services_of(self.before, project).next().is_none()
+        };
+        projects.filter(is_similar).map(|(project, _)| project).collect()
+    }
+}
+
+/// Returns true if the node has ever described its engine.
+pub fn has_reported(node: &Node) -> bool {
+    node.description.as_ref().is_some_and(|own| !own.engine.version.is_empty())
 }
 
 /// Marks a node's containers as taken over if an operation has taken their services to other data since they last ran.

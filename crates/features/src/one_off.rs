@@ -11,8 +11,9 @@ use control::change::{Rejection, service};
 use control::inactivity::Inactivity;
 use control::orchestrator::one_off::LEASE;
 use control::planning::ties::first_replica_node;
+use model::persisted::FORMAT;
 use model::{
-    ContainerSpec, Healthcheck, LogDriver, Mode, Mount, MountKind, NodeId, OneOffJob, OneOffTask, RestartCondition,
+    ContainerSpec, Healthcheck, LogDriver, Mode, MountKind, NodeId, OneOffJob, OneOffTask, RestartCondition,
     RestartPolicy, STACK_LABEL, Service, ServiceId, ServiceName, ServiceSpec, TaskSpec, TemplateValue, Timestamp,
     limits,
 };
@@ -40,7 +41,7 @@ pub struct Command {
     pub tty: bool,
     /// Whether it reads the client's input.
     pub has_input: bool,
-    /// Whether it keeps the writable mounts of data that other tasks write to.
+    /// Whether it may write to the service's data beside a task, even with the service's own command.
     pub shares_volumes: bool,
 }
 
@@ -56,7 +57,8 @@ pub enum CommandError {
 /// Returns the transaction that creates the job with this ID, and notes on mounts that differ from the service's.
 ///
 /// # Errors
-/// Fails if the service runs no container, or if the swarm would reject the job.
+/// Fails if the service runs no container, if its own command would become a second writer of its data, or if the swarm
+/// would reject the job.
 pub fn create(
     state: &Snapshot,
     source: &Service,
@@ -68,11 +70,23 @@ pub fn create(
     let unsuitable =
         |reason: String| CommandError::Unsuitable(format!("cannot run a command of service {}: {reason}", spec.name));
     let mut container = first_replica(source, spec).map_err(unsuitable)?;
+    let own_command = (container.command.clone(), container.args.clone());
     command.apply(&mut container);
-    let mut notes = if command.shares_volumes { Vec::new() } else { omit_written_data(state, &mut container) };
-    notes.extend(describe_anonymous_volumes(state, source, &spec.task));
+    let guarded = written_sources(source).next().filter(|_| !command.shares_volumes && has_own_task(state, source));
+    if let Some(data) = guarded.as_ref().filter(|_| own_command == (container.command.clone(), container.args.clone()))
+    {
+        return Err(unsuitable(format!("it would write to {data}, and {}", OneOffTask::SECOND_INSTANCE)));
+    }
+    // Only the node knows the image's command.
+    let forbids_default_command = guarded.is_some() && own_command == (container.command.clone(), Vec::new());
+    let shares_volumes = command.shares_volumes || has_other_writer(state, source);
+    let notes = describe_anonymous_volumes(state, source, &spec.task);
     let mut task = isolated(&spec.task, container);
     let home = data_node(state, source, &task);
+    if forbids_default_command && home.iter().filter_map(|id| state.node(id)).any(|node| node.format() < FORMAT) {
+        let upgrade = state.require_upgrade("running a command on the data of a running task");
+        upgrade.map_err(|error| CommandError::Rejected(Rejection::UpgradeRequired(error)))?;
+    }
     let constraint = home.as_ref().and_then(|node| format!("node.id=={node}").parse::<model::Constraint>().ok());
     task.placement.get_or_insert_default().constraints.extend(constraint);
     let name = job_name(&spec.name, id).map_err(|error| unsuitable(error.to_string()))?;
@@ -83,8 +97,10 @@ pub fn create(
         is_attached: false,
         expires_at: now.plus(LEASE),
         is_overdue: false,
-        task: OneOffTask { shares_volumes: command.shares_volumes, follows_data: home.is_some() },
+        task: OneOffTask { shares_volumes, follows_data: home.is_some(), forbids_default_command },
     }));
+    job.progress.data.kept_volumes =
+        source.kept_volumes().map(|(path, name)| (path.clone(), name.clone())).collect_map();
     // A pull for the command would move the node's tag, and so give the service another image.
     job.progress.start_rules =
         source.progress.start_rules.as_deref().filter(|rules| rules.prefers_local_image).map(|rules| {
@@ -148,11 +164,12 @@ fn first_replica(source: &Service, spec: &ServiceSpec) -> Result<ContainerSpec, 
 
 /// Returns the volumes and host paths that the service writes to. Only a host path starts with a slash.
 fn written_sources(service: &Service) -> impl Iterator<Item = String> {
-    service.specs().flat_map(move |spec| {
+    let named = service.specs().flat_map(move |spec| {
         let mounts = first_replica(service, spec).into_iter().flat_map(|container| container.mounts);
         let volumes = mounts.filter(|m| m.kind == MountKind::Volume && !m.source.is_empty() && !m.read_only);
         volumes.map(|mount| mount.source).chain(spec.task.data_binds().map(str::to_owned))
-    })
+    });
+    named.chain(service.kept_volumes().map(|(_, name)| name.to_string()))
 }
 
 /// Returns true if a command has data of the service to itself, and so keeps the service from starting.
@@ -162,10 +179,11 @@ pub fn has_data_of(state: &Snapshot, service: &Service) -> bool {
     jobs.flat_map(|job| job.spec.task.mounts()).any(|mount| written.contains(&mount.source))
 }
 
-/// Describes the service's anonymous volumes, for which the command gets new ones.
+/// Describes the service's anonymous volumes that are not kept, for which the command gets new ones.
 fn describe_anonymous_volumes(state: &Snapshot, source: &Service, spec: &TaskSpec) -> Vec<String> {
     let of_tasks = state.tasks_of_service(&source.id).flat_map(|task| task.anonymous_volumes());
-    let paths = of_tasks.chain(source.kept_volumes()).map(|(path, _)| path).collect_set();
+    let paths =
+        &of_tasks.map(|(path, _)| path).collect_set() - &source.kept_volumes().map(|(path, _)| path).collect_set();
     let describe = |path| {
         format!(
             "{path} has none of the service's data, because each container has its own anonymous volume there; to \
@@ -175,30 +193,39 @@ fn describe_anonymous_volumes(state: &Snapshot, source: &Service, spec: &TaskSpe
     paths.into_iter().filter(|path| spec.allows_anonymous_volume(path)).map(describe).collect()
 }
 
-/// Removes the writable mounts of data that a task writes to, or may at any moment, and describes each. Making them
-/// read-only would fail a migration whose entrypoint changes their owner, or that writes a log there.
-fn omit_written_data(state: &Snapshot, container: &mut ContainerSpec) -> Vec<String> {
-    let runs = |service: &Service| {
-        let mut live = state.tasks_of_service(&service.id).filter(|task| !task.status.state.is_terminal());
-        match Inactivity::of(state, service) {
-            Some(reason) => reason.may_write_at_any_moment() || live.any(|task| !task.is_held_back()),
-            // A service that has just woken may have no task yet.
-            None => can_sleep(&service.spec) || live.next().is_some(),
-        }
+/// Returns true if a task of the service runs, or may at any moment.
+fn may_write(state: &Snapshot, service: &Service) -> bool {
+    let mut live = state.tasks_of_service(&service.id).filter(|task| !task.status.state.is_terminal());
+    match Inactivity::of(state, service) {
+        Some(reason) => reason.may_write_at_any_moment() || live.any(|task| !task.is_held_back()),
+        // A service that has just woken may have no task yet.
+        None => can_sleep(&service.spec) || live.next().is_some(),
+    }
+}
+
+/// Like [`may_write`], but the service's commands count too. A scheduled job counts only during a run, so that a user
+/// can start one by hand.
+fn has_own_task(state: &Snapshot, service: &Service) -> bool {
+    let is_command = |job: &Service| job.progress.one_off.as_ref().is_some_and(|job| job.of == service.spec.name);
+    let runs = match service.spec.mode.is_job() {
+        true => state.tasks_of_service(&service.id).any(|task| task.is_active() && !task.is_held_back()),
+        false => may_write(state, service),
     };
-    let written = state.services().filter(|s| runs(s)).flat_map(|service| written_sources(service)).collect_set();
-    let describe = |Mount { source, target, .. }: Mount| {
-        format!(
-            "{source} is not mounted at {target}, because a task or another command writes to it, so what this \
-             command writes there is discarded; stop that writer first, or add --shared-volumes"
-        )
-    };
-    container.mounts.extract_if(.., |mount| !mount.read_only && written.contains(&mount.source)).map(describe).collect()
+    runs || state.services().any(|job| is_command(job) && may_write(state, job))
+}
+
+/// Returns true if a task of any service may write to data that this one writes to.
+fn has_other_writer(state: &Snapshot, source: &Service) -> bool {
+    let own = written_sources(source).collect_set();
+    let mut writers = state.services().filter(|service| may_write(state, service));
+    !own.is_empty() && writers.any(|service| written_sources(service).any(|data| own.contains(&data)))
 }
 
 /// Returns the node on which the service's first replica has the data that the task mounts.
 fn data_node(state: &Snapshot, source: &Service, task: &TaskSpec) -> Option<NodeId> {
-    let is_local = task.has_local_volumes() || task.mounts().iter().any(|mount| mount.kind == MountKind::Bind);
+    let is_local = task.has_local_volumes()
+        || source.kept_volumes().next().is_some()
+        || task.mounts().iter().any(|mount| mount.kind == MountKind::Bind);
     is_local.then(|| first_replica_node(state, source)).flatten()
 }
 

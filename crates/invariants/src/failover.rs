@@ -29,7 +29,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
 /// Returns the reason why a provisionally stopped task must not be kept, if there is one.
 fn obstacle(before: &Snapshot, after: &Snapshot, task: &Task) -> Option<&'static str> {
     let service = before.service(&task.service_id);
-    let is_pinned = service.is_some_and(|s| task.local_mounts().any(|mount| mount.is_pinned_in(&s.spec.mode)));
+    let is_pinned = service.is_some_and(|s| task.local_mounts().any(|mount| mount.is_pinned_in(s)));
     let is_peer = |other: &&Task| other.should_run() && service.is_none_or(|s| s.is_canary(other) == s.is_canary(task));
     let replacements = || others_in_slot(before, task).filter(is_peer);
     if task.status.state.is_terminal() {

@@ -36,11 +36,11 @@ fn as_task(object: &Option<Object>) -> Option<&Task> {
 /// A user can continue from another copy of a pinned volume, so tasks with one are left to S36 and S37.
 pub(crate) fn is_awaited(snapshot: &Snapshot, task: &Task) -> bool {
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
-    let Some(spec) = snapshot.service(&task.service_id).map(|service| &service.spec) else { return false };
+    let Some(service) = snapshot.service(&task.service_id) else { return false };
     !task.should_run()
         && !task.status.state.is_terminal()
         && !task.failover.was_held_back
         && node.is_some_and(|node| node.status.state == NodeState::Down)
-        && OnNodeLoss::is_explicit_wait(spec)
-        && !task.local_mounts().any(|mount| mount.is_pinned_in(&spec.mode))
+        && OnNodeLoss::is_explicit_wait(&service.spec)
+        && !task.local_mounts().any(|mount| mount.is_pinned_in(service))
 }

@@ -109,7 +109,7 @@ pub(crate) fn may_await_move(snapshot: &Snapshot, task: &Task, node: &Node) -> b
     let can_move = keeps_data(snapshot, service, task.slot)
         && snapshot.nodes().any(|other| other.spec.availability == Availability::Active);
     let is_leaving = |o: &VolumeOperation| o.is_in_progress() && o.source.as_ref() == Some(&node.id);
-    let mut pinned = task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode));
+    let mut pinned = task.local_mounts().filter(|mount| mount.is_pinned_in(service));
     node.status.state != NodeState::Down
         && pinned.any(|mount| can_move || snapshot.operations_of(&mount.name).any(|o| is_leaving(o)))
 }

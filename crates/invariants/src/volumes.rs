@@ -112,12 +112,12 @@ impl VolumeChecker {
             let is_first_visit = history.visited.insert(node.clone());
             // Using a stale copy is a violation only for a pinned task. Any other task may use the copy, which makes
             // the copy current again.
-            if history.stale.remove(node) && mount.is_pinned_in(&service.spec.mode) {
+            if history.stale.remove(node) && mount.is_pinned_in(service) {
                 let message =
                     format!("task {} was placed on node {node}, whose copy of volume {} is stale", task.id, mount.name);
                 violations.push(Violation::new("S37", message));
             }
-            if !mount.is_pinned_in(&service.spec.mode) {
+            if !mount.is_pinned_in(service) {
                 continue;
             }
             let shared = || history.locations.values().next().filter(|_| waits && is_first_visit);
@@ -148,7 +148,7 @@ impl VolumeChecker {
     fn on_started(&mut self, after: &Snapshot, task: &Task) {
         let node = task.node_id.as_ref().and_then(|id| after.node(id));
         let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
-        for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {
+        for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(service)) {
             let locations = &mut self.volumes.entry(mount.name.clone()).or_default().locations;
             locations.retain(|_, location| location.node == node.id);
             let is_contested = after.tasks_mounting(&mount.name).any(|t| t.is_active() && t.node_id != task.node_id);

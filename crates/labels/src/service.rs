@@ -133,6 +133,12 @@ declare! {
                           a replica [never runs twice](../guides/high-availability.md#never-run-a-task-twice)",
             default: "The swarm's [`volume-on-node-loss` policy](#policy)",
         }
+        VOLUME_RELEASE = "swarmlite.volume.release" {
+            objects: &[Service], value: List, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Shown,
+            description: "the [data that the service may start without](volumes.md#release-data), separated by commas",
+            default: "none",
+        }
         VOLUME_SHARED = "swarmlite.volume.shared" {
             objects: &[Service], value: Choice(&["true", "false"]), flag: Flag::None,
             set_by: Writer, in_copy: Kept, in_bundle: Shown,

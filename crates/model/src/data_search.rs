@@ -17,6 +17,8 @@ pub struct DataQuery {
     pub paths: BTreeSet<String>,
     /// The Compose project whose containers to list.
     pub project: Option<String>,
+    /// Further projects whose containers to list, because they may be the same project under another name.
+    pub similar_projects: BTreeSet<String>,
 }
 
 /// A node's answer to a [`DataQuery`].
@@ -31,6 +33,8 @@ pub struct DataFindings {
     pub unanswered: BTreeSet<String>,
     /// The project's containers, running or not, except those of `docker compose run`.
     pub containers: Vec<ForeignContainer>,
+    /// The containers of [`DataQuery::similar_projects`]. `volumes` and `paths` include their mounts.
+    pub similar: Vec<ForeignContainer>,
     /// The running containers of others that share a network with `containers`.
     pub neighbors: Vec<NetworkNeighbor>,
 }
@@ -148,6 +152,14 @@ impl ComposeMember {
 }
 
 impl ForeignContainer {
+    /// The suffix of a container's name while the swarm keeps Compose from starting it.
+    pub const GUARDED_SUFFIX: &str = ".taken-over";
+
+    /// Returns the name that Compose gave the container.
+    pub fn compose_name(&self) -> &str {
+        self.name.strip_suffix(Self::GUARDED_SUFFIX).unwrap_or(&self.name)
+    }
+
     /// Returns a hash of the value of each `NAME=VALUE`, because many values are passwords.
     pub fn hash_variables(env: &[String]) -> BTreeMap<String, String> {
         let pairs = env.iter().filter_map(|variable| variable.split_once('='));

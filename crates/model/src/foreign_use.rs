@@ -3,7 +3,7 @@
 use crate::{ComposeMember, ForeignContainer, NodeDescription, PortConfig, Protocol, ServiceId};
 use compact::Sort;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The most Compose projects that a node's description lists.
@@ -12,6 +12,8 @@ const PROJECTS_MAX: usize = 100;
 const PORTS_MAX: usize = 64;
 /// The most second writers that a node's description lists.
 const WRITERS_MAX: usize = 64;
+/// The maximum number of Compose's services in a node's description.
+const SERVICES_MAX: usize = 500;
 /// The longest name of a project or container in a node's description.
 const NAME_BYTES_MAX: usize = 128;
 
@@ -20,6 +22,8 @@ const NAME_BYTES_MAX: usize = 128;
 pub struct ForeignUse {
     /// The Compose projects that have containers or volumes.
     pub projects: BTreeSet<String>,
+    /// See [`NodeDescription::compose_services`].
+    pub services: BTreeMap<String, BTreeSet<String>>,
     /// The fixed ports of the containers that run, are paused or are restarting.
     pub ports: BTreeSet<ForeignPort>,
     /// The fixed TCP ports of all containers, including stopped ones.
@@ -108,6 +112,7 @@ impl NodeDescription {
         self.ssh_listeners = found.ssh_listeners.iter().copied().collect();
         self.proxy_ports = <[u16; 2]>::try_from(proxy_ports).ok().filter(|ports| *ports != [0, 0]);
         self.compose_projects = found.projects.iter().cloned().collect();
+        self.compose_services.clone_from(&found.services);
         self.foreign_ports = found.ports.iter().map(marked).collect();
         self.foreign_ports.sort_compact_by_key(|own| (!own.is_proxy_port, own.port));
         self.second_writers = found.second_writers.iter().cloned().collect();
@@ -122,6 +127,11 @@ impl NodeDescription {
         };
         self.compose_projects.retain(is_name);
         self.compose_projects.truncate(PROJECTS_MAX);
+        let mut room = SERVICES_MAX;
+        self.compose_services.retain(|project, services| {
+            services.retain(is_name);
+            is_name(project) && room.checked_sub(services.len().max(1)).map(|rest| room = rest).is_some()
+        });
         self.foreign_ports.retain(|port| is_name(&port.container) && port.project.iter().all(is_name));
         self.foreign_ports.truncate(PORTS_MAX);
         self.ssh_listeners.truncate(PORTS_MAX);

@@ -57,6 +57,7 @@ mod local_data;
 mod logs;
 mod meta;
 mod mode;
+mod mount_record;
 mod native_route;
 mod network;
 mod node;
@@ -76,6 +77,7 @@ mod recovery;
 mod reference;
 mod release;
 mod released_update;
+mod retired_volume;
 mod rollout;
 mod route_dns;
 mod route_probe;
@@ -159,6 +161,7 @@ pub use local_data::{
 pub use logs::{LastLines, SavedLog, SavedLogsQuery};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};
+pub use mount_record::{MountRecord, RecordedMount, RecordedMounts};
 pub use native_route::{NativeRoute, NativeRouteError};
 pub use network::{
     Attachment, Endpoint, EndpointRecord, KeysRecord, Network, NetworkName, NetworkRequest, NetworkSpec, NetworkTarget,
@@ -189,6 +192,7 @@ pub use reference::{
 };
 pub use release::{OutdatedRelease, UpgradeRequired, is_unsupported_release};
 pub use released_update::ReleasedUpdate;
+pub use retired_volume::{RemovalFacts, RetiredVolume};
 pub use rollout::{
     KeptReason, RestorePoint, Rollout, RolloutFailure, RolloutState, ServiceChange, ServiceRollout, StackRollouts,
     VersionOutcome,
@@ -228,6 +232,6 @@ pub use volume_operation::{
     StagingVolume, VolumeOperation,
 };
 pub use volume_request::{
-    BackupPass, CopyPass, DataChannel, OperationFence, TransferProgress, VolumeCall, VolumeFailure, VolumeMessage,
-    VolumeRequest, VolumeResponse, VolumeUsage,
+    BackupPass, CopyPass, DataChannel, OperationFence, Protection, TransferProgress, VolumeCall, VolumeFailure,
+    VolumeMessage, VolumeRequest, VolumeResponse, VolumeUsage,
 };

@@ -186,6 +186,12 @@ pub const UNUSED_VOLUMES_MAX: usize = 10_000;
 /// leader deletes excess entries, but never those that belong to an existing service.
 pub const VOLUME_HISTORY_MAX: usize = 16;
 
+/// The number of nodes that a volume's record lists as having a separate copy.
+pub const SEPARATE_COPIES_MAX: usize = 256;
+
+/// The number of volumes on one node that are protected from pruning because they have a record.
+pub const PROTECTED_VOLUMES_MAX: usize = 1000;
+
 const _: () =
     assert!(CONFIG_BYTES_LIMIT + (64 << 10) < TRANSACTION_BYTES_MAX && SECRET_BYTES_LIMIT < CONFIG_BYTES_LIMIT);
 const _: () = assert!(TRANSACTION_BYTES_MAX < RPC_MESSAGE_BYTES_MAX);

@@ -1,6 +1,9 @@
 //! The data that a task keeps on its node outside named volumes: in anonymous volumes and in bind mounts.
 
-use crate::{Mount, MountKind, NodeId, PathPresence, Service, ServiceName, Task, TaskSpec, VolumeName};
+use crate::{
+    Mount, MountKind, NodeId, OnNodeLoss, PathPresence, Placement, PublishMode, Service, ServiceName, ServiceSpec,
+    Task, TaskSpec, VolumeName,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,12 +11,37 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Host paths that hold the system's own files, not the data of a service.
-const SYSTEM_PATHS: [&str; 9] =
-    ["/dev", "/proc", "/sys", "/run", "/var/run", "/tmp/.X11-unix", "/lib/modules", "/etc/localtime", "/etc/timezone"];
+const SYSTEM_PATHS: [&str; 10] = [
+    "/dev",
+    "/proc",
+    "/sys",
+    "/run",
+    "/var/run",
+    "/tmp/.X11-unix",
+    "/lib/modules",
+    "/etc/localtime",
+    "/etc/timezone",
+    "/var/lib/docker/containers",
+];
 /// The directories among those in which services do keep data: shared memory, and the mount points of removable disks.
 const DATA_PATHS: [&str; 2] = ["/dev/shm", "/run/media"];
-/// Scratch directories that all programs of a host share. Only a path inside one of them belongs to a service.
-const SCRATCH_PATHS: [&str; 2] = ["/tmp", "/dev/shm"];
+/// Directories that all programs of a host share. Only a path inside one of them can belong to a service.
+const SHARED_PATHS: [&str; 14] = [
+    "/",
+    "/bin",
+    "/boot",
+    "/dev/shm",
+    "/etc",
+    "/lib",
+    "/sbin",
+    "/tmp",
+    "/usr",
+    "/var",
+    "/var/lib",
+    "/var/lib/docker",
+    "/var/lib/docker/volumes",
+    "/var/log",
+];
 
 /// The names of anonymous volumes, by their path in the container.
 pub type AnonymousVolumes = BTreeMap<String, VolumeName>;
@@ -46,6 +74,10 @@ pub struct ServiceData {
     pub project_node: Option<NodeId>,
     /// Whether no foreign container wrote to the data when the service first used it.
     pub is_exclusive: bool,
+    /// Whether the replicas of a Compose service have never had separate copies of their volumes. See
+    /// [`Service::pins_replicas`].
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub has_one_copy: bool,
     /// The host name of the first replica of a Compose service or of its copy, unless its spec sets one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
@@ -83,6 +115,13 @@ pub struct TaskData {
     pub directories: BTreeMap<VolumeName, String>,
     /// The slot's data on other nodes, without which the task starts.
     pub left_behind: Vec<LeftData>,
+    /// The lowest [mark](crate::Volume::marks) that each pinned volume may have. The node raises each to the task's
+    /// creation time.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub marks: BTreeMap<VolumeName, crate::Timestamp>,
+    /// The same for the host paths to which the task writes ([`crate::RecordedMount::marks`]).
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub path_marks: BTreeMap<String, crate::Timestamp>,
     /// The container's host name, if the task has that of [`ServiceData::hostname`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
@@ -152,9 +191,38 @@ impl Service {
         all.filter(|(path, _)| self.spec.mode.has_single_slot() && self.spec.task.allows_anonymous_volume(path))
     }
 
+    /// Returns true if all replicas use one copy of their local volumes, as they do under Compose.
+    pub fn pins_replicas(&self) -> bool {
+        self.progress.data.has_one_copy && !self.spec.asks_for_separate_copies()
+    }
+
+    /// Returns true if all tasks of the service run on one node.
+    pub fn has_one_node(&self) -> bool {
+        self.spec.mode.has_single_slot() || self.pins_replicas() && self.local_mounts(1).any(|mount| !mount.per_slot)
+    }
+
+    /// Returns true if the service's label lets it start without the data of this name.
+    pub fn releases_data(&self, name: &str) -> bool {
+        self.spec.labels.get(labels::VOLUME_RELEASE).is_some_and(|list| list.split(',').any(|own| own.trim() == name))
+    }
+
     /// Returns true if the service's label allows foreign containers to write to its data.
     pub fn shares_data(&self) -> bool {
         self.spec.labels.get(labels::VOLUME_SHARED).is_some_and(|value| value.trim() == "true")
+    }
+}
+
+// === impl ServiceSpec ===
+
+impl ServiceSpec {
+    /// Returns true if the spec puts replicas on several nodes, or accepts that they start without their data.
+    pub fn asks_for_separate_copies(&self) -> bool {
+        let spreads = |rules: &Placement| rules.max_replicas > 0 || !rules.preferences.is_empty();
+        let mut ports = self.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+        self.mode.is_global()
+            || self.task.placement.as_ref().is_some_and(spreads)
+            || ports.any(|port| port.mode == PublishMode::Host)
+            || OnNodeLoss::from_labels(Some(self), None) == Some(OnNodeLoss::StartEmpty)
     }
 }
 
@@ -167,6 +235,17 @@ impl VolumeName {
     }
 }
 
+// === impl Mount ===
+
+impl Mount {
+    /// Returns true unless the host path is a socket, a device or one of the system's own files.
+    pub fn is_data_path(source: &str) -> bool {
+        let is_in = |paths: &[&str]| paths.iter().any(|path| Path::new(source).starts_with(path));
+        let is_shared = SHARED_PATHS.iter().any(|path| Path::new(source) == Path::new(path));
+        !source.ends_with(".sock") && !is_shared && (is_in(&DATA_PATHS) || !is_in(&SYSTEM_PATHS))
+    }
+}
+
 // === impl TaskSpec ===
 
 impl TaskSpec {
@@ -174,11 +253,7 @@ impl TaskSpec {
     pub fn data_binds(&self) -> impl Iterator<Item = &str> {
         let mounts = self.container().into_iter().flat_map(|c| &c.mounts);
         let sources = mounts.filter(|m| m.kind == MountKind::Bind && !m.read_only).map(|m| m.source.as_str());
-        sources.filter(|source| {
-            let is_in = |paths: &[&str]| paths.iter().any(|path| Path::new(source).starts_with(path));
-            let is_scratch = SCRATCH_PATHS.iter().any(|path| Path::new(source) == Path::new(path));
-            !source.ends_with(".sock") && !is_scratch && (is_in(&DATA_PATHS) || !is_in(&SYSTEM_PATHS))
-        })
+        sources.filter(|source| Mount::is_data_path(source))
     }
 
     /// Returns the container's mounts.
@@ -241,8 +316,29 @@ mod tests {
 
     #[test]
     fn only_system_files_and_shared_scratch_directories_are_not_data() {
-        let data = ["/srv/wiki", "/tmp/wiki", "/dev/shm/cache", "/run/media/disk/wiki", "/running"];
-        let others = ["/tmp", "/tmp/", "/dev/shm", "/dev/ttyUSB0", "/run/dbus", "/srv/app.sock", "/tmp/.X11-unix"];
+        let data = [
+            "/srv/wiki",
+            "/tmp/wiki",
+            "/dev/shm/cache",
+            "/run/media/disk/wiki",
+            "/running",
+            "/var/lib/wiki",
+            "/etc/wiki",
+        ];
+        let others = [
+            "/tmp",
+            "/tmp/",
+            "/dev/shm",
+            "/dev/ttyUSB0",
+            "/run/dbus",
+            "/srv/app.sock",
+            "/tmp/.X11-unix",
+            "/",
+            "/etc",
+            "/var/log/",
+            "/var/lib/docker",
+            "/var/lib/docker/containers/1",
+        ];
         let mut spec = TaskSpec::clone(&testing::task().spec);
         let bind = |source: &&str| Mount { kind: MountKind::Bind, source: (*source).into(), ..Mount::default() };
         spec.container_mut().unwrap().mounts = data.iter().chain(&others).map(bind).collect();

@@ -107,6 +107,9 @@ pub struct NodeDescription {
     /// The Compose projects that have containers or volumes on the node, sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compose_projects: Vec<String>,
+    /// The services of each Compose project that has or had containers on the node, and that no stack has taken over.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub compose_services: BTreeMap<String, std::collections::BTreeSet<String>>,
     /// The ports that running containers outside the swarm publish.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign_ports: Vec<crate::ForeignPort>,

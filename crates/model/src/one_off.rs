@@ -25,9 +25,18 @@ pub struct OneOffTask {
     pub shares_volumes: bool,
     /// Whether it is tied to the node with its service's data. It is then no evidence of where that data is.
     pub follows_data: bool,
+    /// Whether the service's task runs its image's default command on the same data, so that this task must not.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub forbids_default_command: bool,
 }
 
 // === impl Task ===
+
+impl OneOffTask {
+    /// The reason to refuse a service's own command, and the remedies.
+    pub const SECOND_INSTANCE: &str = "the service's own command beside its running task can corrupt the data; name \
+        another command, stop the service first, or add --shared-volumes";
+}
 
 impl Task {
     /// Returns the settings of a one-off command, or `None` for another task.

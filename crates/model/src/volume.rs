@@ -59,6 +59,14 @@ pub struct Volume {
     /// Whether the volume continues the data of another swarm.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub first_data: FirstData,
+    /// The nodes on which the replicas of a Compose service have separate data under this name, oldest first. A node
+    /// can be in `copies` too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub separate: Vec<VolumeCopy>,
+    /// The time of the last task or backup that has used the copy on each node. The node stores that *mark* beside the
+    /// data, so a lower one there shows that its disk has gone back in time.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub marks: BTreeMap<NodeId, Timestamp>,
 }
 
 /// The data with which a volume began in this swarm.
@@ -181,12 +189,35 @@ impl Volume {
             adopted_on: None,
             parted_at: None,
             first_data: FirstData::Unknown,
+            separate: Vec::new(),
+            marks: BTreeMap::new(),
         }
     }
 
     /// Returns true if the record exists only to remember forgotten copies. Users do not see such a record.
     pub fn is_forgotten(&self) -> bool {
-        self.copies.is_empty() && self.replaced.is_empty() && !self.forgotten.is_empty()
+        !self.lists_data() && !self.forgotten.is_empty()
+    }
+
+    /// Returns true if the record lists any copy that users can see.
+    pub fn lists_data(&self) -> bool {
+        !self.copies.is_empty() || !self.replaced.is_empty() || !self.separate.is_empty()
+    }
+
+    /// Returns the [separate](Volume::separate) copies that `copies` does not list.
+    pub fn only_separate(&self) -> impl Iterator<Item = &VolumeCopy> {
+        self.separate.iter().filter(|copy| self.copy_on(&copy.node).is_none())
+    }
+
+    /// Returns true if the service has data in one of the copies.
+    pub fn has_data_of(&self, service: &ServiceName) -> bool {
+        self.copies.iter().chain(&self.separate).any(|copy| copy.services.contains(service))
+    }
+
+    /// Raises the mark of the node's copy to `time`.
+    pub fn raise_mark(&mut self, node: &NodeId, time: Timestamp) {
+        let mark = self.marks.entry(node.clone()).or_default();
+        *mark = time.max(*mark);
     }
 
     /// Returns true if the record lists data that the swarm did not create.
@@ -238,10 +269,11 @@ impl LocalMount {
     fn kept(name: &VolumeName) -> LocalMount {
         LocalMount { name: name.clone(), per_slot: false, read_only: false }
     }
-    /// Returns true if the volume belongs to a single slot (replica) of a service with this `mode`. The slot is then
-    /// pinned: its tasks must run on the node that holds the volume.
-    pub fn is_pinned_in(&self, mode: &Mode) -> bool {
-        mode.has_single_slot() || self.per_slot && !mode.is_global()
+    /// Returns true if the volume belongs to a single slot (replica) of the service, or if all replicas share one copy.
+    /// The slot is then pinned: its tasks must run on the node that holds the volume.
+    pub fn is_pinned_in(&self, service: &Service) -> bool {
+        let mode = &service.spec.mode;
+        mode.has_single_slot() || self.per_slot && !mode.is_global() || service.pins_replicas()
     }
 }
 

@@ -7,11 +7,11 @@
 //! abandons a request when the manager disconnects.
 
 use crate::{
-    BackupInfo, BackupRepository, BackupRetention, ClusterId, RegistryAuth, StagingVolume, Task, TaskId, Timestamp,
-    VolumeName, VolumeOperationId,
+    BackupInfo, BackupRepository, BackupRetention, ClusterId, RegistryAuth, ServiceName, StagingVolume, Task, TaskId,
+    Timestamp, VolumeName, VolumeOperationId,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// A request to a node, with the information that lets the node reject an outdated one.
@@ -133,11 +133,41 @@ pub enum VolumeRequest {
         /// An absolute path on the engine's host.
         directory: String,
     },
-    /// Removes a volume that no running container mounts. Succeeds if it does not exist. Returns
-    /// [`VolumeResponse::Done`].
+    /// Removes a volume that no running container mounts, and keeps its data as a [`crate::RetiredVolume`]. Succeeds if
+    /// it does not exist. Returns [`VolumeResponse::Done`].
     Remove {
         /// The volume.
         volume: VolumeName,
+        /// The facts to keep with the data.
+        #[serde(default)]
+        facts: crate::RemovalFacts,
+    },
+    /// Returns the node's [`VolumeResponse::Retired`] volumes.
+    ListRetired,
+    /// Brings retired data back as a replaced copy of a volume. Returns [`VolumeResponse::Done`].
+    Undelete {
+        /// The [`crate::RetiredVolume::id`].
+        id: String,
+        /// The volume.
+        volume: VolumeName,
+        /// The name of the copy.
+        copy: VolumeName,
+    },
+    /// Frees retired data for good. Succeeds if it does not exist. Returns [`VolumeResponse::Done`].
+    Purge {
+        /// The [`crate::RetiredVolume::id`].
+        id: String,
+    },
+    /// Replaces the list of what the node protects. Returns [`VolumeResponse::Deleted`].
+    Protect(Protection),
+    /// Raises a volume's [mark](crate::Volume::marks). Returns [`VolumeResponse::Done`].
+    Mark {
+        /// The volume.
+        volume: VolumeName,
+        /// The request fails if the volume has a lower mark than this.
+        expected: Timestamp,
+        /// The new mark.
+        next: Timestamp,
     },
     /// Runs a shell command in a task's container, and fails unless it exits with 0. Returns [`VolumeResponse::Done`].
     RunCommand {
@@ -231,6 +261,16 @@ pub enum VolumeRequest {
         /// The volume.
         volume: VolumeName,
     },
+}
+
+/// The data that a node protects from the other programs on its host.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Protection {
+    /// The volumes that a prune must not delete.
+    pub volumes: BTreeSet<VolumeName>,
+    /// The services that Docker Compose must not start, because the swarm has taken them over.
+    pub compose_services: BTreeSet<ServiceName>,
 }
 
 /// The kind of a copy pass. A move copies a volume in several passes.
@@ -329,6 +369,10 @@ pub enum VolumeResponse {
     Repository(crate::RepositoryProbe),
     /// The volumes of a stack, and whether each is *plain*: of the `local` driver, without options.
     OfStack(BTreeMap<VolumeName, bool>),
+    /// The data of deleted volumes, oldest first.
+    Retired(Vec<crate::RetiredVolume>),
+    /// The protected volumes that a user has deleted through the node's own Docker API.
+    Deleted(BTreeSet<VolumeName>),
 }
 
 /// The size and the properties of a volume on one node.

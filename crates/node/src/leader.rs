@@ -123,6 +123,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
     };
     let drills = || control_drivers::drills::run(store.clone(), env.clock.clone(), env.rand.clone(), bugs);
     let paths = || control_drivers::host_paths::run(store.clone(), env.clock.clone(), leader.volumes.clone());
+    let protection = || control_drivers::protection::run(store.clone(), env.clock.clone(), leader.volumes.clone());
     let rollouts = || {
         let nodes = Arc::new(crate::agent_calls::RelayedObserver(leader.calls.clone()));
         control_drivers::rollouts::run(store.clone(), env.clock.clone(), env.rand.clone(), nodes, leader.load.clone())
@@ -151,6 +152,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             restart_on_panic("autoscaling", || leader.control.run(autoscaling())),
             restart_on_panic("restore drills", || leader.control.run(drills())),
             restart_on_panic("host paths", || leader.control.run(paths())),
+            restart_on_panic("protection of data", || leader.control.run(protection())),
             restart_on_panic("deployments", || leader.control.run(rollouts())),
             restart_on_panic("leader tasks", duties),
             manage_host_names,

@@ -221,6 +221,7 @@ async fn ca_failure_is_reported_and_keeps_the_token() {
         let request = rpc::proto::ca::IssueNodeCertificateRequest {
             token: token.clone(),
             csr_pem: csr_pem.clone(),
+            reads_format: model::persisted::FORMAT,
             ..Default::default()
         };
         rpc::node_ca_client(channel.clone()).issue_node_certificate(request).await

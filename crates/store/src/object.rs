@@ -3,8 +3,9 @@
 use crate::table::kinds;
 use model::{
     Attachment, AttachmentId, Cluster, ClusterId, Config, ConfigId, Dependency, DependencyId, DependencyKind, Digest,
-    Image, Meta, Network, NetworkAttachment, NetworkId, Node, NodeId, Payload, PayloadId, Secret, SecretId, Service,
-    ServiceId, Task, TaskId, UpdateState, Volume, VolumeName, VolumeOperation, VolumeOperationId,
+    Image, Meta, MountRecord, Network, NetworkAttachment, NetworkId, Node, NodeId, Payload, PayloadId, Secret,
+    SecretId, Service, ServiceId, ServiceName, Task, TaskId, UpdateState, Volume, VolumeName, VolumeOperation,
+    VolumeOperationId,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,7 @@ kinds! {
     Volume,   VolumeName, "volume",  volumes,     volume;
     VolumeOperation, VolumeOperationId, "volume operation", volume_operations, volume_operation;
     Image,    Digest,     "image",   images,      image;
+    MountRecord, ServiceName, "mount record", mount_records, mount_record;
 }
 
 // === impl Kind ===

@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 14] {
+fn samples() -> [Sample; 15] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -79,6 +79,11 @@ fn samples() -> [Sample; 14] {
             number: "7-histories",
             transaction: sample::histories::transaction(),
             objects: sample::histories::objects(),
+        },
+        Sample {
+            number: "8",
+            transaction: sample::rollouts::transaction(sample::mounts::objects()),
+            objects: sample::mounts::objects(),
         },
     ]
 }

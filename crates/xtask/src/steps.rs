@@ -60,7 +60,7 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("chaos", "faults in real processes on a real Docker Engine", Foreground, 15, |c| {
         end_to_end(c, "chaos", &skip(SLOW_CHAOS_TESTS))
     }),
-    step("volumes-basic", "a real move, backup and restore of a small volume", Foreground, 5, |c| {
+    step("volumes-basic", "a real move, backup, restore and deletion of a small volume", Foreground, 10, |c| {
         on_hosts(c, "volumes", BASIC_VOLUME_TESTS)
     }),
     step("unit", "unit and integration tests of all crates", Foreground, 35, unit),
@@ -76,6 +76,7 @@ pub(crate) const DEFAULT: &[Step] = &[
     step("sim-layer-2", "simulation of Raft, the store and the control loops", Background, 30, simulation::layer_2),
     step("sim-layer-3", "simulation of complete nodes", Background, 30, simulation::layer_3),
     step("sim-disks", "simulation of restored, cloned and failing disks", Background, 30, simulation::disks),
+    step("sim-data", "simulation of a user who endangers a stack's data", Background, 30, simulation::data),
 ];
 
 /// The steps that `--all` adds. They are slow, or their result depends on chance or on third-party releases.
@@ -137,7 +138,7 @@ const CLIENT_TESTS: &[&str] = &["clients::", "portainer::"];
 /// The chaos tests that run only with `--all`. All others run by default.
 const SLOW_CHAOS_TESTS: &[&str] = &["disks::", "networks::", "routes::", "key_rotations"];
 /// The volume tests that run by default. All others run only with `--all`.
-const BASIC_VOLUME_TESTS: &[&str] = &["basic::"];
+const BASIC_VOLUME_TESTS: &[&str] = &["basic::", "safety::"];
 /// The volume tests of the `copies` step. The `volumes` step skips them.
 const COPY_TESTS: &[&str] = &["copies::", "debugging::", "drills::", "restores::"];
 /// The tests of the `deploy` step. The `operations` step skips them.

@@ -8,6 +8,10 @@ use std::path::{Path, PathBuf};
 
 /// The maximum number of lines in a Rust file.
 const MAX_FILE_LINES: usize = 700;
+/// The call that deletes a volume together with its data.
+const DELETES_VOLUME: &str = ".volume_remove(";
+/// The product's files that may make that call.
+const VOLUME_DELETERS: [&str; 2] = ["crates/agent/src/collector.rs", "crates/engine/src/staging.rs"];
 /// The directories that the rules apply to.
 const CHECKED_DIRECTORIES: &[&str] =
     &["crates", "fuzz", "simulation", "tests", "docs", "examples", "proto", ".ci", ".cargo"];
@@ -106,6 +110,9 @@ impl SourceFile<'_> {
         let mut rest = self.text.lines().enumerate().peekable();
         while let Some((index, line)) = rest.next() {
             let mut report = |message: String| found.push(format!("{}:{}: {message}", self.name, index + 1));
+            if line.contains(DELETES_VOLUME) && !self.may_delete_volumes() {
+                report("only the collector and staging may delete a volume; call `collector::delete`".to_owned());
+            }
             if !self.is_tidy_source() {
                 for pattern in ["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX"] {
                     if line.contains(pattern) {
@@ -158,6 +165,12 @@ impl SourceFile<'_> {
                     })
             }
         }
+    }
+
+    /// Returns whether the file may delete a volume with its data. Tests may.
+    fn may_delete_volumes(&self) -> bool {
+        let is_product = self.name.starts_with("crates/") && self.name.contains("/src/");
+        !is_product || self.is_tidy_source() || VOLUME_DELETERS.contains(&self.name)
     }
 
     /// Returns whether this is the source of `tidy`, which has to contain the patterns that it forbids.
@@ -236,6 +249,13 @@ mod tests {
         }
         let long = format!("//! D\n{}", "// x\n".repeat(MAX_FILE_LINES));
         assert_eq!(violations("b.rs", &long), ["b.rs: 701 lines exceed the limit of 700; split the file"]);
+    }
+
+    #[test]
+    fn only_the_collector_and_staging_may_delete_a_volume() {
+        let count = |name| violations(name, "//! D\nfn f() { engine.volume_remove(name) }\n").len();
+        assert_eq!(["crates/agent/src/volumes.rs", "crates/agent/tests/volumes.rs"].map(count), [1, 0]);
+        assert_eq!(VOLUME_DELETERS.map(count), [0, 0]);
     }
 
     #[test]

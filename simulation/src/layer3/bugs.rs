@@ -61,11 +61,13 @@ pub enum Bug {
     SkipWitnesses,
     /// The manager with the newest state never starts a new Raft group.
     NeverRegroup,
+    /// A node starts a task on a volume whose mark is older than the one that the managers know.
+    IgnoreMarks,
 }
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Bug; 27] = [
+    pub const ALL: [Bug; 28] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -93,10 +95,14 @@ impl Bug {
         Bug::IgnoreForks,
         Bug::SkipWitnesses,
         Bug::NeverRegroup,
+        Bug::IgnoreMarks,
     ];
 
     /// The bugs that only the restore scenario detects. Each of them selects that scenario.
     pub const OF_RESTORES: &[Bug] = &[Bug::IgnoreForks, Bug::SkipWitnesses, Bug::NeverRegroup];
+
+    /// The bugs that only the data scenario detects. Each of them selects that scenario.
+    pub const OF_DATA: &[Bug] = &[Bug::IgnoreMarks];
 
     /// Returns the bug's name on the command line.
     pub fn name(self) -> &'static str {
@@ -128,6 +134,7 @@ impl Bug {
             Bug::IgnoreForks => "ignore-forks",
             Bug::SkipWitnesses => "skip-witnesses",
             Bug::NeverRegroup => "never-regroup",
+            Bug::IgnoreMarks => "ignore-marks",
         }
     }
 
@@ -170,6 +177,7 @@ impl Bug {
             | Bug::IgnoreForks
             | Bug::SkipWitnesses
             | Bug::NeverRegroup
+            | Bug::IgnoreMarks
             | Bug::SkipEncryptionStages
             | Bug::OfferEarly => &[],
         }
@@ -207,6 +215,7 @@ impl Bug {
             Bug::IgnoreForks => bugs.history.ignore_forks = BugSwitch::ON,
             Bug::SkipWitnesses => bugs.dispatcher.skip_witnesses = BugSwitch::ON,
             Bug::NeverRegroup => bugs.history.never_regroup = BugSwitch::ON,
+            Bug::IgnoreMarks => bugs.agent.ignore_marks = BugSwitch::ON,
             Bug::SkipEncryptionStages => bugs.dispatcher.skip_encryption_stages = BugSwitch::ON,
             Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }

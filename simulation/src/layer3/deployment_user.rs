@@ -60,7 +60,7 @@ pub(super) struct DeploymentUser {
 }
 
 /// One run of a command.
-struct Client<'a> {
+pub(super) struct Client<'a> {
     user: &'a DeploymentUser,
     manager: IpAddr,
     is_committing: AtomicBool,
@@ -76,7 +76,12 @@ struct Release {
     db_tag: u64,
 }
 
-struct NoFiles;
+pub(super) struct NoFiles;
+
+/// Returns the options of `swarmlite deploy`. The simulation has no registry.
+pub(super) fn options() -> Options {
+    Options { policy: model::DeploymentPolicy::DEPLOY, resolve_image: ResolveImage::Never, ..Options::default() }
+}
 
 // === impl DeploymentUser ===
 
@@ -110,7 +115,7 @@ impl DeploymentUser {
         Ok(())
     }
 
-    fn client(&self) -> Client<'_> {
+    pub(super) fn client(&self) -> Client<'_> {
         let manager = *self.rand.pick(&self.managers).expect("a cluster has a manager");
         Client { user: self, manager, is_committing: AtomicBool::new(false) }
     }
@@ -141,19 +146,13 @@ impl DeploymentUser {
 impl Client<'_> {
     /// Deploys a release, or rolls back without one. It does not wait for the outcome, which needs no client.
     async fn run(&self, release: Option<Release>) -> Result<(), CommandError> {
-        // The simulation has no registry.
-        let options = Options {
-            policy: model::DeploymentPolicy::DEPLOY,
-            resolve_image: ResolveImage::Never,
-            ..Options::default()
-        };
         let session = StackSession::open(self, STACK).await?;
         if let Some(release) = release {
             event!(self.user.name, "deploys {release:?} at {}", self.manager);
-            deploy::deploy(&session, release.to_stack()?, options, &CopyFlags::default(), None).await?;
+            deploy::deploy(&session, release.to_stack()?, options(), &CopyFlags::default(), None).await?;
         } else {
             event!(self.user.name, "rolls back at {}", self.manager);
-            deploy::rollback(&session, None, options).await?;
+            deploy::rollback(&session, None, options()).await?;
             self.user.count(WorkloadEvent::RequestedStackRollback, true);
         }
         Ok(())

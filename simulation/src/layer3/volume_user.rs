@@ -52,16 +52,10 @@ impl VolumeUser {
     /// # Errors
     /// Fails if a request is rejected, or if the backup or the return fails.
     pub(super) async fn set_up(&self) -> Result<(), String> {
-        let get = async |path: &str| request_with_retry(self.managers[0], Method::GET, path, None).await;
         let post = async |path: &str, body: Option<Value>| {
             request_with_retry(self.managers[0], Method::POST, path, body.as_ref()).await
         };
-        let secret = json!({ "Name": "backups", "Data": STANDARD.encode("RESTIC_PASSWORD=simulated\n") });
-        post("/v1.44/secrets/create", Some(secret)).await?;
-        let mut swarm = get("/v1.44/swarm").await?;
-        swarm["Spec"]["Labels"]["swarmlite.policy.backup-repository"] = json!(REPOSITORY);
-        swarm["Spec"]["Labels"]["swarmlite.policy.backup-secret"] = json!("backups");
-        post(&format!("/v1.44/swarm/update?version={}", swarm["Version"]["Index"]), Some(swarm["Spec"].take())).await?;
+        configure_backups(self.managers[0]).await?;
 
         let on_node_loss = if self.rand.chance(300) { "restore" } else { "wait" };
         let method = match self.rand.below(1000) {
@@ -86,7 +80,7 @@ impl VolumeUser {
         self.wait_for_tasks().await?;
 
         let backup = post(&format!("{VOLUME_PATH}/backup"), None).await?;
-        let backup = self.wait_for_operation(backup).await?;
+        let backup = wait_for_operation(self.managers[0], backup).await?;
         if backup["Outcome"] != "succeeded" {
             return Err(format!("the first backup failed: {backup}"));
         }
@@ -103,11 +97,11 @@ impl VolumeUser {
         target.engine.faults().fail_next(EngineCall::Start, 100, EngineError::Rejected("no such device".into()));
         let (path, body) = (format!("{VOLUME_PATH}/move"), json!({ "Node": target.name }));
         let started = request_with_retry(self.managers[0], Method::POST, &path, Some(&body)).await?;
-        let moved = self.wait_for_operation(started).await?;
+        let moved = wait_for_operation(self.managers[0], started).await?;
         if !moved["ReturnID"].is_string() {
             return Err(format!("the move to a broken node did not go back: {moved}"));
         }
-        let back = self.wait_for_operation(json!({ "ID": moved["ReturnID"] })).await?;
+        let back = wait_for_operation(self.managers[0], json!({ "ID": moved["ReturnID"] })).await?;
         if back["Outcome"] != "succeeded" {
             return Err(format!("the return from a broken node failed: {back}"));
         }
@@ -125,16 +119,6 @@ impl VolumeUser {
             }
             sleep(Duration::from_millis(100)).await;
         }
-    }
-
-    /// Waits until an operation has finished, and returns its final state.
-    async fn wait_for_operation(&self, mut operation: Value) -> Result<Value, String> {
-        let path = format!("/swarmlite/volume-operations/{}", text(&operation["ID"]));
-        while operation["Phase"] != "finished" {
-            sleep(Duration::from_millis(100)).await;
-            operation = request_with_retry(self.managers[0], Method::GET, &path, None).await?;
-        }
-        Ok(operation)
     }
 
     fn spec(&self, name: &str, volumes: &[&str], labels: &Value) -> Value {
@@ -272,6 +256,27 @@ impl VolumeUser {
         let to = *self.rand.pick(&self.managers).expect("a cluster has a manager");
         send_request(to, method, path, body).await
     }
+}
+
+/// Gives the swarm a backup repository.
+pub(super) async fn configure_backups(manager: IpAddr) -> Result<(), String> {
+    let secret = json!({ "Name": "backups", "Data": STANDARD.encode("RESTIC_PASSWORD=simulated\n") });
+    request_with_retry(manager, Method::POST, "/v1.44/secrets/create", Some(&secret)).await?;
+    let mut swarm = request_with_retry(manager, Method::GET, "/v1.44/swarm", None).await?;
+    swarm["Spec"]["Labels"]["swarmlite.policy.backup-repository"] = json!(REPOSITORY);
+    swarm["Spec"]["Labels"]["swarmlite.policy.backup-secret"] = json!("backups");
+    let path = format!("/v1.44/swarm/update?version={}", swarm["Version"]["Index"]);
+    request_with_retry(manager, Method::POST, &path, Some(&swarm["Spec"])).await.map(drop)
+}
+
+/// Waits until an operation has finished, and returns its final state.
+pub(super) async fn wait_for_operation(manager: IpAddr, mut operation: Value) -> Result<Value, String> {
+    let path = format!("/swarmlite/volume-operations/{}", text(&operation["ID"]));
+    while operation["Phase"] != "finished" {
+        sleep(Duration::from_millis(100)).await;
+        operation = request_with_retry(manager, Method::GET, &path, None).await?;
+    }
+    Ok(operation)
 }
 
 fn is_on_lost_node(volume: &Value) -> bool {

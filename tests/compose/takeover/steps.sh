@@ -195,7 +195,7 @@ END
 has_no_second_writer() { [[ $(swarmlite status) != *'writes to the data'* ]]; }
 
 second_writer() {
-    local text='container writers-db-1 of Docker Compose writes to the data of service writers_db'
+    local text='container other-db-1 of Docker Compose writes to the data of service writers_db'
     project writers <<END
 services:
   db: {$BOX, volumes: ["./data:/data"]}
@@ -203,12 +203,31 @@ END
     compose up --detach
     compose stop
     swarmlite deploy
-    compose up --detach
+    eventually on_server writers 'docker top writers-db-1'
+    ! compose up --detach || fail "Compose has started a second database"
+    ! compose run --rm -T db sh -c "'sleep 10; touch /data/second'" || fail "Compose has run a one-off database"
+    on_server writers '[ ! -e data/second ]'
+    # No guard knows the project under another name.
+    compose --project-name other up --detach
     eventually prints "$text" swarmlite status
     prints "$text" swarmlite doctor
     prints second-writer swarmlite alert ls
-    compose stop
+    compose --project-name other stop
     eventually has_no_second_writer
+}
+
+replicas() {
+    project replicas <<END
+services:
+  web: {$BOX, volumes: ["./uploads:/uploads"], deploy: {replicas: 2}}
+END
+    compose up --detach
+    compose exec -T web sh -c "'echo photo >/uploads/first'"
+    compose stop
+    swarmlite deploy
+    [ "$(swarmlite service ps --format '{{.Node}}' replicas_web | sort -u)" = "$SERVER_NAME" ] || fail "the replicas are apart"
+    swarmlite volume move --quiet replicas_uploads "$(swarmlite node ls --filter role=manager --format '{{.Hostname}}')"
+    prints photo inside web 'cat /uploads/first'
 }
 
 # write_with_compose TEXT: goes back to Compose, which writes to one of the two mounts.

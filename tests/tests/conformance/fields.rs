@@ -133,9 +133,9 @@ pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         ["service", "create", "--no-resolve-image", "--name", "w", "--hostname", "{{.Task.Sloth}}", image::WEB_1];
     cli.fails(one, &wrong, 1, "expanding hostname failed").await?;
     check_contains(&cli.ok(one, &["service", "rm", &name]).await?, &name)?;
-    // A named volume outlives its containers, so the test must remove it.
+    // A named volume outlives its containers, so the test must remove it. The engine's own socket would refuse that.
     wait::until("the volume is free", TIMEOUT, || async {
-        engine.api.delete(&format!("/volumes/{slot}")).await.map_err(|error| error.to_string())
+        one.api().delete(&format!("/volumes/{slot}")).await.map_err(|error| error.to_string())
     })
     .await?;
     check_policy_fields(cli, cluster, &engine).await

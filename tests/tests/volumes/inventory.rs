@@ -74,7 +74,8 @@ impl Inventory {
     pub(crate) async fn wait_for_no_additions(&self, cluster: &Cluster, restarted: Option<usize>) -> Outcome<()> {
         wait::until("nothing remains", CLEANUP_TIMEOUT, || async {
             let mut added = Self::list(cluster, restarted).await?.0;
-            added.retain(|key, _| !self.0.contains_key(key));
+            // The data of a deleted volume stays for a week, in a volume that has a keeper.
+            added.retain(|key, _| !self.0.contains_key(key) && !key.contains("swarmlite-retired"));
             ensure(added.is_empty(), added.into_values().collect::<Vec<_>>().join("\n"))
         })
         .await

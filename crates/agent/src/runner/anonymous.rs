@@ -1,8 +1,9 @@
 //! Passes anonymous volumes from one task's container to the next, and deletes them with the last task that has them.
 
 use super::Runner;
+use crate::collector;
 use engine::EngineError;
-use model::{ContainerSpec, Mount, MountKind, Task};
+use model::{ContainerSpec, Mount, MountKind, RemovalFacts, Task};
 use std::path::Path;
 
 // === impl Runner ===
@@ -31,27 +32,21 @@ impl Runner {
         Ok(())
     }
 
-    /// Removes the task's container. If one of its anonymous volumes may be needed, all stay until the task is deleted.
-    pub(super) async fn remove_container(&self, task: &Task, id: &str) -> Result<(), EngineError> {
-        let task = Task { status: self.status.clone(), ..task.clone() };
-        let has_heir = task.anonymous_volumes().values().any(|v| self.worker.has_other_task_with(v, &task.id));
-        if has_heir || self.context.kept_volumes.may_include(&task) {
-            self.context.engine.remove_keeping_volumes(id).await
-        } else {
-            self.context.engine.remove(id).await
-        }
-    }
-    /// Deletes the anonymous volumes of a deleted task, unless they are kept or another task has them. The engine does
-    /// not delete an inherited volume with its container, because the container mounts it by name.
+    /// Deletes the anonymous volumes of a deleted task, unless they are kept or another task has them. Those of a job
+    /// hold no data that a later run would see, so they are not retired.
     pub(super) async fn remove_anonymous_volumes(&self, task: &Task) {
         let task = Task { status: self.status.clone(), ..task.clone() };
         for volume in task.anonymous_volumes().values() {
-            if self.context.kept_volumes.contains(volume) || self.worker.has_other_task_with(volume, &task.id) {
+            if self.context.kept_volumes.contains(volume)
+                || self.context.keepers.is_protected(volume)
+                || self.worker.has_other_task_with(volume, &task.id)
+            {
                 continue;
             }
             self.context.keepers.release(volume).await;
             // This fails if another deleted task still has a container. That task's runner then removes the volume.
-            if let Err(error) = self.context.engine.volume_remove(volume).await {
+            let facts = RemovalFacts { is_scratch: task.job_iteration.is_some(), ..RemovalFacts::default() };
+            if let Err(error) = collector::delete(&self.context, volume, facts).await {
                 tracing::info!(task = %task.id, %volume, "did not remove an anonymous volume: {error}");
             }
         }

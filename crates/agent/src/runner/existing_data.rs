@@ -1,11 +1,13 @@
 //! Lets a task continue with data that the swarm did not create, such as that of a Compose project.
 
 use super::{Runner, TaskDirective};
+use crate::step::TaskGoal;
+use crate::{AgentContext, collector, takeover};
 use compact::Collect;
 use engine::data_search::Locations;
 use engine::staging::ADOPTED_LABEL;
 use engine::{Engine, EngineError, ForeignSummary, linked_file};
-use model::{Mount, MountKind, STACK_LABEL, Task, VolumeFailure, VolumeName};
+use model::{Mount, MountKind, RemovalFacts, STACK_LABEL, Task, VolumeFailure, VolumeName};
 use std::collections::BTreeSet;
 
 /// Makes the mounts of adopted directories behave like bind mounts. The engine then copies neither files nor owners
@@ -24,13 +26,13 @@ pub(super) fn mount_directories(task: &Task, mounts: &mut [Mount]) {
 
 /// Creates the volumes of the task's adopted directories. Returns the first one that is not usable, and the reason.
 pub(super) async fn bind_directories(
-    engine: &dyn Engine,
+    context: &AgentContext,
     task: &Task,
     mounts: &[Mount],
 ) -> Option<(VolumeName, String)> {
     for (name, directory) in &task.data().directories {
         let Some(mount) = mounts.iter().find(|mount| mount.source == name.as_str()) else { continue };
-        match bind(engine, name, directory, mount).await {
+        match bind(context, name, directory, mount).await {
             Ok(None) => {}
             Ok(Some(obstacle)) => return Some((name.clone(), obstacle)),
             Err(error) => return Some((name.clone(), format!("failed to bind it to {directory}: {}", error.message))),
@@ -41,11 +43,12 @@ pub(super) async fn bind_directories(
 
 /// Creates one volume, or describes the obstacle. `directory` can also be a single file.
 pub(crate) async fn bind(
-    engine: &dyn Engine,
+    context: &AgentContext,
     name: &VolumeName,
     directory: &str,
     mount: &Mount,
 ) -> Result<Option<String>, VolumeFailure> {
+    let engine = &*context.engine;
     // A volume operation has no mount. A task whose directory has become a file must wait.
     let may_be_file = mount.source.is_empty() || mount.volume_subpath == model::FILE_SUBPATH;
     let is_file = may_be_file
@@ -72,7 +75,7 @@ pub(crate) async fn bind(
                  the files that you need from it, and run `docker volume rm {name}` on the node"
             )));
         }
-        engine.volume_remove(name).await?;
+        collector::delete(context, name, RemovalFacts { was_unused: true, ..RemovalFacts::default() }).await?;
     }
     let mut labels = mount.volume_labels.clone();
     labels.insert(ADOPTED_LABEL.into(), directory.to_owned());
@@ -91,6 +94,18 @@ pub(super) fn own_project(task: &Task) -> Option<&str> {
 // === impl Runner ===
 
 impl Runner {
+    /// Lets Compose start the service again if it is being removed. A user may go back as soon as its last task has
+    /// stopped, which can be before the leader's next list arrives.
+    pub(super) async fn lift_compose_guard(&self, directive: &TaskDirective) {
+        let task = &directive.task;
+        let is_sibling =
+            |other: &Task| other.id != task.id && other.service_id == task.service_id && other.should_run();
+        let is_removed = directive.goal == TaskGoal::Deleted || task.desired == model::TaskState::Remove;
+        if is_removed && self.worker.running_containers(is_sibling).0.is_empty() {
+            takeover::lift(&self.context, &task.service_name).await;
+        }
+    }
+
     /// Describes the container of Docker Compose that the task has to wait for. If there is none, takes over the
     /// projects that the task replaces. `written` has the volumes and the host paths that the task writes to.
     pub(super) async fn take_over(&self, directive: &TaskDirective, written: &BTreeSet<String>) -> Option<String> {

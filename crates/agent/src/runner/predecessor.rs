@@ -157,8 +157,10 @@ impl Runner {
         let found =
             all.into_iter().filter(is_of_service).nth(task.slot.saturating_sub(1).try_into().unwrap_or(usize::MAX));
         // The companions of a container that was taken over are older than those that the tasks have left.
-        let Some(name) = found.filter(|found| !found.is_taken_over).map(|found| found.name) else { return Ok(None) };
-        let present = listed.into_iter().find(|found| found.container.name == name);
+        let Some(name) = found.filter(|found| !found.is_taken_over).map(|found| found.compose_name().to_owned()) else {
+            return Ok(None);
+        };
+        let present = listed.into_iter().find(|found| found.container.compose_name() == name);
         Ok(present.map(|found| Predecessor { id: found.id, name, scope: CopyScope::Companions }))
     }
 }

@@ -52,7 +52,7 @@ impl Runner {
             // is created again with its networks.
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => {
                 (self.attempts.is_unstarted, self.observed) = (true, ObservedContainer::Unknown);
-                self.remove_container(&directive.task, &id).await?;
+                self.context.engine.remove(&id).await?;
                 self.observed = ObservedContainer::Absent;
                 Ok(())
             }
@@ -74,6 +74,7 @@ impl Runner {
         if !self.deliver_files(directive).await? || !self.inherit_files(directive, id).await? {
             return Ok(());
         }
+        crate::marks::raise_paths(&self.context, &directive.task).await;
         let (permit, context) = (self.acquire_permit().await, Arc::clone(&self.context));
         // The task may have been stopped meanwhile, and its successor may already be using the volumes.
         if !self.directives.borrow().goal.is_live() {
@@ -87,6 +88,8 @@ impl Runner {
         if matches!(started, Err(EngineError::Failed(_) | EngineError::Rejected(_))) {
             crate::attach::remove_unknown_networks(&context, &directive.task).await;
         }
+        // The start may have created the directories.
+        crate::marks::raise_paths(&context, &directive.task).await;
         if started.map_err(|error| variables::hide(directive, error))?.is_some() {
             context.start_faults.started(self.is_networked(&directive.task));
         }

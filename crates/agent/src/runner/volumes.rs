@@ -8,7 +8,7 @@
 //! are being stopped, or that run and cannot share a volume with a one-off command, so tasks cannot deadlock.
 
 use super::{Runner, TaskDirective, existing_data};
-use crate::{names, step};
+use crate::{marks, names, step};
 use compact::Collect;
 use engine::{ContainerPhase, ContainerSummary, EngineError};
 use model::{Mount, MountKind, Task, TaskCause, TaskState, VolumeName};
@@ -26,6 +26,15 @@ fn is_exclusive(one: &Task, other: &Task) -> bool {
 // === impl Runner ===
 
 impl Runner {
+    /// Rejects a one-off command that would be a second instance of its service, because it names the image's command.
+    pub(super) async fn check_command(&self, task: &Task, spec: &model::ContainerSpec) -> Result<(), EngineError> {
+        let is_forbidden = task.one_off().is_some_and(|command| command.forbids_default_command);
+        if is_forbidden && self.context.engine.image_command(&spec.image).await? == spec.args {
+            return Err(EngineError::Rejected(model::OneOffTask::SECOND_INSTANCE.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns whether the container may start. If not, reports the reason in the task's status and waits briefly.
     pub(super) async fn volumes_are_free(&mut self, directive: &TaskDirective) -> Result<bool, EngineError> {
         let reason = self.busy_volume(directive).await?;
@@ -45,14 +54,19 @@ impl Runner {
         mounts: &[Mount],
     ) -> Result<bool, EngineError> {
         let task = &directive.task;
-        let obstacle = match existing_data::bind_directories(&*self.context.engine, task, mounts).await {
+        let obstacle = match existing_data::bind_directories(&self.context, task, mounts).await {
             None => self.missing_volume(task, mounts).await,
             obstacle => obstacle,
         };
-        if let Some((name, cause)) = obstacle.as_ref().filter(|_| task.job_iteration.is_some()) {
-            return Err(EngineError::Rejected(format!("cannot use volume {name}: {cause}")));
+        let obstacle = if obstacle.is_some() { obstacle } else { self.older_volume(task).await };
+        let obstacle = match obstacle {
+            Some((name, cause)) => Some(format!("volume {name}: {cause}")),
+            None => marks::older_path(&self.context, task).await,
+        };
+        if let Some(obstacle) = obstacle.as_ref().filter(|_| task.job_iteration.is_some()) {
+            return Err(EngineError::Rejected(format!("cannot use {obstacle}")));
         }
-        let reason = obstacle.map(|(name, cause)| format!("waiting for volume {name}: {cause}"));
+        let reason = obstacle.map(|obstacle| format!("waiting for {obstacle}"));
         Ok(self.wait_for_volume(directive, reason).await)
     }
 
@@ -61,7 +75,7 @@ impl Runner {
         if !self.context.engine.has_durable_volumes() {
             return None;
         }
-        for name in &task.required_volumes {
+        for name in task.required_volumes.iter().filter(|name| !self.context.keepers.is_deleted(name)) {
             let mount = mounts.iter().find(|mount| mount.source == name.as_str());
             // A volume with driver options keeps its data elsewhere, so the engine can safely create it again. An
             // anonymous volume is not mounted if the image no longer declares it.
@@ -86,6 +100,16 @@ impl Runner {
                 Err(error) => format!("failed to check that it exists: {}", error.message),
             };
             return Some((name.clone(), cause));
+        }
+        None
+    }
+
+    /// Raises the marks of the task's volumes. Returns the first one that has gone back in time, and the reason.
+    pub(super) async fn older_volume(&self, task: &Task) -> Option<(VolumeName, String)> {
+        for (name, expected) in &task.data().marks {
+            if let Err(error) = marks::advance(&self.context, name, *expected, task.meta.created_at).await {
+                return Some((name.clone(), error.message));
+            }
         }
         None
     }

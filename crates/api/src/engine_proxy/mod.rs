@@ -12,3 +12,4 @@ pub(crate) mod port_forward;
 pub(crate) mod proxy;
 pub(crate) mod secret_variables;
 pub(crate) mod stats;
+pub(crate) mod volumes;

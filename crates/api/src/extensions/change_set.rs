@@ -14,6 +14,7 @@ use convert::validate::{AppliedChanges, Author};
 use docker_api::{DeploymentRequest, Failure, Hazard, StackChanges, ValidateResponse, ValidationError};
 use features::access::{Denial, Purpose, Scope};
 use features::audit::Subject;
+use features::data_gate::Consent;
 use features::existing_data::{Deployment, Refusal};
 use model::{AccessRole, DependencyId, ImageReference, STACK_LABEL};
 use rollouts::ProbePlan;
@@ -109,12 +110,20 @@ async fn adopt_data(
     let (before, after) = (applied.draft.base().clone(), applied.draft.snapshot());
     let changed =
         Vec::from_iter(after.services().filter(|service| service.meta.version > before.index()).map(AsRef::as_ref));
+    let services = Vec::from_iter(request.iter().flat_map(|own| own.services.keys()).map(String::as_str));
     let deployment = request.map(|own| Deployment {
         stack: &own.stack,
         policy: own.policy,
         checks_held_routes: own.accepted.is_some(),
         directories: &own.directories,
         external_volumes: &own.external_volumes,
+        consent: Consent {
+            released: &own.released_data,
+            is_rollback: own.restores.is_some(),
+            restores_data: own.restores_data,
+            services: &services,
+        },
+        offers_restore: own.offers_restore,
     });
     let adoption = api.search_data(&before, changed, deployment, last_search).await;
     let mut errors: Vec<ValidationError> = Vec::new();
@@ -135,7 +144,7 @@ async fn adopt_data(
     if !step.is_empty() {
         applied.draft.apply(step).map_err(|conflict| convert::rejection::propose_failure(conflict.into()))?;
     }
-    // Only a terminal asks about a start without data. Everyone else gets the warning, without a second search.
+    // Only a terminal asks about a start without data.
     if let Some(DeploymentRequest { stack, offers_restore: true, accepted: Some(accepted), .. }) = request {
         let unused_project = adoption.other_projects.map(|advice| Hazard {
             kind: Hazard::UNUSED_PROJECT.to_owned(),

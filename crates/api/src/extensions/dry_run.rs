@@ -75,21 +75,12 @@ pub(crate) fn not_plannable() -> Failure {
 pub(crate) async fn predict(
     api: &Api,
     before: Snapshot,
-    mut changes: Vec<Transaction>,
+    changes: Vec<Transaction>,
     options: DryRunOptions,
 ) -> Result<DryRunReport, Failure> {
-    let now = api.now();
-    let run = |changes: Vec<Transaction>| {
-        let state = before.clone();
-        api.compute(move || simulate(&state, &changes, now, &options))
-    };
-    let mut found = run(changes.clone()).await?.map_err(|conflict| propose_failure(conflict.into()))?;
-    let forgotten = plan::forget_deleted(api, &before, &found.suspect_copies).await;
-    if !forgotten.is_empty() {
-        changes.extend(forgotten);
-        // Two copies of one volume conflict. The plan then shows their tasks as waiting.
-        found = run(changes).await?.unwrap_or(found);
-    }
+    let (now, state) = (api.now(), before.clone());
+    let found = api.compute(move || simulate(&state, &changes, now, &options)).await?;
+    let found = found.map_err(|conflict| propose_failure(conflict.into()))?;
     let moves = plan::measure_all(api, &before, &found.volume_moves).await;
     Ok(convert::dry_run_report(found, moves))
 }

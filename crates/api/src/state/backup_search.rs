@@ -6,6 +6,8 @@ use crate::Api;
 use compact::Collect;
 use control::backup_settings::credentials;
 use docker_api::Hazard;
+use features::data_gate::release_advice;
+use features::existing_data::Refusal;
 use features::volume_operations::{foreign_backup, settings::may_create_repository};
 use model::{BackupInfo, NodeState, ServiceName, VolumeName, VolumeRequest, VolumeResponse};
 use std::collections::BTreeMap;
@@ -72,6 +74,25 @@ impl BackupFindings {
                 message: format!("start volume {volume} empty, although {}", describe(backup)),
             })
         })
+    }
+
+    /// Returns a refusal for each volume that would start without another swarm's backup, unless it `is_released`.
+    pub(super) fn refusals(
+        &self,
+        is_released: impl Fn(&ServiceName, &VolumeName) -> bool,
+    ) -> Vec<(ServiceName, Refusal)> {
+        let refusal = |(volume, service): (&VolumeName, &ServiceName)| {
+            let backup = self.answers.get(volume)?.as_ref().filter(|_| !is_released(service, volume))?;
+            let message = format!(
+                "volume {volume} would start empty, although {}: to use it, run `swarmlite volume restore --backup \
+                 {:.12} {volume}` first; or, {}",
+                describe(backup),
+                backup.id,
+                release_advice(volume.as_str())
+            );
+            Some((service.clone(), Refusal::Unsafe(message)))
+        };
+        self.volumes.iter().filter_map(refusal).collect()
     }
 
     /// Returns the warnings for a change that goes ahead.

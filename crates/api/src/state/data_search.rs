@@ -4,14 +4,21 @@ use super::backup_search::BackupFindings;
 use super::node_calls::collect_within;
 use crate::Api;
 use compact::Collect;
+use control::volumes::has_had_data;
 use docker_api::Failure;
-use features::existing_data::{Adoption, ChangeQuestion, Deployment, Findings, Refusal, Revert, Search};
-use model::{DataChangeQuery, DataQuery, NodeId, NodeState, Service, VolumeRequest, VolumeResponse};
+use features::data_gate;
+use features::existing_data::{Adoption, ChangeQuestion, Deployment, Findings, Refusal, Revert, Search, has_reported};
+use model::{
+    DataChangeQuery, DataQuery, NodeId, NodeState, Service, ServiceName, VolumeName, VolumeRequest, VolumeResponse,
+};
 use std::time::Duration;
 use store::{Change, Object, Snapshot, Transaction};
 
 /// The time that all nodes together have to answer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The interval at which a node without a session is asked again.
+const NEW_NODE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request's latest search. Further attempts to commit reuse the answers while the question and the nodes stay the
 /// same, because waiting for the nodes again would invite the next conflict.
@@ -28,7 +35,7 @@ pub(crate) struct LastSearch {
 }
 
 impl Api {
-    /// Returns the result of the search for an authorized change that stores these services.
+    /// Returns the result of the gate and of the search for an authorized change that stores these services.
     pub(crate) async fn search_data(
         &self,
         before: &Snapshot,
@@ -36,14 +43,21 @@ impl Api {
         deployment: Option<Deployment<'_>>,
         last: &mut LastSearch,
     ) -> Adoption {
-        let Some(search) = Search::new(before, services, deployment, self.grant().map(AsRef::as_ref)) else {
+        let consent = deployment.map(|deployment| deployment.consent).unwrap_or_default();
+        let lost = data_gate::check(before, &services, consent);
+        if !lost.is_empty() {
+            let refusals = lost.into_iter().map(|(service, reason)| (service, Refusal::Unsafe(reason))).collect();
+            return Adoption { refusals, ..Adoption::default() };
+        }
+        let Some(search) = Search::new(before, services.iter().copied(), deployment, self.grant().map(AsRef::as_ref))
+        else {
             last.backups = BackupFindings::default();
             return Adoption::default();
         };
         let nodes = before.nodes().filter(|node| node.status.state != NodeState::Down);
         let (query, nodes) = (search.query(), Vec::from_iter(nodes.map(|node| node.id.clone())));
         if last.query != query || last.nodes != nodes {
-            let mut findings = self.find_data(&query, nodes.clone()).await;
+            let mut findings = self.find_data(before, &query, nodes.clone()).await;
             findings.iter_mut().for_each(|(node, found)| features::existing_data::mark_outdated(before, node, found));
             let unchanged = self.find_unchanged(search.change_questions(&findings)).await;
             *last = LastSearch { query, nodes, findings, unchanged, ..std::mem::take(last) };
@@ -53,6 +67,14 @@ impl Api {
         if adoption.refusals.is_empty() {
             self.search_backups(before, &adoption.empty_volumes, &mut last.backups).await;
             adoption.warnings.extend(last.backups.warnings());
+            if deployment.is_some_and(|own| own.policy.refuses_hazards && !own.offers_restore) {
+                // A stack that this swarm has run before is being reset, not rebuilt.
+                let is_released = |name: &ServiceName, volume: &VolumeName| {
+                    let mut own = services.iter().filter(|service| service.spec.name == *name);
+                    own.any(|service| consent.covers(service, volume.as_str()) || has_had_data(before, &service.spec))
+                };
+                adoption.refusals.extend(last.backups.refusals(is_released));
+            }
         }
         adoption
     }
@@ -66,12 +88,16 @@ impl Api {
         collect_within(DataChangeQuery::TIMEOUT, calls).await
     }
 
-    async fn find_data(&self, query: &DataQuery, nodes: Vec<NodeId>) -> Findings {
+    /// A node that has just joined is asked until it has its first session.
+    async fn find_data(&self, state: &Snapshot, query: &DataQuery, nodes: Vec<NodeId>) -> Findings {
         let swarm = &self.deps().swarm;
         let calls = Vec::from_iter(nodes.into_iter().map(|node| async move {
-            match swarm.call_volume(&node, VolumeRequest::FindData(query.clone())).await {
-                Ok(VolumeResponse::Data(found)) => Some((node, found)),
-                _ => None,
+            loop {
+                match swarm.call_volume(&node, VolumeRequest::FindData(query.clone())).await {
+                    Ok(VolumeResponse::Data(found)) => return Some((node, found)),
+                    _ if state.node(&node).is_some_and(|node| has_reported(node)) => return None,
+                    _ => tokio::time::sleep(NEW_NODE_INTERVAL).await,
+                }
             }
         }));
         collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect_map()

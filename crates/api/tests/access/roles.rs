@@ -115,7 +115,7 @@ async fn each_role_reaches_exactly_its_routes() {
 #[tokio::test]
 async fn commands_and_stops_need_the_role_deploy_for_their_stack() {
     let (team, ..) = Team::with_stacks().await;
-    let body = json!({});
+    let body = json!({"SharedVolumes": true});
     let job = team.world.post("/swarmlite/services/shop_web/run", &body).await.ok(201).json();
     for role in ["view", "deploy"] {
         team.grant(role, json!({"Role": role, "Stacks": ["shop"], "Exec": true})).await;

@@ -388,6 +388,17 @@ pub fn cluster() -> Cluster {
 }
 
 impl World {
+    /// Returns all objects. Unlike the store's index, they stay the same when the audit log records a refusal.
+    pub fn objects(&self) -> Vec<store::Object> {
+        self.store.local().objects().collect()
+    }
+
+    /// Makes a node answer that it has saved no logs.
+    pub fn without_saved_logs(self, node: usize) -> World {
+        self.swarm.saved_logs.lock().entry(node_id(node)).or_default();
+        self
+    }
+
     pub fn new(engine_api: Option<Arc<dyn EngineDial>>) -> World {
         let store = Arc::new(LocalStore::default());
         let swarm = Arc::new(FakeSwarm {

@@ -255,19 +255,9 @@ pub(crate) async fn down(ctx: &Context, args: &DownArgs) -> Result<(), CliError>
             orphans.join(", ")
         )));
     }
-    let external = if args.volumes { project.files.external_volumes(stack)? } else { Vec::new() };
-    let rm_args = remove::RmArgs::waiting(stack.clone(), args.volumes, external, args.yes);
+    let scope = args.volumes.then(|| deploy::removal::Scope::of_project(&project.files, stack)).transpose()?;
+    let rm_args = remove::RmArgs::waiting(stack.clone(), scope, args.yes);
     let removals = rm_args.plan(ctx).await?;
-    if let Some(defined) = chosen {
-        let orphans = Vec::from_iter(removals.iter().flat_map(|removal| removal.volumes.orphans(&defined)));
-        if !orphans.is_empty() {
-            return Err(CliError::text(format!(
-                "cannot remove stack {stack}, because it has volumes that the given files do not define: {}; add \
-                 --remove-orphans to delete them too, or omit --volumes",
-                orphans.join(", ")
-            )));
-        }
-    }
     if !args.yes && ctx.has_user() {
         // The removal lists the volumes in a question of its own, even without a terminal.
         let (host, volumes) = (ctx.client.host(), if args.volumes { "" } else { " Its volumes are kept." });

@@ -3,7 +3,7 @@
 use super::duration::{ago, lowercase_first};
 use super::screen::Screen;
 use super::size;
-use docker_api::{VolumeCopy, VolumeNode};
+use docker_api::{SwarmVolume, VolumeCopy, VolumeNode};
 use std::time::Duration;
 
 /// Returns when the copy was last used, such as `3 hours ago`.
@@ -28,6 +28,11 @@ fn unique_writes(copy: &VolumeCopy) -> &'static str {
 /// Returns a node's hostname, with its state if it is not ready.
 pub(crate) fn node_with_state(node: &VolumeNode) -> String {
     if node.state == "ready" { node.hostname.clone() } else { format!("{} ({})", node.hostname, node.state) }
+}
+
+/// Returns the stale copies, and the originals that have writes of their own.
+pub(crate) fn listed(volume: &SwarmVolume) -> impl Iterator<Item = &VolumeCopy> {
+    volume.stale_copies.iter().chain(volume.originals.iter().filter(|copy| copy.has_unique_writes == Some(true)))
 }
 
 /// Returns a table of the copies, or nothing if there are none.

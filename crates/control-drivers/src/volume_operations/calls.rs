@@ -18,7 +18,7 @@ use control::volume_moves::group::{Group, mount_labels, unfinished_tasks};
 use features::volume_operations::advance::PhaseResult;
 use features::volume_operations::staging::staging_name;
 use features::volume_operations::{
-    arriving_tasks, backup_name, choose_backups, damage, hidden_data, settings, state_key,
+    arriving_tasks, backup_name, choose_backups, damage, hidden_data, settings, state_key, undelete,
 };
 use futures::future::{Either, select};
 use model::{
@@ -69,6 +69,15 @@ impl Attempt<'_> {
             if !result.corrections.is_empty() {
                 return Ok(result);
             }
+        }
+        // The attempt that completes a backup must have marked, even if the swarm was upgraded after its start.
+        result.has_marked = self.snapshot.is_upgraded()
+            && matches!(
+                (&self.operation.kind, self.operation.phase),
+                (Move, Preparing) | (Backup(_), Preparing | Copying | OperationPhase::Finalizing)
+            );
+        if result.has_marked {
+            self.mark_source().await?;
         }
         let (out, from) = (&mut result, &self.operation.details.restore_from);
         match (&self.operation.kind, self.operation.phase) {
@@ -467,7 +476,9 @@ impl Attempt<'_> {
             self.check_current_copy(copies).await?;
         }
         for (node, volume) in copies {
-            self.call(node, VolumeRequest::Remove { volume: volume.clone() }).await?;
+            let owner = self.operation.volumes.keys().next().unwrap_or(volume);
+            let facts = undelete::removal_facts(self.snapshot, owner, node, volume);
+            self.call(node, VolumeRequest::Remove { volume: volume.clone(), facts }).await?;
         }
         Ok(())
     }

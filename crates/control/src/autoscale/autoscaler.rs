@@ -85,7 +85,7 @@ fn moved_volume(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let last_step = service.progress.scaling.last().map(|step| step.at).unwrap_or_default();
     let mut asleep = snapshot.tasks_of_service(&service.id).filter(|task| task.parked == Some(Parked::Asleep));
     asleep.find_map(|task| {
-        pinned_volumes(task, &service.spec.mode).find_map(|name| {
+        pinned_volumes(task, service).find_map(|name| {
             let volume = observe(snapshot, &name, Evidence::Started);
             let copy = volume.copy_of(&service.spec.name).filter(|copy| task.node_id.as_ref() != Some(&copy.node))?;
             let node = snapshot.node(&copy.node).filter(|node| node.is_schedulable())?;

@@ -27,5 +27,5 @@ fn follows_default(snapshot: &Snapshot, service: &Service) -> bool {
     !ServiceBackup::is_opted_out(&service.spec)
         && !snapshot.is_of_stack_copy(service)
         && service.progress.one_off.is_none()
-        && service.local_mounts(1).any(|mount| mount.is_pinned_in(&service.spec.mode))
+        && service.local_mounts(1).any(|mount| mount.is_pinned_in(service))
 }

@@ -25,8 +25,10 @@ pub fn check_state_quota(state: &Snapshot, transaction: &Transaction) -> Result<
 fn creates(state: &Snapshot, change: &Change) -> bool {
     let Change::Put(object) = change else { return false };
     let id = object.id();
-    !matches!(id.kind(), Kind::Cluster | Kind::Node | Kind::Task | Kind::Volume | Kind::VolumeOperation)
-        && state.get(&id).is_none()
+    !matches!(
+        id.kind(),
+        Kind::Cluster | Kind::Node | Kind::Task | Kind::Volume | Kind::VolumeOperation | Kind::MountRecord
+    ) && state.get(&id).is_none()
 }
 
 fn growth(state: &Snapshot, change: &Change) -> i128 {

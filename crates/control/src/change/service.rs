@@ -62,6 +62,10 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
     }
     let (mut tx, mut service) = build(state, id, spec, now)?;
     stop::follow_stack(state, &mut service, now);
+    // The data of a Compose service keeps its rules, whichever client creates the service again.
+    if !crate::volumes::recorded_mounts(state, &service.spec).is_empty() {
+        crate::volumes::mark_as_compose(state, &mut service);
+    }
     tx.create(service);
     Ok(tx)
 }

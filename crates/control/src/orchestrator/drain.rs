@@ -102,7 +102,7 @@ fn must_depart(context: &ServiceContext<'_>, slot: &Slot, item: &SlotTask) -> bo
         && !task.is_departing()
         && task.spec.container().is_some()
         && !task.writes_data()
-        && pinned_volumes(task, &context.service.spec.mode).next().is_none()
+        && pinned_volumes(task, context.service).next().is_none()
         && restart::may_restart(context.service, slot, item)
 }
 

@@ -117,7 +117,7 @@ fn replaces(item: &SlotTask, lost: &Task) -> bool {
 /// Returns true if a replacement has run. For a task with a pinned volume, it is enough that a replacement has a node,
 /// because it may already be writing to another copy of the volume.
 fn is_superseded(context: &ServiceContext<'_>, slot: &Slot, lost: &Task) -> bool {
-    let is_pinned = pinned_volumes(lost, &context.service.spec.mode).next().is_some();
+    let is_pinned = pinned_volumes(lost, context.service).next().is_some();
     slot.present().filter(|item| replaces(item, lost)).any(|item| {
         let status = &item.task.status;
         let has_run = status.running_at.is_some() || matches!(status.state, TaskState::Running | TaskState::Complete);
@@ -153,7 +153,7 @@ fn has_its_volumes(context: &ServiceContext<'_>, node: &Node, task: &Task) -> bo
     let (snapshot, spec) = (context.snapshot, &context.service.spec);
     let mut operations = task.local_mounts().filter_map(|mount| operation_in_progress(snapshot, &mount.name));
     operations.all(|operation| matches!(operation.kind, OperationKind::Backup(_)) && !operation.holds_tasks())
-        && pinned_volumes(task, &spec.mode).all(|name| {
+        && pinned_volumes(task, context.service).all(|name| {
             observe(snapshot, &name, Evidence::Assigned).copy_of(&spec.name).is_some_and(|copy| copy.node == node.id)
         })
 }

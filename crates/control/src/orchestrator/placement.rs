@@ -133,8 +133,9 @@ fn place_slot<'s>(
         old.retain(|held| item.task.node_id.as_ref() != Some(&held.node));
     }
     for (item, ties) in slot.present_mut().filter(|i| i.is_unplaced()).zip(all) {
-        // Overlapping runs of a job share their volumes, so the next run must see this one's placement.
-        let is_followed = mode.is_job() && pinned_volumes(&item.task, mode).next().is_some();
+        // Overlapping runs of a job share their volumes, and so can replicas. The next must see this one's placement.
+        let is_followed = (mode.is_job() || !mode.has_single_slot() && context.service.has_one_node())
+            && pinned_volumes(&item.task, context.service).next().is_some();
         if old.is_empty() && !is_followed && ties.allows_any_node(planner.view()) {
             fresh.push((item, ties));
             continue;
@@ -183,7 +184,7 @@ fn place_in_batches(
                 Some((assignment, attachments)) => assign(item, assignment, attachments, &ties, context),
                 None => keep_pending(item, unplaced_reason.as_ref(), context),
             }
-            planner.volumes.record_placement(&item.task, &context.service.spec.mode);
+            planner.volumes.record_placement(&item.task, context.service);
         }
     }
 }
@@ -218,7 +219,7 @@ fn place_one(
     match placed.assignments.into_iter().next() {
         Some(assignment) => {
             assign(item, assignment, attachments, ties, context);
-            planner.volumes.record_placement(&item.task, &context.service.spec.mode);
+            planner.volumes.record_placement(&item.task, context.service);
         }
         None => {
             planner.allocations.release(&attachments);

@@ -254,7 +254,7 @@ fn start_move(
     let new = slot.items.last_mut().expect("a task was just added");
     if let Some(assignment) = assignment {
         assign(new, assignment, attachments, &candidate.ties, context);
-        planner.volumes.record_placement(&new.task, &context.service.spec.mode);
+        planner.volumes.record_placement(&new.task, context.service);
     }
     new.edit().desired = TaskState::Running;
     Some(TaskMove { task: new.task.id.clone(), from: candidate.from })

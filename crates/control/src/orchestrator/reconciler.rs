@@ -42,13 +42,17 @@ pub(crate) fn reconcile(planner: &mut Planner<'_>, id: &ServiceId) {
     }
     let more = match snapshot.service(id) {
         Some(service) if one_off::expire(planner, service) => false,
+        Some(service) if volumes::record_copy_count(planner, service) => true,
         Some(service) if volumes::record_compose_data(planner, service, &mut slots) => true,
         Some(service) => match hostnames::record(snapshot, service) {
             Some(named) => {
                 planner.update(named);
                 true
             }
-            None => reconcile_present(planner, service, &mut slots),
+            None => {
+                volumes::record_mounts(planner, service);
+                reconcile_present(planner, service, &mut slots)
+            }
         },
         None => {
             slots.values_mut().flat_map(|s| &mut s.items).for_each(|i| i.stop(StopMode::Remove));

@@ -50,6 +50,7 @@ pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
 /// Returns the key to reconcile if the change matters to local volumes. Such a change either reveals which node holds a
 /// volume, or may unblock a task that is waiting for that node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
+    let format = |n: &Node| n.description.as_ref().map(|own| own.reads_format);
     let repository = |c: &Cluster| SwarmBackup::requested_location(&c.spec).map(str::to_owned);
     let policy = |c: &Cluster| (OnNodeLoss::from_labels(None, Some(c)), repository(c));
     match (delta.before.as_ref()?, &delta.after) {
@@ -61,6 +62,13 @@ fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
         (Object::Service(b), _) => b.has_local_volumes().then_some(ReconcileKey::Unplaced),
         (Object::Cluster(b), Some(Object::Cluster(a))) => {
             (policy(b) != policy(a) || b.stack_copies != a.stack_copies).then_some(ReconcileKey::Unplaced)
+        }
+        // The running services get their records once the last node has been upgraded.
+        (Object::Node(b), Some(Object::Node(a))) => {
+            (format(b) < format(a) && format(b).is_some()).then_some(ReconcileKey::All)
+        }
+        (Object::Node(b), None) => {
+            format(b).is_some_and(|old| old < model::persisted::FORMAT).then_some(ReconcileKey::All)
         }
         _ => None,
     }
@@ -106,6 +114,7 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
         // A payload is one version of a secret's or config's data. It affects no service by itself: it is written
         // together with its secret or config, and is removed only when it is unused.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
+        (_, Some(Object::MountRecord(_))) | (Some(Object::MountRecord(_)), None) => BTreeSet::new(),
         // Tasks may be waiting for nodes that the policy `encryption=all` excluded.
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
             if b.encryption != a.encryption && a.encryption == model::EncryptionStage::Off =>

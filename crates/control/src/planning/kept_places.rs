@@ -101,7 +101,7 @@ fn stopped_by_operation(snapshot: &Snapshot, service: &Service, task: &Task) -> 
         let stops = snapshot.operations_of(&name).filter_map(|operation| operation.stopped_at);
         stops.filter(|at| (service.meta.created_at..=task.meta.created_at).contains(at)).max()
     };
-    pinned_volumes(task, &service.spec.mode).filter_map(of_volume).max()
+    pinned_volumes(task, service).filter_map(of_volume).max()
 }
 
 /// Returns true if the task may not be assigned until its service's dependencies are met.

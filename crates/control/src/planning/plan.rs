@@ -235,6 +235,18 @@ impl<'a> Planner<'a> {
         self.transaction.changes.push(Change::Put(volume));
     }
 
+    /// Creates or replaces the record of a service's mounts.
+    pub(crate) fn put_mount_record(&mut self, record: model::MountRecord) {
+        let id = ObjectId::from(&record.id);
+        self.check(match self.snapshot.mount_record(&record.id) {
+            Some(stored) => Check::Unchanged { id, version: stored.meta.version },
+            None => Check::Absent { id },
+        });
+        let record = Object::from(record);
+        self.take_bytes(bytes_of(&record) as usize + CHANGE_OVERHEAD_BYTES);
+        self.transaction.changes.push(Change::Put(record));
+    }
+
     /// Returns true if the plan creates or replaces the record of a volume.
     pub(crate) fn writes_volumes(&self) -> bool {
         !self.written_volumes.is_empty()

@@ -76,7 +76,7 @@ enum Strength {
 /// Returns the node on which the service's first replica has its data, or else the node on which it ran last.
 pub fn first_replica_node(snapshot: &Snapshot, service: &Service) -> Option<NodeId> {
     let (slots, mut locator) = (slot::load(snapshot, &service.id), VolumeLocator::new(snapshot));
-    let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(&service.spec.mode));
+    let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(service));
     locator.home_node(service).filter(|_| is_pinned).or_else(|| {
         let counts = |slot: &&Slot| slot.is_wanted() || slot.present().any(|item| has_node(snapshot, &item.task));
         let slot =
@@ -137,7 +137,7 @@ impl Ties {
     }
 
     fn add_pinned_volumes(&mut self, locator: &mut VolumeLocator<'_>, service: &Service, task: &Task) {
-        for name in pinned_volumes(task, &service.spec.mode) {
+        for name in pinned_volumes(task, service) {
             let volume = locator.volume(&name);
             let own = volume.copy_of(&service.spec.name).map(|copy| &copy.node);
             self.add(own, Strength::Stays, Some(DataSource::Volume(name.clone())));
@@ -180,7 +180,7 @@ impl Ties {
 
     /// Each node has separate data in these volumes, so the slot returns to its previous node.
     fn add_unpinned_volumes(&mut self, snapshot: &Snapshot, service: &Service, slot: &Slot, task: &Task) {
-        if !task.has_local_volumes() || pinned_volumes(task, &service.spec.mode).next().is_some() {
+        if !task.has_local_volumes() || pinned_volumes(task, service).next().is_some() {
             return;
         }
         let last = slot.present().rev().map(|item| &item.task).find(|old| old.has_started());

@@ -15,7 +15,7 @@ use crate::eligibility::is_down;
 use compact::Sort;
 use groups::Groups;
 use model::{
-    Availability, Mode, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
+    Availability, NodeId, NodeState, OnNodeLoss, OperationKind, Service, ServiceName, Task, TaskSpec, Volume,
     VolumeCopy, VolumeName,
 };
 use std::collections::BTreeMap;
@@ -83,10 +83,10 @@ impl<'a> VolumeLocator<'a> {
     }
 
     /// Records where this plan placed a task, so that other services with the same volumes use the same node.
-    pub(crate) fn record_placement(&mut self, task: &Task, mode: &Mode) {
+    pub(crate) fn record_placement(&mut self, task: &Task, service: &Service) {
         let snapshot = self.snapshot;
-        pinned_volumes(task, mode).for_each(|name| relocate(snapshot, self.volume(&name), task));
-        if let Some(node) = task.node_id.as_ref().filter(|_| mode.has_single_slot()) {
+        pinned_volumes(task, service).for_each(|name| relocate(snapshot, self.volume(&name), task));
+        if let Some(node) = task.node_id.as_ref().filter(|_| service.has_one_node()) {
             self.groups.placed.insert(task.service_id.clone(), node.clone());
         }
     }
@@ -104,7 +104,7 @@ impl<'a> VolumeLocator<'a> {
         if let Some(reason) = hold_reason(self.snapshot, task) {
             return PlacementDecision { target: PlacementTarget::Blocked(reason), abandoned: Vec::new(), bound: None };
         }
-        self.decide(service, &task.spec, pinned_volumes(task, &service.spec.mode))
+        self.decide(service, &task.spec, pinned_volumes(task, service))
     }
 
     /// Decides where a task with this spec and these pinned volumes may run.
@@ -308,7 +308,7 @@ pub fn restore_obstacle(
 pub fn unpinned_use(snapshot: &Snapshot, owner: &Service, volume: &VolumeName, copy: &VolumeCopy) -> Option<String> {
     let (id, record) = (volume.into(), snapshot.volume(volume));
     let other = snapshot.services_referencing(&id).find(|service| {
-        service.local_mounts(1).any(|mount| mount.name == *volume && !mount.is_pinned_in(&service.spec.mode))
+        service.local_mounts(1).any(|mount| mount.name == *volume && !mount.is_pinned_in(service))
             && record.and_then(|record| record.copy_of(&service.spec.name)).is_none_or(|own| own.node == copy.node)
     })?;
     Some(format!("{} also mounts it, and is global or has several replicas", mention(owner, other)))
@@ -336,7 +336,7 @@ fn restore_notice(service: &Service, volume: &VolumeName) -> String {
 /// Returns true if the volume may be one of the service's pinned volumes. A per-slot mount has a different volume name
 /// in each slot, so it always counts as a match.
 fn mounts_pinned(service: &Service, volume: &VolumeName) -> bool {
-    let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
+    let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(service));
     mounts.any(|mount| mount.per_slot || mount.name == *volume)
 }
 

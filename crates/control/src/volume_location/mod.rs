@@ -23,13 +23,14 @@ pub use locator::groups::{is_tmpfs_volume, project_node};
 pub use locator::{
     PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host, restore_obstacle, unpinned_use,
 };
-pub use observe::{Evidence, last_use, observe, on_node_loss};
+pub(crate) use observe::mark_of;
+pub use observe::{Evidence, last_use, new_copy, observe, on_node_loss};
 
-use model::{Mode, STACK_LABEL, Service, Task, VolumeName};
+use model::{STACK_LABEL, Service, Task, VolumeName};
 
-/// Returns the volumes of the task's pinned mounts. `mode` is the mode of the task's service.
-pub fn pinned_volumes(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
-    task.local_mounts().filter(|mount| mount.is_pinned_in(mode)).map(|mount| mount.name)
+/// Returns the volumes of the task's pinned mounts. `service` is the task's own.
+pub fn pinned_volumes(task: &Task, service: &Service) -> impl Iterator<Item = VolumeName> {
+    task.local_mounts().filter(|mount| mount.is_pinned_in(service)).map(|mount| mount.name)
 }
 
 /// Returns true if the services are in one stack, or both in none. A task's status names no service of another stack,

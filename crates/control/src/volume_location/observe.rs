@@ -7,7 +7,7 @@ use super::pinned_volumes;
 use crate::eligibility::{down_since, is_down};
 use compact::Sort;
 use model::{
-    Availability, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
+    Availability, CopyOrigin, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, ServiceId,
     ServiceName, Staleness, Task, TaskCause, TaskState, Timestamp, Volume, VolumeCopy, VolumeName, WriteLoss,
 };
 use std::cmp::Reverse;
@@ -82,9 +82,29 @@ pub fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Vo
             relocate(snapshot, &mut volume, task);
         }
     }
+    for task in services.values().flatten() {
+        if let Some((node, mark)) = mark_of(&volume, task) {
+            volume.raise_mark(node, mark);
+        }
+    }
     follow_hosts(snapshot, &mut volume);
     recall_forgotten(snapshot, &mut volume);
     volume
+}
+
+/// Returns the node and the [mark](Volume::marks) that a task has left on the present data of its copy.
+pub(crate) fn mark_of<'a>(volume: &Volume, task: &'a Task) -> Option<(&'a NodeId, Timestamp)> {
+    let (node, time) = (task.node_id.as_ref()?, task.meta.created_at);
+    let has_marked = task.has_started() && task.data().marks.contains_key(&volume.id);
+    (has_marked && volume.copy_on(node)?.since <= time).then_some((node, time))
+}
+
+/// Returns a copy that the swarm has created on the node.
+pub fn new_copy(snapshot: &Snapshot, node: &NodeId, since: Timestamp, services: BTreeSet<ServiceName>) -> VolumeCopy {
+    let description = snapshot.node(node).and_then(|node| node.description.as_ref());
+    let (hostname, engine_id) =
+        description.map(|own| (own.hostname.clone(), own.engine.id.clone())).unwrap_or_default();
+    VolumeCopy { node: node.clone(), hostname, engine_id, since, services, origin: CopyOrigin::Swarm, staleness: None }
 }
 
 /// Returns the nodes that lost their current copy of the volume through a move, restore or removal. Each node maps to
@@ -178,7 +198,7 @@ fn add_services(volume: &mut Volume, node: &NodeId, since: Timestamp, services: 
                 engine_id,
                 since,
                 services,
-                origin: model::CopyOrigin::Swarm,
+                origin: CopyOrigin::Swarm,
                 staleness: None,
             });
         }
@@ -197,7 +217,10 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
             volume.copies.push(VolumeCopy { node, ..copy });
         }
     }
-    for copy in &mut volume.copies {
+    for copy in &mut volume.separate {
+        copy.node = rejoined(snapshot, copy).map_or(&copy.node, |node| &node.id).clone();
+    }
+    for copy in volume.copies.iter_mut().chain(&mut volume.separate) {
         if let Some(description) = snapshot.node(&copy.node).and_then(|node| node.description.as_ref()) {
             copy.hostname.clone_from(&description.hostname);
             copy.engine_id.clone_from(&description.engine.id);
@@ -255,7 +278,7 @@ fn pins(snapshot: &Snapshot, task: &Task, name: &VolumeName, single_slot: &mut B
         return false;
     }
     if let Some(service) = snapshot.service(&task.service_id) {
-        return pinned_volumes(task, &service.spec.mode).any(|pinned| pinned == *name);
+        return pinned_volumes(task, service).any(|pinned| pinned == *name);
     }
     let is_only_slot = || snapshot.tasks_of_service(&task.service_id).all(|t| !t.should_run() || t.slot == task.slot);
     let is_per_slot = || task.local_mounts().any(|mount| mount.name == *name && mount.per_slot);

@@ -59,7 +59,7 @@ impl<'a> Group<'a> {
             for User { service, slot } in users(snapshot, &volume, source) {
                 services.insert(&service.spec.name, service);
                 for mount in service.local_mounts(slot) {
-                    if !mount.is_pinned_in(&service.spec.mode) {
+                    if !mount.is_pinned_in(service) {
                         if mount.name == volume.id {
                             group.unpinned = Some((service, mount.name));
                         }

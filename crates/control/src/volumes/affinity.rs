@@ -51,7 +51,7 @@ fn paused_node(context: &ServiceContext<'_>, slot: &Slot) -> Option<NodeId> {
         && !slot.present().any(ran_elsewhere_since)
         && last.was_suspended()
         && last.task.desired == TaskState::Shutdown
-        && pinned_volumes(&next.task, &spec.mode).all(is_there)
+        && pinned_volumes(&next.task, context.service).all(is_there)
         && hold_reason(snapshot, &next.task).is_none();
     resumes.then(|| node.id.clone())
 }

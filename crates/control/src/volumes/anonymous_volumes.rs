@@ -178,7 +178,7 @@ pub fn next_start_warnings(base: &Snapshot, end: &Snapshot) -> Vec<String> {
             let ties = Ties::of(&mut locator, service, (slot, None), &Task { spec: spec.clone(), ..task.clone() });
             let places = places(ties.data().filter(|(on, _)| *on == node).map(|(_, source)| source));
             if let Some(places) = places.filter(|_| !waits_for(end, service, &ties, node)) {
-                let is_moved = is_drained(end, node) && pinned_volumes(task, &service.spec.mode).next().is_some();
+                let is_moved = is_drained(end, node) && pinned_volumes(task, service).next().is_some();
                 let moves = is_moved.then(|| refusal(task)).flatten().unwrap_or_default();
                 lines.insert(lost_at_next_start(task, &places, node_name(base, node), obstacle) + &moves);
             }

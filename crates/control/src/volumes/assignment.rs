@@ -1,6 +1,6 @@
 //! Tells a task's node what to expect of the task's data, and records the data that the task leaves behind.
 
-use super::local_data::expects_data;
+use super::mounts::{expected_path_marks, may_be_older};
 use crate::hostnames;
 use crate::planning::context::ServiceContext;
 use crate::planning::slot::{Slot, Slots};
@@ -8,7 +8,8 @@ use crate::planning::slot_history::is_disposable;
 use crate::planning::ties::Ties;
 use crate::volume_location::{Evidence, observe, on_node_loss, pinned_volumes};
 use compact::Collect;
-use model::{CopyOrigin, LocalMount, NodeId, OnNodeLoss, Service, Task, TaskCause, TaskData, VolumeName};
+use model::{CopyOrigin, LocalMount, NodeId, OnNodeLoss, Service, Task, TaskCause, TaskData, Timestamp, VolumeName};
+use std::collections::BTreeMap;
 use store::Snapshot;
 
 /// Completes a task that is being assigned to `node`.
@@ -36,9 +37,13 @@ pub(crate) fn describe_data(context: &ServiceContext<'_>, task: &mut Task, node:
         } else {
             ties.left_behind(snapshot, node)
         },
+        marks: BTreeMap::new(),
+        path_marks: expected_path_marks(snapshot, service, task, node),
         hostname: hostnames::of_task(snapshot, service, task),
     });
     task.required_volumes = required_volumes(context, task, node);
+    let marks = expected_marks(snapshot, service, task, node);
+    task.set_data(TaskData { marks, ..task.data().clone() });
 }
 
 /// Returns true if another suitable node has files in one of the task's bind mounts, and `node` has none. An empty
@@ -53,19 +58,26 @@ fn misses_files(snapshot: &Snapshot, service: &Service, task: &Task, node: &Node
         })
 }
 
-/// Returns the task's pinned volumes that must already exist on `node`: those that have a backup or were in use,
-/// and whose current copy is on that node. If such a volume is missing, its data was lost, and an empty volume would
-/// hide the loss.
-///
-/// A volume without a backup is not required after its service was removed or scaled to zero, so that users can still
-/// reset it with `docker volume rm`.
+/// Returns the task's pinned volumes that must already exist on `node`, because their current copy is there. If such a
+/// volume is missing, its data was lost, and an empty volume would hide the loss.
 fn required_volumes(context: &ServiceContext<'_>, task: &Task, node: &NodeId) -> Vec<VolumeName> {
-    let snapshot = context.snapshot;
-    let service = context.stored_service();
-    let has_backup = |name: &VolumeName| snapshot.volume(name).is_some_and(|v| v.backup.last_success.is_some());
-    let had_data = |name: &VolumeName| has_backup(name) || expects_data(snapshot, service, name);
-    let is_required = |name: &VolumeName| may_start_empty(snapshot, service, name, node) == Some(false);
-    pinned_volumes(task, &service.spec.mode).filter(had_data).filter(is_required).collect()
+    let (snapshot, service) = (context.snapshot, context.stored_service());
+    pinned_volumes(task, service).filter(|name| may_start_empty(snapshot, service, name, node) == Some(false)).collect()
+}
+
+/// Returns [`TaskData::marks`]. A volume that the task may lack entirely may also be older.
+fn expected_marks(
+    snapshot: &Snapshot,
+    service: &Service,
+    task: &Task,
+    node: &NodeId,
+) -> BTreeMap<VolumeName, Timestamp> {
+    let expected = |name: VolumeName| {
+        let recorded = || observe(snapshot, &name, Evidence::Started).marks.get(node).copied();
+        let mark = task.required_volumes.contains(&name).then(recorded).flatten();
+        (name, mark.unwrap_or_default())
+    };
+    pinned_volumes(task, service).filter(|_| snapshot.is_upgraded()).map(expected).collect_map()
 }
 
 /// Returns whether all services that share the node's current copy have the `start-empty` policy, or `None` without such
@@ -77,8 +89,8 @@ fn may_start_empty(snapshot: &Snapshot, service: &Service, name: &VolumeName, no
     Some(users.chain([service]).all(|user| on_node_loss(snapshot, user) == OnNodeLoss::StartEmpty))
 }
 
-/// Lets the tasks that wait for a missing volume start with an empty one, once a user has set `start-empty`, and those
-/// that wait for a foreign container start beside it, once a user has allowed that.
+/// Lets waiting tasks start once a user has allowed that: with an empty volume in place of a missing one, on an older
+/// state of a host path, or beside a foreign container.
 pub(crate) fn release_waiting_tasks(context: &ServiceContext<'_>, slots: &mut Slots) {
     let snapshot = context.snapshot;
     let service = context.stored_service();
@@ -88,6 +100,13 @@ pub(crate) fn release_waiting_tasks(context: &ServiceContext<'_>, slots: &mut Sl
             let shared = TaskData { is_exclusive: false, ..item.task.data().clone() };
             item.edit().set_data(shared);
         }
+        let mut data = item.task.data().clone();
+        for (_, mark) in data.path_marks.iter_mut().filter(|(path, _)| may_be_older(service, path)) {
+            *mark = Timestamp::default();
+        }
+        if data != *item.task.data() {
+            item.edit().set_data(data);
+        }
         let Some(node) = &item.task.node_id else { continue };
         let mut required = item.task.required_volumes.clone();
         required.retain(|name| match item.task.local_mounts().all(|mount| mount.name != *name) {
@@ -95,6 +114,9 @@ pub(crate) fn release_waiting_tasks(context: &ServiceContext<'_>, slots: &mut Sl
             false => may_start_empty(snapshot, service, name, node) != Some(true),
         });
         if required != item.task.required_volumes {
+            let mut data = item.task.data().clone();
+            data.marks.retain(|name, _| required.contains(name));
+            item.edit().set_data(data);
             item.edit().required_volumes = required;
         }
     }

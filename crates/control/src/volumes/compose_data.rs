@@ -8,17 +8,49 @@ use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::is_same_container;
 use crate::volume_location::local_paths;
 use compact::Collect;
-use model::{AnonymousVolumes, NodeId, STACK_LABEL, Service, Task, TaskData, TaskState};
+use model::{AnonymousVolumes, LocalMount, NodeId, STACK_LABEL, Service, Task, TaskData, TaskState};
 use store::Snapshot;
 
 /// Gives a service Compose's behavior. A new one continues with the anonymous volumes of an earlier one of its name.
 pub fn mark_as_compose(snapshot: &Snapshot, service: &mut Service) {
     let was_compose = std::mem::replace(&mut service.progress.data.is_compose, true);
+    service.progress.data.has_one_copy = has_one_copy(snapshot, service);
     if was_compose || service.spec.mode.is_job() || snapshot.tasks_of_service(&service.id).next().is_some() {
         return;
     }
     let recorded = recorded_volumes(snapshot, service, None);
     service.progress.data.kept_volumes = recorded;
+}
+
+/// Returns the value that [`model::ServiceData::has_one_copy`] should have.
+fn has_one_copy(snapshot: &Snapshot, service: &Service) -> bool {
+    let data = &service.progress.data;
+    if !data.is_compose || service.spec.asks_for_separate_copies() {
+        return false;
+    }
+    let is_split = |mount: LocalMount| snapshot.volume(&mount.name).is_some_and(|volume| volume.separate.len() > 1);
+    let has_copy = |task: &Task| {
+        let counts = task.is_active() || task.has_started() && !service.spec.mode.has_single_slot();
+        counts && task.spec.has_local_volumes()
+    };
+    let is_on_one_node = || {
+        let tasks = snapshot.tasks_of_service(&service.id).filter(|task| has_copy(task));
+        let mut nodes = tasks.filter_map(|task| task.node_id.as_ref());
+        nodes.next().is_none_or(|first| nodes.all(|node| node == first))
+    };
+    data.has_one_copy || !service.local_mounts(1).any(is_split) && is_on_one_node() && snapshot.is_upgraded()
+}
+
+/// Stores whether the replicas share one copy of their volumes. The result is that of [`record_compose_data`].
+pub(crate) fn record_copy_count(planner: &mut Planner<'_>, service: &Service) -> bool {
+    let has_one_copy = has_one_copy(planner.snapshot, service);
+    let is_outdated = has_one_copy != service.progress.data.has_one_copy;
+    if is_outdated {
+        let mut service = service.clone();
+        service.progress.data.has_one_copy = has_one_copy;
+        planner.update(service);
+    }
+    is_outdated
 }
 
 /// Returns the newest kept volume that the service has ever had at each path, on `node` or else anywhere.

@@ -12,7 +12,7 @@ use store::Snapshot;
 /// that node in the meantime.
 pub(crate) fn awaits_move(snapshot: &Snapshot, service: &Service, task: &Task, node: &NodeId, now: Timestamp) -> bool {
     !is_down(snapshot.node(node))
-        && pinned_volumes(task, &service.spec.mode)
+        && pinned_volumes(task, service)
             .any(|volume| is_moving_from(snapshot, &volume, node) || drain_plan(snapshot, node, &volume, now).is_ok())
 }
 
@@ -28,7 +28,7 @@ fn is_moving_from(snapshot: &Snapshot, volume: &VolumeName, node: &NodeId) -> bo
 /// The runs of a job wait for the move instead, because a move cannot finish while a job's task runs.
 pub(super) fn restart_node(snapshot: &Snapshot, service: &Service, task: &Task, now: Timestamp) -> Option<NodeId> {
     let copy_of = |volume: VolumeName| snapshot.volume(&volume)?.copy_of(&service.spec.name);
-    let mut nodes = pinned_volumes(task, &service.spec.mode).map(|volume| Some(&copy_of(volume)?.node));
+    let mut nodes = pinned_volumes(task, service).map(|volume| Some(&copy_of(volume)?.node));
     let node = snapshot.node(nodes.next()??)?;
     let can_start = node.spec.availability == Availability::Drain
         && node.status.state == NodeState::Ready

@@ -12,7 +12,7 @@ use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::{has_node, holders, is_disposable, is_same_container, started};
 use crate::scheduler::TaskDistribution;
 use compact::Sort;
-use model::{Mode, Parked, Service, SlotKey, Task, TaskData, TaskId, TaskState, VolumeName};
+use model::{Mode, Parked, SlotKey, Task, TaskData, TaskId, TaskState};
 use std::cmp::Reverse;
 use store::Snapshot;
 
@@ -79,14 +79,6 @@ fn failed_to_arrive(snapshot: &Snapshot, task: &Task) -> bool {
 /// was lost. In contrast, users may scale a service down in order to delete its volumes.
 fn is_protected(task: &Task) -> bool {
     task.desired != TaskState::Remove || task.parked == Some(Parked::Asleep)
-}
-
-/// Returns true if the service has data in the named volume, and no user has stopped the service to delete it.
-pub fn expects_data(snapshot: &Snapshot, service: &Service, volume: &VolumeName) -> bool {
-    let mut own = snapshot.tasks_mounting(volume).filter(|task| task.service_id == service.id);
-    // The task that an operation stopped may have been deleted from the history.
-    own.any(|task| task.has_started() && is_protected(task))
-        || snapshot.operations_of(volume).any(|o| o.stopped_at.is_some_and(|at| at >= service.meta.created_at))
 }
 
 /// Marks the tasks that this plan removes in a scale-down, but whose data a later task of their slot needs.

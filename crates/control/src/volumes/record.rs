@@ -4,7 +4,7 @@
 
 use crate::planning::plan::Planner;
 use crate::planning::slot::Slots;
-use crate::volume_location::{Evidence, observe};
+use crate::volume_location::{Evidence, mark_of, observe};
 use compact::Sort;
 use model::{ServiceId, ServiceName, Task, Volume, VolumeName, limits};
 use std::cmp::Reverse;
@@ -17,10 +17,10 @@ use store::{Check, Snapshot};
 /// locations.
 pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) -> bool {
     let snapshot = planner.snapshot;
-    let mode = snapshot.service(id).map(|service| &service.spec.mode);
+    let service = snapshot.service(id);
     let mut outdated = BTreeSet::new();
     for task in slots.values().flat_map(|slot| &slot.items).map(|item| &item.task).filter(|t| t.has_started()) {
-        let mounts = task.local_mounts().filter(|mount| mode.is_none_or(|mode| mount.is_pinned_in(mode)));
+        let mounts = task.local_mounts().filter(|mount| service.is_none_or(|service| mount.is_pinned_in(service)));
         outdated.extend(mounts.map(|mount| mount.name).filter(|name| !is_recorded(snapshot, task, name)));
     }
     if outdated.is_empty() {
@@ -48,9 +48,12 @@ pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots:
 /// Returns true if the task adds nothing to the stored record. This is the common case, and the check is much cheaper
 /// than [`observe`].
 fn is_recorded(snapshot: &Snapshot, task: &Task, name: &VolumeName) -> bool {
-    let Some(copy) = snapshot.volume(name).and_then(|volume| volume.copy_of(&task.service_name)) else { return false };
-    !task.should_run()
-        || task.node_id.as_ref() == Some(&copy.node) && snapshot.node(&copy.node).is_none_or(|n| copy.matches_host(n))
+    let Some(volume) = snapshot.volume(name) else { return false };
+    let Some(copy) = volume.copy_of(&task.service_name) else { return false };
+    let is_there =
+        task.node_id.as_ref() == Some(&copy.node) && snapshot.node(&copy.node).is_none_or(|n| copy.matches_host(n));
+    (!task.should_run() || is_there)
+        && mark_of(volume, task).is_none_or(|(node, mark)| volume.marks.get(node) >= Some(&mark))
 }
 
 /// Removes excess copies and service names from a record. Never removes those that belong to an existing service.
@@ -71,9 +74,10 @@ fn take_one(count: &mut usize) -> bool {
     count.checked_sub(1).map(|rest| *count = rest).is_some()
 }
 
-/// Deletes the oldest unused records beyond [`limits::UNUSED_VOLUMES_MAX`]. Does nothing unless the plan also writes a
-/// record.
+/// Deletes the oldest unused records beyond [`limits::UNUSED_VOLUMES_MAX`]. Those of volumes go only if the plan also
+/// writes one.
 pub(crate) fn prune(planner: &mut Planner<'_>) {
+    super::mounts::prune(planner);
     let snapshot = planner.snapshot;
     if !planner.writes_volumes() || snapshot.volumes().len() <= limits::UNUSED_VOLUMES_MAX {
         return;
@@ -90,7 +94,11 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
     };
     let mut unused: Vec<&Arc<Volume>> = snapshot.volumes().filter(is_unused).collect();
     // Records that list a backup or stale data are deleted last.
-    let is_plain = |v: &Volume| v.backup.is_empty() && v.replaced.is_empty() && v.copies.len() + v.forgotten.len() <= 1;
+    let is_plain = |v: &Volume| {
+        v.backup.is_empty()
+            && v.replaced.is_empty()
+            && v.copies.len() + v.forgotten.len() + v.only_separate().count() <= 1
+    };
     unused.sort_compact_by_key(|volume| (is_plain(volume), Reverse(volume.meta.version)));
     for volume in unused.into_iter().skip(limits::UNUSED_VOLUMES_MAX).rev() {
         if planner.is_full() {

@@ -12,8 +12,8 @@ use crate::volume_location::{
 };
 use compact::Collect;
 use model::{
-    Availability, Concurrency, LocalMount, Mode, NodeId, OnNodeLoss, OperationOutcome, Service, ServiceId, ServiceSpec,
-    Task, Timestamp, UpdateConfig, UpdateOrder, VolumeName,
+    Availability, Concurrency, LocalMount, Mode, Mount, NodeId, OnNodeLoss, OperationOutcome, Service, ServiceId,
+    ServiceSpec, Task, Timestamp, UpdateConfig, UpdateOrder, VolumeName,
 };
 use std::collections::BTreeSet;
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
@@ -96,6 +96,24 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     if was_single == is_single || service.spec.replicas() == Some(0) {
         return Vec::new();
     }
+    if service.pins_replicas() {
+        // Replicas are expected to share a directory such as `./uploads`, whereas a named volume often has a database.
+        let is_named =
+            |mount: &&Mount| !mount.volume_labels.contains_key(labels::RELATIVE_MOUNT) && !mount.source.contains("{{");
+        let shared = service
+            .spec
+            .task
+            .mounts()
+            .iter()
+            .filter(|m| was_single && m.is_local_volume() && !m.read_only)
+            .find(is_named);
+        return Vec::from_iter(shared.map(|Mount { source, .. }| {
+        format!(
+            "the replicas of service {name} write to volume {source} concurrently, which can corrupt a database; run \
+                 one replica unless the application supports this"
+        )
+    }));
+    }
     let mut locator = VolumeLocator::new(snapshot);
     let warning = |mount: LocalMount| {
         let volume = locator.volume(&mount.name);
@@ -138,7 +156,7 @@ pub fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool
 /// job's slots start at 0, so this function subtracts 1 for jobs.
 fn pinned_in_slot(service: &Service, slot: u64) -> impl Iterator<Item = VolumeName> {
     let mounts = service.local_mounts(slot - u64::from(service.spec.mode.is_job()));
-    mounts.filter(|mount| mount.is_pinned_in(&service.spec.mode)).map(|mount| mount.name)
+    mounts.filter(|mount| mount.is_pinned_in(service)).map(|mount| mount.name)
 }
 
 /// Warnings about settings that cause concurrent writers, diverging copies, or an unintended failover.
@@ -185,7 +203,7 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     warnings.extend(introduced.filter_map(|mount| sharing_warning(snapshot, service, mount)));
     let introduced = mounts.iter().take(LINES_MAX).filter(|mount| !had_mount(mount));
     warnings.extend(introduced.filter_map(|mount| mixed_use_warning(snapshot, service, mount)));
-    if let Some(mount) = mounts.iter().find(|mount| mount.is_pinned_in(&spec.mode))
+    if let Some(mount) = mounts.iter().find(|mount| mount.is_pinned_in(service))
         && fails_over_by_default(snapshot, Some(spec))
     {
         warnings.push(format!(
@@ -195,7 +213,7 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             OnNodeLoss::LABEL
         ));
     }
-    let unpinned = mounts.iter().filter(|mount| !mount.is_pinned_in(&spec.mode) && spec.replicas() != Some(0));
+    let unpinned = mounts.iter().filter(|mount| !mount.is_pinned_in(service) && spec.replicas() != Some(0));
     warnings.extend(unpinned.take(LINES_MAX).filter_map(|mount| {
         let stale = snapshot.volume(&mount.name)?.copies.iter().rfind(|copy| copy.services.is_empty())?;
         if stale.is_foreign() {
@@ -224,8 +242,7 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
 fn dump_warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let restores = |user: &Service| on_node_loss(snapshot, user) == OnNodeLoss::Restore;
     let has_command = |user: &Service| ServiceBackup::of(&user.spec).is_some_and(|backup| backup.command.is_some());
-    let mut pinned =
-        service.local_mounts(1).filter(|mount| restores(service) && mount.is_pinned_in(&service.spec.mode));
+    let mut pinned = service.local_mounts(1).filter(|mount| restores(service) && mount.is_pinned_in(service));
     let mount = pinned.find(|mount| {
         let id = ObjectId::from(&mount.name);
         let users = || snapshot.services_referencing(&id).map(AsRef::as_ref).chain([service]);
@@ -262,8 +279,9 @@ fn socket_warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
 /// A warning if other tasks write to a volume of the same name.
 fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -> Option<String> {
     let (name, volume, mode) = (&service.spec.name, &mount.name, &service.spec.mode);
-    if !mount.is_pinned_in(mode) {
-        return matches!(mode, Mode::Replicated { .. }).then(|| {
+    if !mount.is_pinned_in(service) {
+        // A Compose service has separate copies only if its file asks for them, or it had them before.
+        return (matches!(mode, Mode::Replicated { .. }) && !service.progress.data.is_compose).then(|| {
             format!(
                 "the replicas of service {name} use one volume name, {volume}: each node has a separate copy, replicas on the same \
                  node write to it concurrently, and a replica that moves leaves its data behind; add {{{{.Task.Slot}}}} to the \
@@ -288,11 +306,11 @@ fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -
 
 /// A warning if the volume pins one service, and another mounts it on whichever nodes it runs.
 fn mixed_use_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -> Option<String> {
-    let (volume, is_pinned) = (&mount.name, mount.is_pinned_in(&service.spec.mode));
+    let (volume, is_pinned) = (&mount.name, mount.is_pinned_in(service));
     let id = ObjectId::from(volume);
     let node_of = |user: &Service| Some(&snapshot.volume(volume)?.copy_of(&user.spec.name)?.node);
     let other = snapshot.services_referencing(&id).filter(|other| other.id != service.id).find(|other| {
-        other.local_mounts(1).any(|m| m.name == *volume && m.is_pinned_in(&other.spec.mode) != is_pinned)
+        other.local_mounts(1).any(|m| m.name == *volume && m.is_pinned_in(other) != is_pinned)
             && node_of(service).zip(node_of(other)).is_none_or(|(one, two)| one == two)
     })?;
     let (pinned, spread) = if is_pinned { (service, other.as_ref()) } else { (other.as_ref(), service) };
@@ -309,7 +327,7 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
     let (spec, name) = (&service.spec, &service.spec.name);
     let has_label = |spec: &ServiceSpec| ServiceBackup::requested_schedule(spec).is_some();
     let has_schedule = |service: &Service| has_label(&service.spec) || schedule_of(snapshot, service).is_some();
-    let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(&spec.mode));
+    let is_pinned = service.local_mounts(1).any(|mount| mount.is_pinned_in(service));
     // The swarm's default policy concerns only services with pinned volumes.
     let restores =
         on_node_loss(snapshot, service) == OnNodeLoss::Restore && (is_pinned || OnNodeLoss::is_requested(spec));
@@ -400,7 +418,7 @@ pub fn dry_run_notes<'a>(
         let is_new = |task: &Task| base.task(&task.id).is_none_or(|before| before.node_id.is_none());
         for task in end.tasks_of_service(&service.id).filter(|task| task.is_active() || is_new(task)) {
             let Some(node) = &task.node_id else { continue };
-            for volume in pinned_volumes(task, &service.spec.mode) {
+            for volume in pinned_volumes(task, service) {
                 let Some(old) = locator.locate(name, &task.spec, volume) else { continue };
                 if old.copy.node == *node {
                     kept.insert(format!("{name}.{} stays with its data: {old}", task.slot));

@@ -126,6 +126,7 @@ impl<'a> Deployment<'a> {
             timeout: self.options.timeout,
             directories: stack.directories.clone(),
             external_volumes: stack.external_volumes.clone(),
+            released_data: self.options.released_data.clone(),
             accepted: Some(self.guards.accepted.clone()),
             offers_restore: self.options.consent == Consent::Asked,
             amended_record,

@@ -6,8 +6,8 @@ use super::image::moved_tags::MovedTag;
 use super::{Deployment, DeploymentRecord};
 use crate::error::CommandError;
 use crate::project::short_name;
-use crate::variables::{Loss, REPLACED_MOUNT};
-use docker_api::{Hazard, Mount, SecretOrConfigSpec, ServiceSpec};
+use crate::variables::Loss;
+use docker_api::{Hazard, SecretOrConfigSpec};
 use stack::Stack;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,8 +19,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of lines in a refusal or a question. A range of ports has one for each port.
 const LINES_MAX: usize = 30;
 /// The hazards that an unset variable must not cause.
-const LOSSES: [&str; 5] =
-    [REPLACED_MOUNT, Hazard::REMOVED_ROUTE, Hazard::REMOVED_PORT, Hazard::REMOVED_SCHEDULE, Hazard::REPLACED_SCHEDULE];
+const LOSSES: [&str; 4] =
+    [Hazard::REMOVED_ROUTE, Hazard::REMOVED_PORT, Hazard::REMOVED_SCHEDULE, Hazard::REPLACED_SCHEDULE];
 
 /// How a deployment gets the user's consent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -60,29 +60,7 @@ fn split_jobs(hazards: Vec<Hazard>) -> (Vec<String>, Vec<Hazard>) {
     (jobs.into_iter().map(|job| job.object).collect(), others)
 }
 
-fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    spec.task_template.container_spec.iter().flat_map(|container| &container.mounts)
-}
-
 impl Deployment<'_> {
-    /// Returns the writable mounts that get another source, or none. The manager does not report these, because they
-    /// are hazards only if an unset variable is the cause.
-    pub(super) fn replaced_mounts(&self, stack: &Stack) -> Vec<Hazard> {
-        let mut hazards = Vec::new();
-        for new in stack.services.iter().map(|service| &service.spec).filter(|_| self.options.policy.refuses_hazards) {
-            let before = self.existing.get(&new.name).into_iter().flat_map(|old| mounts(&old.spec));
-            let with_data = before.filter(|old| !old.read_only && !old.source.is_empty());
-            let is_kept = |old: &Mount| mounts(new).any(|own| own.target == old.target && own.source == old.source);
-            hazards.extend(with_data.filter(|old| !is_kept(old)).map(|Mount { source, target, .. }| Hazard {
-                kind: REPLACED_MOUNT.to_owned(),
-                object: new.name.clone(),
-                item: target.clone(),
-                message: format!("start service {} without the data of {source} at {target}", new.name),
-            }));
-        }
-        hazards
-    }
-
     /// Deals with the hazards of the changes. Returns true if the deployment must start over from the new state.
     pub(super) async fn review(&mut self, stack: &Stack, hazards: Vec<Hazard>) -> Result<bool, CommandError> {
         let mut starts_over = !hazards.is_empty();
@@ -115,12 +93,11 @@ impl Deployment<'_> {
 
     /// Fails if another stack holds a route, or if something goes because a variable is unset.
     async fn refuse_mistakes(&self, stack: &Stack, hazards: &[Hazard]) -> Result<(), CommandError> {
-        let hazards = [hazards, &self.replaced_mounts(stack)].concat();
         if self.options.consent == Consent::Given || hazards.is_empty() {
             return Ok(());
         }
         let held = hazards.iter().filter(|hazard| hazard.kind == Hazard::HELD_ROUTE).map(|held| held.message.clone());
-        let reasons = Vec::from_iter(held.chain(self.omissions(stack, &hazards).await?));
+        let reasons = Vec::from_iter(held.chain(self.omissions(stack, hazards).await?));
         if reasons.is_empty() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Recognizes services and volumes that the Compose file has renamed. The swarm sees a new object beside the old one.
+//! Recognizes services that the Compose file has renamed. The swarm sees a new service beside the old one.
 
 use super::Deployment;
 use crate::error::CommandError;
@@ -48,17 +48,6 @@ impl Deployment<'_> {
                 && can_overlap(old)
             {
                 self.retired.extend(self.to_remove.take(name));
-            }
-        }
-        for (new, old) in specs().filter_map(|new| Some((new, self.existing.get(&new.name)?))) {
-            let before = written_volumes(&old.spec).collect_map();
-            for (path, volume) in written_volumes(new) {
-                if let Some(old) = before.get(path).filter(|old| **old != volume) {
-                    let name = &new.name;
-                    self.ctx.warn(&format!(
-                        "WARNING: service {name} gets volume {volume} at {path}, and its data stays in volume {old}"
-                    ));
-                }
             }
         }
         Ok(())

@@ -55,7 +55,8 @@ fn bind(source: &Source, host_path: &String, facts: &Facts) -> Option<String> {
         let is_local_directory = facts.server_path(source).is_some_and(|(_, at)| !at.is_file && !at.is_shared);
         let is_data =
             source.is_written() && (source.local.git.is_some() || source.guess() != Ok(Meaning::Configuration));
-        if !is_new && is_local_directory && is_data && !source.is_spread && !source.has_bind_options(false) {
+        if !is_new && is_local_directory && is_data && !source.needs_separate_copies && !source.has_bind_options(false)
+        {
             return Some(format!(
                 "stays {host_path} of {names}, which is neither backed up nor moved; to change that, {convert}"
             ));

@@ -51,6 +51,8 @@ pub(super) struct Source {
     pub(super) mounts: Vec<(String, Mount)>,
     /// Whether a service with several tasks mounts it, for writing if any service does.
     pub(super) is_spread: bool,
+    /// Whether those tasks would each have their own copy of a volume.
+    pub(super) needs_separate_copies: bool,
     /// `None` if this machine lacks it.
     pub(super) is_local_file: Option<bool>,
     pub(super) local: LocalSource,
@@ -122,12 +124,15 @@ pub(super) async fn sources(stack: &Stack, facts: &Facts, checkout: &dyn Checkou
     for (absolute, relative) in &stack.relative_sources {
         let Some(mounts) = binds.remove(absolute.as_str()) else { continue };
         let is_read_only = mounts.iter().all(|(_, mount)| mount.read_only);
+        let spread =
+            || mounts.iter().filter(|(spec, mount)| mount.read_only == is_read_only && has_several_tasks(spec));
         let mut source = Source {
             absolute: absolute.clone(),
             path: relative.path.clone(),
             origin: relative.origin.clone(),
             needs_writes: relative.needs_writes,
-            is_spread: mounts.iter().any(|(spec, mount)| mount.read_only == is_read_only && has_several_tasks(spec)),
+            is_spread: spread().next().is_some(),
+            needs_separate_copies: spread().any(|(spec, _)| is_read_only || convert::asks_for_separate_copies(spec)),
             mounts: mounts.iter().map(|&(spec, m)| (service_key(&facts.stack, spec).to_owned(), m.clone())).collect(),
             is_local_file: None,
             local: LocalSource { content: Ok(Content::default()), has_files: false, git: None },

@@ -8,13 +8,27 @@
 use super::unrecorded::{self, Kept};
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::project::Definitions;
+use crate::project::{Definitions, Project};
 use docker_api::client::{ClientError, escape};
-use docker_api::{AccessGrant, Mount, Service, SwarmVolume};
+use docker_api::{AccessGrant, Mount, Service, StackVolume, SwarmVolume};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The service that a record lists for a volume that was restored before any service used it.
 const RESTORED_WITHOUT_SERVICE: &str = "swarmlite-restore";
+
+/// The volumes of a stack that a command may delete.
+#[derive(Debug)]
+pub enum Scope {
+    /// All that the stack has created, as for `stack rm --volumes`.
+    Stack,
+    /// Those that `docker compose down -v` would delete. It knows no volume for a relative mount.
+    Compose {
+        /// The content of the project's files, if the command has any.
+        defined: Option<Definitions>,
+        /// The volumes that the files declare as external.
+        external: Vec<String>,
+    },
+}
 
 /// The volumes of a stack.
 #[derive(Default)]
@@ -29,9 +43,8 @@ pub struct StackVolumes {
     pub has_unknown_owner: bool,
 }
 
-/// Returns the volumes that only the stack uses and that it created, unless they are now `external`. Reports why its
-/// other volumes are kept.
-pub(super) async fn find(ctx: &dyn Context, stack: &str, external: &[String]) -> Result<StackVolumes, CommandError> {
+/// Returns the volumes in `scope` that only the stack uses and that it created. Reports why its other volumes are kept.
+pub(super) async fn find(ctx: &dyn Context, stack: &str, scope: &Scope) -> Result<StackVolumes, CommandError> {
     let services: Vec<Service> = ctx.client().get("/services", &[]).await?;
     let records: Vec<SwarmVolume> = ctx.client().get("/swarmlite/volumes", &[]).await?;
     let (own, others): (Vec<&Service>, Vec<&Service>) = services.iter().partition(|s| has_label(&s.spec.labels, stack));
@@ -69,13 +82,16 @@ pub(super) async fn find(ctx: &dyn Context, stack: &str, external: &[String]) ->
             ctx.warn(&format!("Keeping volume {name}: {reason}"));
         }
     };
-    external.iter().for_each(|name| keep(name, "it is external"));
-    for volume in related.into_iter().filter(|volume| !external.contains(&volume.name)) {
+    for volume in related {
         let (name, mounts) = (&volume.name, mounts_of(volume));
         let user = others.iter().find(|service| volume_mounts(service).any(|mount| mount.source == *name));
         let outsider =
             user.map(|service| service.spec.name.as_str()).or_else(|| writers(volume).find(|w| !is_own_service(w)));
-        if let Some(outsider) = outsider {
+        let relative =
+            mounts.iter().find_map(|mount| mount.volume_options.as_ref()?.labels.get(labels::RELATIVE_MOUNT));
+        if let Some(reason) = scope.keep_reason(name, Some(volume), relative) {
+            keep(name, &reason);
+        } else if let Some(outsider) = outsider {
             if !mounts.is_empty() || writers(volume).any(is_own_service) {
                 keep(name, &format!("service {outsider} has also used it, and is not in the stack"));
             }
@@ -93,7 +109,12 @@ pub(super) async fn find(ctx: &dyn Context, stack: &str, external: &[String]) ->
         } else {
             let advice = "to delete it anyway, use `swarmlite volume rm`";
             match labels_on_node(ctx, name).await {
-                Ok(labels) if has_label(&labels, stack) => found.recorded.push(volume.clone()),
+                Ok(labels) if has_label(&labels, stack) => {
+                    match scope.keep_reason(name, Some(volume), labels.get(labels::RELATIVE_MOUNT)) {
+                        Some(reason) => keep(name, &reason),
+                        None => found.recorded.push(volume.clone()),
+                    }
+                }
                 Ok(labels) if labels.contains_key(stack::STACK_LABEL) => {}
                 Ok(_) => keep(name, &format!("it lacks the stack's label, so it may be external; {advice}")),
                 Err(error) => {
@@ -107,8 +128,9 @@ pub(super) async fn find(ctx: &dyn Context, stack: &str, external: &[String]) ->
     found.names.extend(found.recorded.iter().map(|volume| volume.name.clone()));
 
     labeled.retain(|volume| !found.names.contains(&volume.name));
-    for volume in labeled.iter().filter(|volume| !volume.keep_reason.is_empty()) {
-        keep(&volume.name, &volume.keep_reason);
+    for StackVolume { name, keep_reason, .. } in &labeled {
+        let own = (!keep_reason.is_empty()).then(|| keep_reason.clone());
+        scope.keep_reason(name, None, None).or(own).inspect(|reason| keep(name, reason));
     }
     found.names.extend(labeled.into_iter().map(|volume| volume.name).filter(|name| !kept.volumes.contains(name)));
     // An original has no record after the removal, and may have the stack's label from another swarm.
@@ -170,12 +192,43 @@ fn has_label(labels: &BTreeMap<String, String>, stack: &str) -> bool {
 
 // === impl StackVolumes ===
 
-impl StackVolumes {
-    /// Returns the volumes that the files do not define, and that none of the files' services has used.
-    pub fn orphans(&self, defined: &Definitions) -> Vec<&str> {
-        let is_used = |volume: &&SwarmVolume| writers(volume).any(|service| defined.services.contains_key(service));
-        let used = BTreeSet::from_iter(self.recorded.iter().filter(is_used).map(|volume| &volume.name));
-        let is_orphan = |name: &&String| !defined.volumes.contains(*name) && !used.contains(name);
-        self.names.iter().filter(is_orphan).map(String::as_str).collect()
+impl Scope {
+    /// Returns the scope of `down -v`. Outside a project, no file narrows it.
+    pub fn of_project(project: &Project, stack: &str) -> Result<Scope, CommandError> {
+        Ok(match project.find_name(None)? {
+            Some(_) => Scope::Compose {
+                defined: Some(project.definitions(stack)?),
+                external: project.external_volumes(stack)?,
+            },
+            None => Scope::Compose { defined: None, external: Vec::new() },
+        })
+    }
+
+    /// Returns why the volume stays. It may have a record, and stand for a `relative` path.
+    fn keep_reason(&self, name: &str, record: Option<&SwarmVolume>, relative: Option<&String>) -> Option<String> {
+        let Scope::Compose { defined, external } = self else { return None };
+        let is_defined = |defined: &Definitions| {
+            let is_used = || record.into_iter().flat_map(writers).any(|service| defined.services.contains_key(service));
+            // The name of a volume for each replica is a template.
+            let is_it = |declared: &String| match declared.split_once("{{").zip(declared.rsplit_once("}}")) {
+                Some(((start, _), (_, end))) => name.starts_with(start) && name.ends_with(end) && is_used(),
+                None => declared == name,
+            };
+            match record.and_then(|record| record.anonymous.as_ref()) {
+                Some(mount) => defined.services.contains_key(&mount.service),
+                None => defined.volumes.iter().any(is_it),
+            }
+        };
+        let advice = format!("to delete it anyway, run `swarmlite volume rm {name}`");
+        if external.iter().any(|own| own == name) {
+            Some("it is external".to_owned())
+        } else if let Some(path) = relative {
+            Some(format!("it has the data of `{path}`, which Compose would keep; {advice}"))
+        } else {
+            defined
+                .as_ref()
+                .filter(|defined| !is_defined(defined))
+                .map(|_| format!("the Compose files do not define it; {advice}"))
+        }
     }
 }

@@ -18,7 +18,6 @@ pub use describe::{objects as describe_objects, service_changes, service_summary
 pub use summary::summarize;
 pub use what_if::{WhatIfError, what_if};
 
-use features::volume_operations::deleted::SuspectCopy;
 use model::{TaskId, Timestamp, VolumeOperation};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,8 +42,7 @@ pub struct DryRun {
     pub placement: Vec<NodePlacement>,
     /// The volume moves that the change would start by draining a node.
     pub volume_moves: Vec<VolumeOperation>,
-    /// The copies of volumes for which the change would leave tasks waiting, unless a user has deleted them.
-    pub suspect_copies: Vec<SuspectCopy>,
+
     /// How the dry run ended.
     pub outcome: DryRunOutcome,
     /// Assumptions, limits and other remarks, one sentence each.

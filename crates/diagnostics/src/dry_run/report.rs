@@ -13,7 +13,7 @@ use control::change::service::port_warning;
 use control::majority;
 use control::plural::pluralize;
 use control::volumes;
-use features::volume_operations::deleted;
+
 use model::{Availability, Mode, Node, NodeId, NodeState, Role, Service, ServiceId, Task, TaskState, UpdateState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -97,10 +97,7 @@ pub(super) fn compare(
         unplaced,
         placement: placement(&run_result.end, (!options.show_all_placements).then_some(&affected)),
         volume_moves: super::moves::caused_by_change(base, &baseline.end, &run_result.end),
-        suspect_copies: deleted::suspects(&run_result.end)
-            .difference(&deleted::suspects(&baseline.end))
-            .cloned()
-            .collect(),
+
         outcome: run_result.outcome,
         steps,
         services,

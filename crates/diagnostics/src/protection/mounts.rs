@@ -60,13 +60,13 @@ pub fn data_mounts<'a>(snapshot: &Snapshot, services: impl Iterator<Item = &'a S
 
 /// Returns the data of a service, each with the reason why no backup can include it.
 fn written_by(snapshot: &Snapshot, service: &Service) -> BTreeMap<DataSource, Option<Omission>> {
-    let (spec, mode) = (&service.spec.task, &service.spec.mode);
+    let spec = &service.spec.task;
     let tasks: Vec<&Task> =
         snapshot.tasks_of_service(&service.id).filter(|task| task.should_run()).map(AsRef::as_ref).collect();
     let mut all = BTreeMap::new();
     let slots = tasks.iter().map(|task| task.slot).chain(tasks.is_empty().then_some(1)).collect_set();
     for mount in slots.into_iter().flat_map(|slot| service.local_mounts(slot)).filter(|mount| !mount.read_only) {
-        let has_one_copy = mount.is_pinned_in(mode) || share_pinned_copy(snapshot, &mount.name, &tasks);
+        let has_one_copy = mount.is_pinned_in(service) || share_pinned_copy(snapshot, &mount.name, &tasks);
         let limit = (!has_one_copy).then_some(Omission::Unpinned);
         all.insert(DataSource::Volume(mount.name), limit);
     }

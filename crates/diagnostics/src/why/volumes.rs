@@ -34,8 +34,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, slots: &Slots, now: 
     };
     let numbers = slots.keys().filter_map(|key| if let SlotId::Number(n) = key.slot { Some(n) } else { None });
     let mounts = [1].into_iter().chain(numbers.take(DESCRIBED_MAX)).flat_map(|slot| service.local_mounts(slot));
-    let volumes: BTreeSet<VolumeName> =
-        mounts.filter(|m| m.is_pinned_in(&service.spec.mode)).map(|m| m.name).collect_set();
+    let volumes: BTreeSet<VolumeName> = mounts.filter(|m| m.is_pinned_in(service)).map(|m| m.name).collect_set();
     let mut lines = Vec::new();
     for volume in volumes.iter().take(DESCRIBED_MAX).map(|volume| observe(snapshot, volume, Evidence::Started)) {
         let Some(own) = volume.copy_of(&service.spec.name) else { continue };

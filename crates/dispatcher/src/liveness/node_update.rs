@@ -69,6 +69,7 @@ fn merged_description<'a>(node: &Node, session: &'a SessionRecord) -> Option<Cow
         generic: known.generic.clone(),
         engine: known.engine.clone(),
         compose_projects: known.compose_projects.clone(),
+        compose_services: known.compose_services.clone(),
         ..reported.clone()
     }))
 }

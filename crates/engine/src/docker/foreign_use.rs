@@ -46,6 +46,7 @@ pub(super) async fn watch(engine: &DockerEngine, report: &ForeignUseReport<'_>) 
     let listen = async {
         while let Some(Ok(event)) = events.next().await {
             if is_foreign(&event) {
+                super::volumes::compose_guard::stop_one_off(engine, &event).await;
                 changed.notify_one();
             }
         }

@@ -31,6 +31,11 @@ use std::time::Duration;
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 impl DockerEngine {
+    async fn image_config(&self, reference: &str) -> Result<serde_json::Value, EngineError> {
+        let image = self.inspect_image(&ImageReference::new(reference).with_default_tag(), "").await?;
+        Ok(image.ok_or_else(|| EngineError::NotFound(format!("No such image: {reference}")))?["Config"].take())
+    }
+
     async fn inspect_image(&self, reference: &str, query: &str) -> Result<Option<Value>, EngineError> {
         check_reference(reference)?;
         let path = format!("{reference}/json{query}");
@@ -123,9 +128,12 @@ impl Images for DockerEngine {
     }
 
     async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, EngineError> {
-        let image = self.inspect_image(&ImageReference::new(reference).with_default_tag(), "").await?;
-        let image = image.ok_or_else(|| EngineError::NotFound(format!("No such image: {reference}")))?;
-        Ok(image["Config"]["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()).collect())
+        let config = self.image_config(reference).await?;
+        Ok(config["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()).collect())
+    }
+
+    async fn image_command(&self, reference: &str) -> Result<Vec<String>, EngineError> {
+        Ok(serde_json::from_value(self.image_config(reference).await?["Cmd"].take()).unwrap_or_default())
     }
 
     async fn image_load(&self, name: &str, archive: Receiver<Bytes>) -> Result<(), EngineError> {

@@ -106,6 +106,8 @@ pub struct DockerEngine {
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
     /// Each backup holds a read lock while it has paused containers.
     freezes: Arc<tokio::sync::RwLock<()>>,
+    /// The services that Compose may not start.
+    guarded: Arc<Mutex<Vec<model::ServiceName>>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -179,6 +181,7 @@ impl DockerEngine {
             logging_probe: Arc::default(),
             data_dirs: Arc::default(),
             freezes: Arc::default(),
+            guarded: Arc::default(),
         })
     }
 
@@ -297,9 +300,9 @@ impl DockerEngine {
         Ok(created.id)
     }
 
-    async fn remove_container(&self, id: &str, with_volumes: bool) -> Result<(), EngineError> {
+    async fn remove_container(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
-        let options = query::RemoveContainerOptionsBuilder::new().force(true).v(with_volumes).build();
+        let options = query::RemoveContainerOptionsBuilder::new().force(true).build();
         let call = client.remove_container(id, Some(options));
         match self.call_with_timeout("remove a container", WRITE_TIMEOUT, call).await {
             Err(EngineError::NotFound(_)) => Ok(()),
@@ -453,11 +456,7 @@ impl Engine for DockerEngine {
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
-        self.remove_container(id, true).await
-    }
-
-    async fn remove_keeping_volumes(&self, id: &str) -> Result<(), EngineError> {
-        self.remove_container(id, false).await
+        self.remove_container(id).await
     }
 
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError> {

@@ -7,12 +7,15 @@
 //! stores its index of received files next to `_data`.
 
 mod changes;
+pub(super) mod compose_guard;
 mod directories;
 mod frozen;
 mod host;
 mod keeper;
+mod mark;
 mod probes;
 mod project_files;
+mod retired;
 mod threads;
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, label_filters, observe};
@@ -238,6 +241,14 @@ impl Volumes for DockerEngine {
             Ok(()) | Err(EngineError::NotFound(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    async fn volume_mark(&self, name: &VolumeName) -> Result<Option<model::Timestamp>, VolumeFailure> {
+        mark::read(self, name).await
+    }
+
+    async fn volume_set_mark(&self, name: &VolumeName, mark: model::Timestamp) -> Result<(), VolumeFailure> {
+        mark::write(self, name, mark).await
     }
 
     async fn volume_keep(&self, owner: &str, name: &VolumeName) -> Result<(), VolumeFailure> {

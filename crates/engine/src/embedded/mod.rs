@@ -366,15 +366,6 @@ impl Engine for EmbeddedEngine {
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
         self.wait_while_hung(EngineCall::Remove, id).await?;
         self.call(EngineCall::Remove, Duration::from_millis(10), |s, now| {
-            volumes::remove_with_anonymous_volumes(s, id, now);
-            Ok(())
-        })
-        .await
-    }
-
-    async fn remove_keeping_volumes(&self, id: &str) -> Result<(), EngineError> {
-        self.wait_while_hung(EngineCall::Remove, id).await?;
-        self.call(EngineCall::Remove, Duration::from_millis(10), |s, now| {
             s.containers.remove(id, now);
             Ok(())
         })

@@ -5,9 +5,10 @@
 //! host.
 
 use super::backups::BackupStorage;
-use super::containers::anonymous_name;
+
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, State, summary};
+use crate::retirement::{no_such_entry, not_empty};
 use crate::volumes::{FreeSpace, no_such_volume, unsupported_reason};
 use crate::{
     ContainerPhase, NewBackup, NewContainer, RepositoryAccess, VolumeDirectory, VolumePlace, VolumeSize, VolumeState,
@@ -16,7 +17,8 @@ use crate::{
 use async_trait::async_trait;
 use compact::Collect;
 use model::{
-    BackupInfo, BackupPass, BackupRetention, ClusterId, CopyPass, Mount, MountKind, VolumeFailure, VolumeName,
+    BackupInfo, BackupPass, BackupRetention, ClusterId, CopyPass, Mount, MountKind, RetiredVolume, Timestamp,
+    VolumeFailure, VolumeName,
 };
 use seams::BoxStream;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +42,8 @@ pub(crate) struct VolumeTable {
     unreadable: Option<String>,
     transfer_time: Duration,
     backups: BackupStorage,
+    /// The data of deleted volumes, by ID.
+    retired: BTreeMap<String, (RetiredVolume, Vec<String>)>,
 }
 
 struct VolumeRecord {
@@ -49,6 +53,7 @@ struct VolumeRecord {
     keepers: BTreeMap<String, bool>,
     /// The host directory that it binds.
     bound: Option<String>,
+    mark: Option<Timestamp>,
 }
 
 #[derive(Clone)]
@@ -91,7 +96,7 @@ impl VolumeTable {
         self.by_name.entry(name.to_owned()).or_insert_with(|| {
             self.last_directory_id += 1;
             let directory = Directory { id: self.last_directory_id, writes: Vec::new() };
-            VolumeRecord { state, directory, keepers: BTreeMap::new(), bound: None }
+            VolumeRecord { state, directory, keepers: BTreeMap::new(), bound: None, mark: None }
         })
     }
 
@@ -134,19 +139,6 @@ fn users(state: &State, volume: &VolumeName, now: Duration) -> Vec<VolumeUser> {
         Some(VolumeUser { can_write: can_write(state, &container.id, volume.as_str())?, container })
     };
     containers.filter_map(user).collect()
-}
-
-/// Removes a container, and the anonymous volumes that were created for it and have no other user.
-pub(super) fn remove_with_anonymous_volumes(state: &mut State, container: &str, now: Duration) {
-    let Some(id) = state.containers.get(container, now).map(|found| found.id) else { return };
-    let mounts = state.containers.created(&id).map_or(0, |created| created.spec.mounts.len());
-    state.containers.remove(&id, now);
-    for name in (0..mounts).filter_map(|index| anonymous_name(&id, index).parse::<VolumeName>().ok()) {
-        let lacks_keeper = state.volumes.by_name.get(name.as_str()).is_some_and(|record| record.keepers.is_empty());
-        if lacks_keeper && users(state, &name, now).is_empty() {
-            state.volumes.by_name.remove(name.as_str());
-        }
-    }
 }
 
 fn connection_failed(error: impl Into<io::Error>) -> VolumeFailure {
@@ -246,6 +238,41 @@ impl EmbeddedEngine {
 }
 
 #[async_trait]
+impl crate::Retirement for EmbeddedEngine {
+    async fn retire(&self, name: &VolumeName, entry: &RetiredVolume) -> Result<bool, VolumeFailure> {
+        self.volume_call(|table| {
+            let owns_data = |record: &&mut VolumeRecord| {
+                record.state.unsupported.is_none() && !record.state.is_adopted && !record.directory.writes.is_empty()
+            };
+            let Some(record) = table.by_name.get_mut(name.as_str()).filter(owns_data) else { return Ok(false) };
+            table.retired.insert(entry.id.clone(), (entry.clone(), std::mem::take(&mut record.directory.writes)));
+            Ok(true)
+        })
+        .await
+    }
+
+    async fn retired(&self) -> Result<Vec<RetiredVolume>, VolumeFailure> {
+        self.volume_call(|table| Ok(table.retired.values().map(|(entry, _)| entry.clone()).collect())).await
+    }
+
+    async fn unretire(&self, id: &str, name: &VolumeName) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| {
+            if !table.directory(name)?.writes.is_empty() {
+                return Err(not_empty(name));
+            }
+            let (_, writes) = table.retired.remove(id).ok_or_else(|| no_such_entry(id))?;
+            table.directory(name)?.writes = writes;
+            Ok(())
+        })
+        .await
+    }
+
+    async fn purge_retired(&self, id: &str) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| Ok(table.retired.remove(id))).await.map(drop)
+    }
+}
+
+#[async_trait]
 impl Volumes for EmbeddedEngine {
     fn has_durable_volumes(&self) -> bool {
         !self.inner.options.ends_with_daemon
@@ -290,6 +317,18 @@ impl Volumes for EmbeddedEngine {
             let kept = s.volumes.by_name.iter().filter(|(_, record)| record.keepers.contains_key(owner));
             kept.filter_map(|(name, _)| name.parse().ok()).collect()
         }))
+    }
+
+    async fn volume_mark(&self, name: &VolumeName) -> Result<Option<Timestamp>, VolumeFailure> {
+        self.volume_call(|table| Ok(table.by_name.get(name.as_str()).and_then(|record| record.mark))).await
+    }
+
+    async fn volume_set_mark(&self, name: &VolumeName, mark: Timestamp) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| {
+            table.by_name.get_mut(name.as_str()).into_iter().for_each(|record| record.mark = Some(mark));
+            Ok(())
+        })
+        .await
     }
 
     async fn volume_remove(&self, name: &VolumeName) -> Result<(), VolumeFailure> {

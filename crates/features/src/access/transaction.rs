@@ -71,6 +71,7 @@ impl Scope<'_> {
             | Object::Network(_)
             | Object::NetworkAttachment(_)
             | Object::Volume(_)
+            | Object::MountRecord(_)
             | Object::VolumeOperation(_) => Err(Denial::needs_admin(format!("change a {} object", object.kind()))),
         }
     }

@@ -28,7 +28,7 @@ impl<'a> Subject<'a> {
         let mut candidates = Vec::new();
         for copy in current_copies(volume) {
             for User { service, slot } in users(snapshot, volume, Some(&copy.node)) {
-                let mut pinned = service.local_mounts(slot).filter(|mount| mount.is_pinned_in(&service.spec.mode));
+                let mut pinned = service.local_mounts(slot).filter(|mount| mount.is_pinned_in(service));
                 if let Some(mount) = pinned.find(|mount| mount.name == volume.id)
                     && let Some(container) = service.spec.task.container()
                     && let Some(ServiceBackup { drill: settings, .. }) = ServiceBackup::of(&service.spec)
@@ -68,7 +68,7 @@ impl<'a> Subject<'a> {
         let is_recorded = |name: &VolumeName| {
             snapshot.volume(name).is_some_and(|volume| current_copies(volume).any(|copy| copy.node == self.node))
         };
-        let pinned = self.service.local_mounts(self.slot).filter(|mount| mount.is_pinned_in(&self.service.spec.mode));
+        let pinned = self.service.local_mounts(self.slot).filter(|mount| mount.is_pinned_in(self.service));
         pinned.map(|mount| mount.name).filter(is_recorded).collect_set()
     }
 }

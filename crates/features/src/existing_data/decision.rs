@@ -3,6 +3,7 @@
 mod parted;
 mod paths;
 mod project;
+mod similar;
 mod takeover;
 mod volumes;
 
@@ -10,6 +11,7 @@ pub use parted::ChangeQuestion;
 
 use super::mounts::ServiceMounts;
 use super::{Adoption, Findings, Refusal, Search};
+use crate::data_gate::release_advice;
 use compact::{Collect, Sort};
 use control::volume_location::{Evidence, node_name, observe};
 use model::{ComposeMember, CopyOrigin, ForeignContainer, FoundData, NodeId, Service, Timestamp, Volume, VolumeName};
@@ -73,6 +75,7 @@ impl Search<'_> {
         decision.check_silent_nodes();
         decision.check_missing_services();
         decision.check_taken_ports();
+        decision.check_similar_projects();
         decision.check_other_projects();
         decision.check_other_stacks();
         decision.check_limited_user();
@@ -112,6 +115,14 @@ impl<'a> Decision<'a> {
         }
     }
 
+    /// Rejects the change, unless the user has released the data with this name.
+    fn withhold(&mut self, service: &Service, name: &str, message: &str) {
+        let consent = self.search.deployment.map(|deployment| deployment.consent).unwrap_or_default();
+        if !self.search.changed.iter().any(|other| consent.covers(other, name)) {
+            self.report(service, true, format!("{message}; or, {}", release_advice(name)));
+        }
+    }
+
     fn record(&self, name: &VolumeName) -> Volume {
         self.volumes.get(name).cloned().unwrap_or_else(|| observe(self.search.before, name, Evidence::Started))
     }
@@ -120,7 +131,7 @@ impl<'a> Decision<'a> {
     fn pinned_node(&self, service: &Service) -> Option<NodeId> {
         service
             .local_mounts(1)
-            .filter(|_| service.spec.mode.has_single_slot())
+            .filter(|_| service.has_one_node())
             .find_map(|mount| self.volume_node(service, &mount.name))
     }
 
@@ -163,7 +174,7 @@ impl<'a> Decision<'a> {
         for mount in &own.paths {
             has_all_data &= self.decide_path(&mut service, mount);
         }
-        if own.takes_over {
+        if own.is_compared {
             self.continue_container(&mut service);
         }
         self.starts_empty = self.starts_empty.or((!has_all_data).then_some(own.service));
@@ -210,7 +221,7 @@ impl<'a> Decision<'a> {
 
     /// Reports a single replica whose data and files no one node has.
     fn check_one_node(&mut self, service: &Service) {
-        if !service.spec.mode.has_single_slot() {
+        if !service.has_one_node() {
             return;
         }
         let (spec, paths) = (&service.spec.task, &service.progress.data.paths);

@@ -1,7 +1,7 @@
 //! Selects the mounts of a changed service for which the nodes must be searched.
 
 use compact::Collect;
-use model::{Mount, MountKind, Service, VolumeName};
+use model::{Mount, MountKind, STACK_LABEL, Service, VolumeName};
 use std::collections::BTreeMap;
 use store::Snapshot;
 
@@ -13,6 +13,8 @@ pub(super) struct ServiceMounts<'a> {
     pub(super) service: &'a Service,
     /// Whether the service may take over from a container of Docker Compose.
     pub(super) takes_over: bool,
+    /// Whether it is compared with such a container. So is a service that Docker's clients create beside a project.
+    pub(super) is_compared: bool,
     pub(super) volumes: Vec<VolumeMount>,
     pub(super) paths: Vec<PathMount<'a>>,
 }
@@ -61,7 +63,7 @@ fn volumes(service: &Service) -> BTreeMap<VolumeName, VolumeMount> {
     let has_slots = service.local_mounts(1).any(|mount| mount.per_slot);
     let slots = spec.replicas().filter(|_| has_slots).unwrap_or(1).clamp(1, SLOTS_MAX);
     let local = (1..=slots).flat_map(|slot| service.local_mounts(slot));
-    let local = local.map(|mount| (mount.is_pinned_in(&spec.mode), mount.read_only, mount.name));
+    let local = local.map(|mount| (mount.is_pinned_in(service), mount.read_only, mount.name));
     let is_remote = |m: &&Mount| m.kind == MountKind::Volume && !m.is_local_volume() && !m.source.contains("{{");
     let remote =
         spec.task.mounts().iter().filter(is_remote).filter_map(|m| Some((false, m.read_only, m.source.parse().ok()?)));
@@ -84,7 +86,12 @@ impl<'a> ServiceMounts<'a> {
             old.spec_version != service.spec_version || old.progress.data.is_compose != data.is_compose
         });
         let takes_over = data.is_compose && old.is_none();
-        if !is_changed || spec.mounts().is_empty() && !takes_over {
+        let has_project = |stack: &String| {
+            before.nodes().flat_map(|node| &node.description).any(|own| own.compose_projects.contains(stack))
+        };
+        let is_compared =
+            takes_over || is_admin && old.is_none() && service.spec.labels.get(STACK_LABEL).is_some_and(has_project);
+        if !is_changed || spec.mounts().is_empty() && !is_compared {
             return None;
         }
         // A service that has never started, for example because of a wrong constraint, still has its first use ahead.
@@ -123,7 +130,7 @@ impl<'a> ServiceMounts<'a> {
                 if service.spec.mode.is_global() { is_new && is_written } else { is_new || may_be_outdated };
             is_needed.then_some(PathMount { path, is_written, is_new })
         });
-        let own = ServiceMounts { service, takes_over, volumes, paths: paths.collect() };
-        (takes_over || !own.volumes.is_empty() || !own.paths.is_empty()).then_some(own)
+        let own = ServiceMounts { service, takes_over, is_compared, volumes, paths: paths.collect() };
+        (is_compared || !own.volumes.is_empty() || !own.paths.is_empty()).then_some(own)
     }
 }

@@ -3,6 +3,7 @@
 mod takeover;
 
 use super::{Adoption, Deployment, Findings, Refusal, Search};
+use crate::data_gate::Consent;
 use model::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +23,10 @@ struct Case {
     unchanged: Vec<NodeId>,
     /// The Compose project that node a has.
     project: &'static str,
+    /// The names of the data that the user has released.
+    released: Vec<String>,
+    /// Whether node c has ever described its engine.
+    has_c_reported: bool,
 }
 
 fn id(hostname: &str) -> NodeId {
@@ -53,6 +58,8 @@ impl Case {
             grant,
             unchanged,
             project: "shop",
+            released: Vec::new(),
+            has_c_reported: true,
         }
     }
 
@@ -80,6 +87,8 @@ impl Case {
             let mut node = testing::node(name);
             let description = node.description.as_mut().unwrap();
             description.compose_projects.extend((name == "a").then(|| self.project.to_owned()));
+            description.compose_services.extend((name == "a").then(|| (self.project.into(), ["db".into()].into())));
+            description.engine.version = if name != "c" || self.has_c_reported { "28.3.0" } else { "" }.into();
             let port = ForeignPort { port: 80, project: Some("blog".into()), ..ForeignPort::default() };
             description.foreign_ports.extend((name == "b").then_some(port));
             tx.create(node);
@@ -93,6 +102,8 @@ impl Case {
             checks_held_routes: false,
             directories: &self.directories,
             external_volumes: &["legacy".to_owned()],
+            offers_restore: false,
+            consent: Consent { released: &self.released, ..Consent::default() },
         };
         let state = store.snapshot();
         let search = Search::new(&state, [&self.service], Some(deployment), self.grant.as_ref()).unwrap();
@@ -116,6 +127,15 @@ impl Case {
         assert!(matches!(&refusals[..], [(_, Refusal::Unsafe(text))] if text.contains(words)), "{refusals:?}");
     }
 
+    /// Checks that the change is refused until the user releases the data with this name.
+    #[track_caller]
+    fn assert_withheld(&mut self, name: &str) {
+        self.assert_refused(&format!("--release-data {name}`"));
+        self.released = vec![name.to_owned()];
+        assert_eq!(self.decide().refusals, []);
+        self.released.clear();
+    }
+
     #[track_caller]
     fn assert_warned(&self, words: &str) {
         let Adoption { warnings, refusals, .. } = self.decide();
@@ -133,6 +153,37 @@ fn empty_stack_names_the_project_that_it_leaves_unused() {
     assert!(case.decide().other_projects.unwrap().contains("set `name: store`"));
     case.data("a", "shop_rows");
     assert_eq!(case.decide().other_projects, None);
+}
+
+// Promise: data-first-deployment
+#[test]
+fn new_stack_does_not_start_empty_beside_a_stopped_project_with_its_services_and_volumes() {
+    let beside = |volume: &str, is_running: bool| {
+        let mut case = Case { project: "store", ..Case::mounting("shop_rows") };
+        let mut found = ForeignContainer { is_running, ..container(true) };
+        found.compose.as_mut().unwrap().project = "store".into();
+        found.mounts = vec![ForeignMount { source: volume.into(), target: "/data".into(), ..ForeignMount::default() }];
+        case.on("a").similar.push(found);
+        case.data("a", volume);
+        case
+    };
+    beside("store_rows", false).assert_withheld("store");
+    assert_eq!(beside("store_rows", true).decide().refusals, []);
+    assert_eq!(beside("store_records", false).decide().refusals, []);
+    Case { policy: DeploymentPolicy::STACK_DEPLOY, ..beside("store_rows", false) }.assert_withheld("store");
+}
+
+#[test]
+fn silent_node_stops_a_new_stack_only_if_it_may_have_its_data() {
+    let silent = |node: &str, project, has_c_reported| {
+        let mut case = Case { project, has_c_reported, ..Case::mounting("shop_rows") };
+        case.findings.remove(&id(node));
+        case
+    };
+    silent("a", "shop", true).assert_withheld("shop");
+    silent("a", "store", true).assert_withheld("store");
+    silent("c", "shop", false).assert_withheld("shop");
+    silent("c", "shop", true).assert_warned("node c could not be searched");
 }
 
 #[test]
@@ -279,11 +330,11 @@ fn unanswered_path_is_neither_data_nor_proof_that_there_is_none() {
 }
 
 #[test]
-fn external_volume_that_no_node_has_causes_a_warning() {
+fn external_volume_that_no_node_has_needs_consent() {
     let mut case = Case::mounting("legacy");
-    case.assert_warned("no node has reported the external volume legacy");
+    case.assert_withheld("legacy");
     case.data("b", "legacy").has_data = false;
     for case in [case, Case::mounting("shop_rows")] {
-        assert!(!case.decide().warnings.concat().contains("external"));
+        assert_eq!(case.decide().refusals, []);
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn origins(snapshot: &Snapshot, stack: &str, source: &str) -> BTreeMa
             let mounted = originals.iter().flat_map(|original| original.local_mounts(slot));
             let mounted: BTreeSet<VolumeName> = mounted.map(|mount| mount.name).collect_set();
             for own in service.local_mounts(slot).filter(|own| StackCopy::is_own_name(stack, own.name.as_str())) {
-                let is_copied = !source.is_empty() && own.is_pinned_in(&service.spec.mode);
+                let is_copied = !source.is_empty() && own.is_pinned_in(service);
                 let from = original_name(stack, source, own.name.as_str(), &mounted);
                 let origin = found.entry(own.name).or_insert(from.filter(|from| snapshot.volume(from).is_some()));
                 if !is_copied {
@@ -112,7 +112,7 @@ pub(super) fn linked(snapshot: &Snapshot, stack: &str, name: &VolumeName) -> BTr
     let mut tasks: Vec<BTreeSet<VolumeName>> = Vec::new();
     for service in services(snapshot, stack) {
         for slot in slots(service) {
-            let pinned = service.local_mounts(slot).filter(|mount| mount.is_pinned_in(&service.spec.mode));
+            let pinned = service.local_mounts(slot).filter(|mount| mount.is_pinned_in(service));
             tasks.push(pinned.map(|mount| mount.name).collect_set());
         }
     }

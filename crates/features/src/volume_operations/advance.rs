@@ -97,6 +97,8 @@ pub struct PhaseResult {
     pub warning: Option<String>,
     /// The origins to store before the phase starts again.
     pub corrections: foreign::Corrections,
+    /// Whether the attempt has raised the marks of the source's copies.
+    pub has_marked: bool,
 }
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
@@ -458,6 +460,9 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
         status.images = result.images;
         status.secret.clone_from(&result.secret);
     });
+    if result.has_marked {
+        records::record_marks(&mut transaction, &operation);
+    }
     transaction.update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation, phase, now) });
     transaction
 }

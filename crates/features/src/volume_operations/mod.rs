@@ -14,7 +14,6 @@ pub mod arrival;
 mod automatic;
 mod backup_choice;
 pub mod damage;
-pub mod deleted;
 pub mod foreign;
 pub mod hidden_data;
 pub mod queue;
@@ -26,13 +25,14 @@ pub mod settings;
 pub mod staging;
 mod staleness;
 mod start;
+pub mod undelete;
 
 pub use advance::cancel;
 pub use arrival::arriving_tasks;
 pub use backup_choice::{backup_name, choose_backups, foreign_backup, make_times_distinct};
 pub use records::RESTORED_WITHOUT_SERVICE;
 pub use remove::{Removal, start_remove};
-pub use revert::start_revert;
+pub use revert::{start_revert, start_revert_to_deleted};
 pub use start::{
     RestoreOptions, Started, estimate_downtime, start_backup, start_move, start_restore, start_restore_from,
     start_restore_with, start_state_backup, state_key,

@@ -7,14 +7,15 @@ use super::staging::staging_name;
 use super::staleness;
 use compact::Collect;
 use control::eligibility::is_down;
-use control::volume_location::{Evidence, node_name, observe};
+use control::volume_location::{Evidence, new_copy, node_name, observe};
 use control::volume_moves::group::{locate, users};
 use model::{
     BackupStatus, CopyOrigin, FirstData, NodeId, OperationKind, ReplacedCopy, Timestamp, Volume, VolumeCopy,
     VolumeName, VolumeOperation,
 };
 use std::collections::BTreeSet;
-use store::{Check, ObjectId, Snapshot, Transaction};
+use std::sync::Arc;
+use store::{Change, Check, Object, ObjectId, Snapshot, Transaction};
 
 /// A placeholder service name. A copy lists it in [`VolumeCopy::services`] if the copy was restored before any service
 /// used the volume. Without the placeholder, the copy would be stale, and the scheduler would not send a new service to
@@ -72,7 +73,7 @@ pub(super) fn remove_if_empty(
 ) {
     let Some(stored) = snapshot.volume(name) else { return };
     let is_empty = read(snapshot, name).copies.is_empty()
-        && stored.replaced.is_empty()
+        && !stored.lists_data()
         && stored.forgotten.is_empty()
         && stored.backup.is_empty();
     if is_empty && !snapshot.operations_of(name).any(|other| other.id != ending.id && other.is_in_progress()) {
@@ -117,14 +118,17 @@ pub(super) fn relocated(
         }
     }
     if services.is_empty() {
-        services.extend(RESTORED_WITHOUT_SERVICE.parse().ok());
+        // A service finds its anonymous volume by its own name.
+        let owner = volume.anonymous.as_ref().map(|mount| mount.service.clone());
+        services.extend(owner.or_else(|| RESTORED_WITHOUT_SERVICE.parse().ok()));
     }
     if source.is_some_and(|source| source != target && volume.copy_on(source).is_some_and(VolumeCopy::is_foreign)) {
         volume.adopted_on = source.cloned();
     }
     let origin = volume.copy_on(target).map(|copy| copy.origin.clone()).unwrap_or_default();
     volume.copies.retain(|copy| copy.node != *target);
-    volume.copies.push(VolumeCopy { services, origin, ..stale_copy(snapshot, target, since) });
+    volume.copies.push(VolumeCopy { origin, ..new_copy(snapshot, target, since, services) });
+    volume.marks.remove(target);
     volume
 }
 
@@ -148,6 +152,16 @@ pub(super) fn record_arrival(
             volume.first_data = FirstData::Restored;
         }
         write(snapshot, transaction, volume);
+    }
+}
+
+/// Records the [marks](Volume::marks) that a successful backup has left on its source.
+pub(super) fn record_marks(transaction: &mut Transaction, operation: &VolumeOperation) {
+    let Some(source) = operation.source.as_ref().filter(|_| operation.target.is_none()) else { return };
+    for change in &mut transaction.changes {
+        if let Change::Put(Object::Volume(volume)) = change {
+            Arc::make_mut(volume).raise_mark(source, operation.meta.created_at);
+        }
     }
 }
 
@@ -208,17 +222,7 @@ pub(super) fn add_stale(snapshot: &Snapshot, volume: &mut Volume, node: &NodeId,
 }
 
 fn stale_copy(snapshot: &Snapshot, node: &NodeId, since: Timestamp) -> VolumeCopy {
-    let description = snapshot.node(node).and_then(|node| node.description.as_ref());
-    let (hostname, engine_id) = description.map(|d| (d.hostname.clone(), d.engine.id.clone())).unwrap_or_default();
-    VolumeCopy {
-        node: node.clone(),
-        hostname,
-        engine_id,
-        since,
-        services: BTreeSet::new(),
-        origin: CopyOrigin::Swarm,
-        staleness: None,
-    }
+    new_copy(snapshot, node, since, BTreeSet::new())
 }
 
 /// Records that the node keeps data of the volume under another name.

@@ -63,7 +63,7 @@ pub fn start_remove(
         CopyOrigin::Directory(_) => !stale_only,
     };
     let is_deleted = |c: &&VolumeCopy| is_selected(&c.node) && may_delete(&c.origin, !c.services.is_empty());
-    let own = || volume.copies.iter().filter(|_| only.is_none()).filter(is_deleted);
+    let own = || volume.copies.iter().chain(volume.only_separate()).filter(|_| only.is_none()).filter(is_deleted);
     let replaced = volume.replaced.iter().filter(|copy| only.is_none_or(|only| copy.name == *only));
     let replaced = replaced.filter(|copy| is_selected(&copy.node) && may_delete(&copy.origin, false));
     let selected: Vec<(NodeId, VolumeName)> = own()
@@ -73,15 +73,18 @@ pub fn start_remove(
     let is_partial = stale_only || node.is_some() || only.is_some();
     if selected.is_empty() && is_partial {
         let kind = if stale_only { "stale copy" } else { "copy" };
-        let place = node.map(|id| format!(" on node {}", node_name(snapshot, &id))).unwrap_or_default();
+        let place = node.as_ref().map(|id| format!(" on node {}", node_name(snapshot, id))).unwrap_or_default();
         return Err(NotFound(format!(
             "volume {name} has no {kind}{place}; `swarmlite volume inspect {name}` lists the copies"
         )));
     }
     let mut transaction = Transaction::new(now);
-    let includes_current = own().any(|copy| !copy.services.is_empty());
+    // A replica's separate copy can go while the service runs elsewhere. No task may have it, as for a stale copy.
+    let is_replicas = |copy: &VolumeCopy| node.is_some() && volume.copy_on(&copy.node).is_none();
+    let includes_current = own().any(|copy| !copy.services.is_empty() && !is_replicas(copy));
     if includes_current {
-        let mut users = volume.copies.iter().flat_map(|copy| users(snapshot, &volume, Some(&copy.node)));
+        let mut users =
+            volume.copies.iter().chain(&volume.separate).flat_map(|copy| users(snapshot, &volume, Some(&copy.node)));
         if let Some(user) = users.next() {
             return Err(Conflict(format!(
                 "volume {name} is in use by service {}; remove the service or its mount first, or remove only the \
@@ -92,7 +95,7 @@ pub fn start_remove(
         transaction.check(Check::Unreferenced { id: name.into() });
     }
     // A request for all copies, or for a current one, is the explicit choice to delete the volume's data.
-    let requires_current = !force && !includes_current && is_partial;
+    let requires_current = !force && is_partial && own().all(|copy| copy.services.is_empty());
     if requires_current && selected.iter().any(|(node, _)| snapshot.node(node).is_some()) {
         require_current_copy(snapshot, &volume)?;
     }
@@ -165,7 +168,10 @@ pub(super) fn finish(
     deleted: &[(NodeId, VolumeName)],
 ) {
     let (rest, mut gone) = (without(snapshot, &mut Transaction::new(transaction.at), name, deleted), deleted.to_vec());
-    if rest.copies.iter().all(VolumeCopy::is_original) && rest.replaced.iter().all(ReplacedCopy::is_foreign) {
+    if rest.separate.is_empty()
+        && rest.copies.iter().all(VolumeCopy::is_original)
+        && rest.replaced.iter().all(ReplacedCopy::is_foreign)
+    {
         gone.extend(rest.copies.into_iter().map(|copy| (copy.node, name.clone())));
         gone.extend(rest.replaced.into_iter().map(|copy| (copy.node, copy.name)));
     }
@@ -180,7 +186,7 @@ pub(crate) fn commit(
     deleted: &[(NodeId, VolumeName)],
 ) {
     let volume = without(snapshot, transaction, name, deleted);
-    if !volume.copies.is_empty() || !volume.replaced.is_empty() {
+    if volume.lists_data() {
         records::write(snapshot, transaction, volume);
     } else if volume.is_forgotten() {
         records::write(snapshot, transaction, Volume { backup: BackupStatus::default(), ..volume });
@@ -207,6 +213,8 @@ fn without(
         }
     }
     volume.copies.retain(|copy| !is_gone(&copy.node, name));
+    volume.separate.retain(|copy| !is_gone(&copy.node, name));
+    volume.marks.retain(|node, _| !is_gone(node, name));
     volume.replaced.retain(|copy| !is_gone(&copy.node, &copy.name));
     volume.adopted_on.take_if(|node| is_gone(node, name));
     volume

@@ -17,6 +17,7 @@ use store::Snapshot;
 /// `node` and `copy`, the name in that node's engine, select among several stale copies.
 ///
 /// An original is selected like a stale copy. If the record lists nothing on `node`, the operation looks there.
+/// Naming the current copy accepts its data as it is, although its disk has gone back in time.
 ///
 /// # Errors
 /// Fails unless exactly one stale copy matches, if the volume is busy, or if the copy's node cannot run its services.
@@ -28,8 +29,39 @@ pub fn start_revert(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<Started, OperationError> {
+    revert(snapshot, name, (node, copy), false, id, now)
+}
+
+/// Like [`start_revert`], for data that was deleted. A linked volume that was not deleted with it, or that was empty,
+/// keeps its data if that is on the node, and otherwise starts empty there.
+///
+/// # Errors
+/// Fails like [`start_revert`].
+pub fn start_revert_to_deleted(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    node: &NodeId,
+    copy: &VolumeName,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
+    revert(snapshot, name, (Some(node), Some(copy)), true, id, now)
+}
+
+fn revert(
+    snapshot: &Snapshot,
+    name: &VolumeName,
+    (node, copy): (Option<&NodeId>, Option<&VolumeName>),
+    was_deleted: bool,
+    id: VolumeOperationId,
+    now: Timestamp,
+) -> Result<Started, OperationError> {
     let volume = locate(snapshot, name);
-    let (target, copy) = select_copy(snapshot, &volume, node, copy)?;
+    let accepted = current_copies(&volume).find(|current| Some(&current.node) == node && copy == Some(name));
+    let (target, copy) = match accepted {
+        Some(current) => (current.node.clone(), name.clone()),
+        None => select_copy(snapshot, &volume, node, copy)?,
+    };
     let copies = relevant_copies(snapshot, &volume);
     let source = match current_copies(&volume).find(|current| current.node == target) {
         None if copies.is_empty() => None,
@@ -54,6 +86,10 @@ pub fn start_revert(
     for linked in &group.volumes {
         let record = locate(snapshot, linked);
         let is_anonymous = linked != name && record.anonymous.is_some();
+        if accepted.is_some() {
+            stale.insert(linked.clone(), linked.clone());
+            continue;
+        }
         if is_adoption && record.copy_on(&target).is_none() {
             // A node that has never run the service cannot have a volume with a generated name.
             empty.extend(is_anonymous.then(|| (linked.clone(), None)));
@@ -62,9 +98,11 @@ pub fn start_revert(
         }
         let same_time = if linked == name { Some(copy.clone()) } else { format!("{linked}{suffix}").parse().ok() };
         let exists = |found: &VolumeName| stale_nodes(&record, found).contains(&target);
-        let found = same_time.filter(|found| exists(found) || was_empty(snapshot, linked, found, &target));
+        let starts_empty = was_deleted && source != Some(&target);
+        let found =
+            same_time.filter(|found| exists(found) || starts_empty || was_empty(snapshot, linked, found, &target));
         // The restore has left this volume out.
-        if found.is_none() && is_anonymous && source == Some(&target) {
+        if found.is_none() && (is_anonymous || was_deleted) && source == Some(&target) {
             operation.volumes.remove(linked);
             continue;
         }

@@ -286,6 +286,15 @@ impl Member {
         self.session.clone()
     }
 
+    /// Calls [`Agent::let_delete`], or only runs `delete` if the agent has stopped.
+    pub(crate) async fn let_delete(&self, volume: model::VolumeName, delete: futures::future::BoxFuture<'_, bool>) {
+        let guarded = match &*self.agent.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(agent) => agent.let_delete(volume, delete),
+            None => Box::pin(async { _ = delete.await }),
+        };
+        guarded.await;
+    }
+
     /// Returns the agent's tasks, or none if it has stopped.
     pub(crate) fn assigned_tasks(&self) -> Vec<model::Task> {
         self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::tasks).unwrap_or_default()

@@ -289,6 +289,13 @@ impl Swarm for Node {
         crate::image_rpc::find(managers, member.channels(), name).await.map_err(|error| error.to_string())
     }
 
+    async fn let_delete(&self, volume: model::VolumeName, delete: futures::future::BoxFuture<'_, bool>) {
+        match self.member() {
+            Some(member) => member.let_delete(volume, delete).await,
+            None => _ = delete.await,
+        }
+    }
+
     async fn call_volume(&self, node: &NodeId, request: VolumeRequest) -> Result<VolumeResponse, VolumeFailure> {
         let manager = self.relay_manager().map_err(|error| VolumeFailure::transient(error.message))?;
         agent_calls::call_volume(&manager.calls, node, &VolumeCall { fence: None, request }).await

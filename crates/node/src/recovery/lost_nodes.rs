@@ -196,7 +196,7 @@ fn note_host_paths(state: &Snapshot, service: &Service, recovery: &mut Recovery)
 /// Each node has separate data for such a volume, so at most one of them gets a backup.
 fn note_unpinned_volumes(state: &Snapshot, service: &Service, recovery: &mut Recovery) {
     let name = &service.spec.name;
-    for mount in service.local_mounts(1).filter(|mount| !mount.is_pinned_in(&service.spec.mode)) {
+    for mount in service.local_mounts(1).filter(|mount| !mount.is_pinned_in(service)) {
         let volume = &mount.name;
         if recovery.volumes.iter().any(|lost| lost.name == *volume) {
             recovery.notes.push(format!(

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use swarmlite_store::{Object, Transaction};
 
-const ONE_OFF: OneOffTask = OneOffTask { shares_volumes: true, follows_data: true };
+const ONE_OFF: OneOffTask = OneOffTask { shares_volumes: true, follows_data: true, forbids_default_command: false };
 
 pub(crate) fn objects() -> Vec<Object> {
     local_data::objects().into_iter().map(with_new_fields).collect()

@@ -8,6 +8,7 @@ pub(crate) mod faults;
 pub(crate) mod histories;
 pub(crate) mod local_data;
 pub(crate) mod maintenance;
+pub(crate) mod mounts;
 pub(crate) mod release_checks;
 pub(crate) mod rollouts;
 pub(crate) mod stated;
@@ -151,6 +152,7 @@ pub(crate) fn node() -> Node {
             start_failures: None,
             last_fault: None,
             compose_projects: Vec::new(),
+            compose_services: Default::default(),
             foreign_ports: Vec::new(),
             ssh_listeners: Vec::new(),
             second_writers: Vec::new(),

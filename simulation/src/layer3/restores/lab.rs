@@ -206,7 +206,7 @@ impl Lab {
 
     // --- users ---
 
-    fn submit<T: 'static>(&self, job: impl Future<Output = T> + 'static) -> oneshot::Receiver<T> {
+    pub(super) fn submit<T: 'static>(&self, job: impl Future<Output = T> + 'static) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
         let job = job.map(|outcome| drop(sender.send(outcome)));
         self.jobs.unbounded_send(job.boxed_local()).expect("the users' host never stops");

@@ -5,12 +5,15 @@
 //! Machines are copied only while no user's change is in progress, so the harness knows which changes each disk has.
 
 mod admin;
+mod data;
 mod history;
 mod lab;
 mod machine;
 mod plan;
 mod recovery;
 mod volume;
+
+pub use data::run_data_scenario;
 
 use super::bugs::Bug;
 use super::clock::set_elapsed;

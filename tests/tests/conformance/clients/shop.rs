@@ -118,12 +118,9 @@ async fn run_one_off_commands(cluster: &Cluster, developer: &Developer) -> Outco
         { read -r line; kill $!; cat; } <output; rm output; wait $!"#;
     check_equal("saved\n", &developer.run(script, 143).await?.stdout)?;
 
-    log_step("it mounts the volume of the running database only on request");
-    let output = developer.run(&format!("swarmlite service run {FIND_DATA}"), 0).await?;
-    check_equal("empty\n", &output.stdout)?;
-    check_contains(&output.stderr, "--shared-volumes")?;
-    check_contains(&developer.run("swarmlite service run --plan shop_db", 2).await?.stdout, "--shared-volumes")?;
-    check_equal("data\n", &developer.one_off(&format!("--shared-volumes {FIND_DATA}")).await?)?;
+    log_step("it mounts the volume of the running database, but starts no second one");
+    check_equal("data\n", &developer.one_off(FIND_DATA).await?)?;
+    check_contains(&developer.run("swarmlite service run shop_db", 1).await?.stderr, "--shared-volumes")?;
     check_services(cluster).await?;
     check_equal(&before, &running(cluster, "/shop_").await?)
 }

@@ -7,13 +7,14 @@ use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::{Cluster, ClusterOptions, Outcome, laptop, registry};
 
 /// The functions of `steps.sh`. Each receives the address of the registry.
-const SITUATIONS: [&str; 7] = [
+const SITUATIONS: [&str; 8] = [
     "moved_tag",
     "missing_secret",
     "other_mounts",
     "neighbor",
     "port_of_another_server",
     "second_writer",
+    "replicas",
     "return_to_compose",
 ];
 

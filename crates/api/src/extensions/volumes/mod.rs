@@ -7,6 +7,7 @@ pub(crate) mod operations;
 pub(crate) mod plan;
 pub(crate) mod records;
 pub(crate) mod restore_plan;
+pub(crate) mod retired;
 pub(crate) mod scope;
 pub(crate) mod setup;
 pub(crate) mod unrecorded;

@@ -66,7 +66,7 @@ pub(super) async fn inspect(
 pub(super) async fn sizes(api: &Api, state: &Snapshot, volumes: &[&Arc<Volume>]) -> CopySizes {
     let mut by_node: BTreeMap<NodeId, Vec<VolumeName>> = BTreeMap::new();
     for volume in volumes {
-        let copies = volume.copies.iter().map(|copy| (&copy.node, &volume.id));
+        let copies = volume.copies.iter().chain(volume.only_separate()).map(|copy| (&copy.node, &volume.id));
         for (node, name) in copies.chain(volume.replaced.iter().map(|copy| (&copy.node, &copy.name))) {
             by_node.entry(node.clone()).or_default().push(name.clone());
         }

@@ -156,7 +156,7 @@ pub(super) fn new_id(api: &Api) -> VolumeOperationId {
 }
 
 /// Stores the operation that `build` returns, and responds with it.
-async fn start(
+pub(super) async fn start(
     api: &Api,
     build: impl Fn(&Snapshot, VolumeOperationId, Timestamp) -> Result<Started, Failure> + Sync,
 ) -> Result<Reply, Failure> {

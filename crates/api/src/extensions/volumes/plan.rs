@@ -3,12 +3,11 @@
 
 use super::node_queries::{self, hostname};
 use crate::Api;
-use crate::state::node_calls::{CONCURRENT_CALLS_MAX, collect_within};
+use crate::state::node_calls::CONCURRENT_CALLS_MAX;
 use compact::Collect;
 use docker_api::{DryRunReport, VolumeMovePlan};
 use engine::VolumeSize;
 use engine::staging::{FreeSpace, inodes_needed, space_needed};
-use features::volume_operations::deleted::{self, SuspectCopy};
 use features::volume_operations::{self, foreign};
 use futures::{StreamExt as _, future, stream};
 use model::{NodeId, TaskState, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
@@ -54,15 +53,6 @@ pub(crate) async fn move_report(api: &Api, state: &Snapshot, operation: &VolumeO
         volume_moves,
         ..Default::default()
     }
-}
-
-/// Returns the transactions with which the leader would forget those of the copies that users have deleted.
-pub(crate) async fn forget_deleted(api: &Api, state: &Snapshot, suspects: &[SuspectCopy]) -> Vec<Transaction> {
-    let calls = Vec::from_iter(suspects.iter().map(|suspect| async move {
-        api.deps().swarm.call_volume(&suspect.node, suspect.request()).await.ok().filter(deleted::is_missing)?;
-        deleted::forget(state, suspect, api.now())
-    }));
-    collect_within(MEASURE_TIMEOUT, calls).await
 }
 
 /// Asks the nodes for the cost of each move. Moves to the same node share its free space.

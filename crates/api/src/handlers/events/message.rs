@@ -19,7 +19,16 @@ pub(super) struct Author<'a> {
 
 /// Returns whether changes to objects of this kind produce events.
 pub(super) fn has_events(kind: Kind) -> bool {
-    !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume | Kind::Image)
+    !matches!(
+        kind,
+        Kind::Cluster
+            | Kind::Task
+            | Kind::Payload
+            | Kind::NetworkAttachment
+            | Kind::Volume
+            | Kind::Image
+            | Kind::MountRecord
+    )
 }
 
 /// Returns the events for a change. `state` is used only to look up hostnames for volume operation events.

@@ -45,7 +45,7 @@ pub(crate) struct RunArgs {
     /// Accepted as in `docker compose run`; the container is always removed
     #[arg(long = "rm", hide = true)]
     _remove: bool,
-    /// Also mount the volumes that running tasks write to (two writers can corrupt a database)
+    /// Allow the service's own command beside its running task (two writers can corrupt a database)
     #[arg(long)]
     shared_volumes: bool,
     /// Allocate a pseudo-TTY

@@ -105,6 +105,9 @@ struct DeployFlags {
     #[arg(short, long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
     detach: Option<bool>,
+    /// Let the services start without this data, which is kept; a refusal prints the name
+    #[arg(long, value_name = "name")]
+    release_data: Vec<String>,
     /// Wait until all services converge, and report those that do not (same as --detach=false)
     #[arg(long)]
     wait: bool,
@@ -269,7 +272,14 @@ impl<'a> Invocation<'a> {
     fn options(&self) -> Options {
         let (plan, timeout) = (self.flags.plan.plan, self.flags.timeout);
         let waits = self.flags.wait || !self.flags.detach.unwrap_or(!self.policy.waits);
-        Options { plan, timeout, waits, policy: self.policy, ..Options::default() }
+        Options {
+            plan,
+            timeout,
+            waits,
+            released_data: self.flags.release_data.clone(),
+            policy: self.policy,
+            ..Options::default()
+        }
     }
 
     fn consent(&self, args: &DeployArgs) -> Consent {

@@ -9,7 +9,7 @@ use crate::context::{Context, each};
 use crate::error::{CliError, EXIT_INTERRUPTED};
 use clap::Args;
 use compact::Collect;
-use deploy::removal::{self, Removal, StackObject, wait_for_tasks};
+use deploy::removal::{self, Removal, Scope, StackObject, wait_for_tasks};
 use docker_api::{GoDuration, StackVolume};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,21 +39,21 @@ pub(crate) struct RmArgs {
     /// Stack names
     #[arg(required = true, value_name = "STACK", value_parser = stack_name)]
     stacks: Vec<String>,
-    /// The volumes that the project's files declare as external.
+    /// The volumes that `down -v` may delete.
     #[arg(skip)]
-    external: Vec<String>,
+    scope: Option<Scope>,
 }
 
 impl RmArgs {
     /// Returns the arguments that remove one stack, and wait for its tasks.
-    pub(crate) fn waiting(stack: String, volumes: bool, external: Vec<String>, force: bool) -> RmArgs {
+    pub(crate) fn waiting(stack: String, scope: Option<Scope>, force: bool) -> RmArgs {
         let timeout = crate::opts::duration(DEFAULT_TIMEOUT).expect("the default is a valid duration");
-        RmArgs { detach: false, force, timeout, volumes, stacks: vec![stack], external }
+        RmArgs { detach: false, force, timeout, volumes: scope.is_some(), stacks: vec![stack], scope }
     }
 
     /// Returns the steps of the removal, and fails if the daemon would refuse any of them.
     pub(crate) async fn plan(&self, ctx: &Context) -> Result<Vec<Removal<'_>>, CliError> {
-        removal::plan(ctx, &self.stacks, self.volumes, &self.external).await
+        removal::plan(ctx, &self.stacks, self.volumes.then(|| self.scope.as_ref().unwrap_or(&Scope::Stack))).await
     }
 }
 
@@ -104,7 +104,7 @@ async fn finish(
     args: &RmArgs,
 ) -> Result<(), CliError> {
     if let Some(found) = copy {
-        return copy::remove(ctx, stack, found, args.timeout).await;
+        return volume::retiring(ctx, &removal.volume_names(), copy::remove(ctx, stack, found, args.timeout)).await;
     }
     if objects.is_empty() && volumes.names.is_empty() {
         // As in Docker, this is not an error.
@@ -124,8 +124,13 @@ async fn finish(
     if !args.volumes {
         copy::note_remaining_volumes(ctx, stack).await;
     }
-    volume::delete_all(ctx, &volumes.recorded).await?;
-    delete_unrecorded(ctx, stack, &removal.unrecorded_volumes(ctx, args.force).await?).await?;
+    let delete = async {
+        volume::delete_all(ctx, &volumes.recorded).await?;
+        // Only `stack rm` deletes volumes that appear after the check, because no file limits it.
+        let is_forced = args.force && args.scope.is_none();
+        delete_unrecorded(ctx, stack, &removal.unrecorded_volumes(ctx, is_forced).await?).await
+    };
+    volume::retiring(ctx, &removal.volume_names(), delete).await?;
     if volumes.has_unknown_owner { Err(CliError::Silent(1)) } else { Ok(()) }
 }
 
@@ -147,8 +152,8 @@ async fn delete_unrecorded(ctx: &Context, stack: &str, volumes: &[StackVolume]) 
 /// Asks the user before volumes are deleted, and fails unless the answer is yes.
 async fn confirm(ctx: &Context, stack: &str, volumes: Vec<&str>, args: &RmArgs) -> Result<(), CliError> {
     let question = format!(
-        "WARNING! This will remove stack {stack}, and permanently delete the data of these volumes. Backups are \
-         kept.\n  {}\n\
+        "WARNING! This will remove stack {stack}, and delete these volumes. Their data can be brought back for up \
+         to 7 days, and backups are kept.\n  {}\n\
          Are you sure you want to continue?",
         volumes.join("\n  ")
     );

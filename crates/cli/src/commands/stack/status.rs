@@ -112,7 +112,7 @@ async fn add_sizes(ctx: &Context, report: &mut StatusReport) {
     let measured: Vec<SwarmVolume> =
         ctx.client.get("/swarmlite/volumes", &[("size", "1".to_owned())]).await.unwrap_or_default();
     for copy in stale {
-        let mut all = measured.iter().flat_map(|volume| &volume.stale_copies);
+        let mut all = measured.iter().flat_map(stale_copy::listed);
         copy.size = all.find(|own| own.node.id == copy.node.id && own.name == copy.name).and_then(|own| own.size);
     }
 }
@@ -166,6 +166,11 @@ fn format_stack(screen: Screen, report: &StatusReport, stack: &StackReport, now:
     parts.extend(
         screen.aligned("DATA WITHOUT REGULAR BACKUPS\tSERVICES\tREASON", omitted.map(|m| mount_row(&stack.name, m))),
     );
+    let separate = stack.volumes.iter().filter(|volume| !volume.separate_copies.is_empty()).map(|volume| {
+        let nodes = Vec::from_iter(volume.separate_copies.iter().map(stale_copy::node_with_state)).join(", ");
+        format!("Volume {} has separate data on each of these nodes: {nodes}\n", volume.name)
+    });
+    parts.extend(Some(String::from_iter(separate)).filter(|lines| !lines.is_empty()));
     parts.extend(stale_copy::table(screen, stack.volumes.iter().flat_map(|volume| &volume.stale_copies), now));
     parts.extend(stack.is_recoverable.map(|is_recoverable| {
         let detail = match report.state_backed_up_at.filter(|_| is_recoverable) {

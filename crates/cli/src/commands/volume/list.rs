@@ -34,6 +34,16 @@ const DRILL_VIEW: TableView = TableView {
     ..VIEW
 };
 
+/// Arguments of `volume ls`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct LsArgs {
+    #[command(flatten)]
+    pub(super) show: ShowArgs,
+    /// List the deleted volumes that can still be brought back
+    #[arg(long)]
+    pub(super) retired: bool,
+}
+
 /// Lists the volumes.
 pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
     // The nodes take a while to measure their volumes, so request sizes only if the output may show them.
@@ -59,9 +69,7 @@ pub(super) async fn ls(ctx: &Context, args: &ShowArgs) -> Result<(), CliError> {
         }
         volumes.iter().flat_map(originals).for_each(|notice| ctx.note(notice));
         volumes.iter().filter_map(lost_copy_notice).for_each(|notice| ctx.note(notice));
-        if let Some(table) =
-            stale_copy::table(ctx.screen(), volumes.iter().flat_map(|volume| &volume.stale_copies), ctx.now())
-        {
+        if let Some(table) = stale_copy::table(ctx.screen(), volumes.iter().flat_map(stale_copy::listed), ctx.now()) {
             ctx.note(format_args!("\n{}", table.trim_end()));
         }
     }

@@ -6,6 +6,7 @@ mod list;
 pub(super) mod operation;
 mod progress;
 mod remove;
+mod retired;
 pub(super) mod stack_backup;
 pub(super) mod stack_restore;
 mod verify;
@@ -13,10 +14,11 @@ mod verify;
 pub(crate) use operation::WaitFlags;
 pub(crate) use operation::get_with_retries;
 pub(crate) use remove::delete_all;
+pub(crate) use retired::retiring;
 
+use super::inspect;
 use super::plan::{self, PlanFlag};
 use super::project_files::optional_project;
-use super::{ShowArgs, inspect};
 use crate::client::{ClientError, escape};
 use crate::context::Context;
 use crate::error::CliError;
@@ -40,9 +42,11 @@ pub(crate) enum VolumeCommand {
     /// List the volumes that services have used, across all nodes
     #[command(visible_alias = "list")]
     #[command(mut_arg("quiet", |arg| arg.help("Only display volume names")))]
-    Ls(ShowArgs),
+    Ls(list::LsArgs),
     /// Move a volume and its tasks to another node; the tasks stop only while the last changes are copied
     Move(MoveArgs),
+    /// Free the data of deleted volumes for good
+    Purge(retired::RetiredArgs),
     /// Restore a volume from a backup; the previous data stays as a stale copy
     Restore(backups::RestoreArgs),
     /// Continue from a stale copy of a volume; the current data stays as a stale copy
@@ -50,6 +54,8 @@ pub(crate) enum VolumeCommand {
     /// Delete the data of one or more volumes, or only their stale copies
     #[command(visible_alias = "remove")]
     Rm(remove::RmArgs),
+    /// Bring back deleted volumes; the data that has taken their place is kept as a stale copy
+    Undelete(retired::RetiredArgs),
     /// Run a restore drill: start the volume's service on a temporary copy of the newest backup, and test it
     Verify(verify::VerifyArgs),
 }
@@ -130,7 +136,8 @@ pub(crate) async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<(),
             let paths: Vec<_> = args.volumes.iter().map(|name| (name.clone(), path(name) + "?size=1")).collect();
             inspect::show(ctx, "volume", &paths, args.format.as_deref(), None).await
         }
-        VolumeCommand::Ls(args) => list::ls(ctx, &args).await,
+        VolumeCommand::Ls(args) if args.retired => retired::ls(ctx, &args.show).await,
+        VolumeCommand::Ls(args) => list::ls(ctx, &args.show).await,
         VolumeCommand::Move(args) => move_volume(ctx, args).await,
         VolumeCommand::Restore(args) => backups::restore(ctx, args).await,
         VolumeCommand::Revert(args) => {
@@ -139,6 +146,8 @@ pub(crate) async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<(),
             operation::start(ctx, &format!("{}/revert", path(&args.volume)), &request, args.wait).await
         }
         VolumeCommand::Rm(args) => remove::rm(ctx, &args).await,
+        VolumeCommand::Purge(args) => retired::purge(ctx, &args).await,
+        VolumeCommand::Undelete(args) => retired::undelete(ctx, &args).await,
         VolumeCommand::Verify(args) => verify::verify(ctx, &args).await,
     }
 }
@@ -157,7 +166,9 @@ async fn expand_names(ctx: &Context, command: &mut VolumeCommand) -> Result<(), 
         VolumeCommand::Inspect(args) => args.volumes.iter_mut().collect(),
         // With `--from`, the target may be new, so its name must not select a volume that has data.
         VolumeCommand::Restore(args) => vec![args.from.as_mut().unwrap_or(&mut args.volume)],
-        VolumeCommand::Ls(_) | VolumeCommand::Rm(_) => return Ok(()),
+        VolumeCommand::Ls(_) | VolumeCommand::Rm(_) | VolumeCommand::Purge(_) | VolumeCommand::Undelete(_) => {
+            return Ok(());
+        }
     };
     let Some(stack) = optional_project(ctx).await? else { return Ok(()) };
     let exists = async |name: &str| match ctx.client.get::<serde_json::Value>(&path(name), &[]).await {

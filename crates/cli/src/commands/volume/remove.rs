@@ -9,7 +9,7 @@ use super::path;
 use crate::client::{ClientError, Query, decode, escape};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::stale_copy::last_use;
+use crate::format::stale_copy::{last_use, listed};
 use crate::terminal;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -55,6 +55,11 @@ impl<'a> Selection<'a> {
         Selection { volume, name, node: Some((node, found.map_or(node.to_owned(), |found| found.id))) }
     }
 
+    /// Returns true if the selection is narrow enough to delete an original.
+    fn names_original(&self) -> bool {
+        self.node.is_some() || self.name != self.volume.name
+    }
+
     fn includes(&self, copy: &VolumeCopy) -> bool {
         (self.name == self.volume.name || self.name == copy.name)
             && self.node.as_ref().is_none_or(|(named, id)| copy.node.id.starts_with(id) || copy.node.hostname == *named)
@@ -91,7 +96,7 @@ async fn remove(ctx: &Context, name: &str, args: &RmArgs) -> Result<(), CliError
     let flags = [("stale", !is_confirmed), ("force", args.force), ("foreign", is_confirmed && has_foreign)];
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| (flag, "1".to_owned()));
     let query: Vec<_> = flags.chain(args.node.clone().map(|node| ("node", node))).collect();
-    delete(ctx, name, &before, &query).await
+    super::retiring(ctx, &[&before.name], delete(ctx, name, &before, &query)).await
 }
 
 /// Returns the record of a volume, or of the volume that has a replaced copy of this name.
@@ -168,11 +173,13 @@ async fn report_dropped_records(
 
 /// Names the selected stale copies that have writes of their own. Returns true if there are any.
 fn warn_of_unique_writes(ctx: &Context, selection: &Selection<'_>) -> bool {
-    let selected = selection.volume.stale_copies.iter().filter(|copy| selection.includes(copy));
+    let selected = listed(selection.volume)
+        .filter(|copy| selection.includes(copy) && (!copy.foreign || selection.names_original()));
     let unique: Vec<&VolumeCopy> = selected.filter(|copy| copy.has_unique_writes == Some(true)).collect();
     for copy in &unique {
         ctx.note(format_args!(
-            "Warning: the stale copy {} on node {}, last used {}, has writes that exist nowhere else.",
+            "Warning: the {} {} on node {}, last used {}, has writes that exist nowhere else.",
+            if copy.foreign { "original" } else { "stale copy" },
             copy.name,
             node_with_state(&copy.node),
             last_use(copy, ctx.now())
@@ -199,7 +206,8 @@ async fn confirm(ctx: &Context, selection: &Selection<'_>) -> Result<bool, CliEr
     };
     let places: BTreeSet<String> = selected.iter().map(describe).collect_set();
     let question = format!(
-        "WARNING! This will permanently delete the data of volume {name}{}. Backups are kept.\n{QUESTION}",
+        "WARNING! This will delete volume {name}{}. Its data can be brought back for up to 7 days, and backups are \
+         kept.\n{QUESTION}",
         Vec::from_iter(places).join(" and")
     );
     if ctx.confirm(&question).await? {

@@ -17,6 +17,18 @@ const RESTART_BYTES: u64 = 8 << 20;
 const RESTART_INODES: u64 = 100;
 
 impl Attempt<'_> {
+    /// Raises the [marks](model::Volume::marks) of the source's copies. Fails if one has gone back in time, because a
+    /// backup or a move would pass its data off as the newest.
+    pub(super) async fn mark_source(&self) -> Outcome {
+        let source = self.source()?;
+        for volume in self.operation.volumes.keys().cloned() {
+            let expected = self.snapshot.volume(&volume).and_then(|record| record.marks.get(source).copied());
+            let (expected, next) = (expected.unwrap_or_default(), self.operation.meta.created_at);
+            self.call(source, VolumeRequest::Mark { volume, expected, next }).await?;
+        }
+        Ok(())
+    }
+
     /// Fails if the target knows that a task could not start there. A return is not checked, because its tasks ran on
     /// that node a moment ago.
     pub(super) async fn check_tasks(&self) -> Outcome {

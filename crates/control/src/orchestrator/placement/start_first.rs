@@ -100,7 +100,7 @@ fn fall_back_to_stop_first(
         slot.add(context, RestartState { failures: new.failures, ..RestartState::default() });
         if let Some(new) = slot.items.last_mut() {
             assign(new, assignment, attachments, &ties, context);
-            planner.volumes.record_placement(&new.task, &context.service.spec.mode);
+            planner.volumes.record_placement(&new.task, context.service);
         }
     }
 }

@@ -51,8 +51,9 @@ fn project_link(service: &Service) -> Option<Link<'_>> {
     Some(Link::Project(stack))
 }
 
+/// Replicas that share a volume count as a single one.
 fn is_single(service: &Service) -> bool {
-    service.spec.mode.has_single_slot() && service.progress.one_off.is_none()
+    service.has_one_node() && service.progress.one_off.is_none()
 }
 
 /// Returns true if the service runs on the node of its Compose project.

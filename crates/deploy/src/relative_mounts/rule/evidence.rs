@@ -40,6 +40,7 @@ pub(super) struct Line {
     pub(super) has_bind_options: bool,
     /// Whether a service with several tasks mounts it.
     pub(super) is_spread: bool,
+    pub(super) needs_separate_copies: bool,
     pub(super) is_in_home: bool,
     pub(super) is_whole_home: bool,
     pub(super) is_env_file: bool,
@@ -162,6 +163,7 @@ fn line(source: &Source) -> Line {
         needs_writes: source.needs_writes,
         has_bind_options: source.has_bind_options(false),
         is_spread: source.is_spread,
+        needs_separate_copies: source.needs_separate_copies,
         is_in_home: source.is_in_home(),
         is_whole_home: source.path == "~/",
         is_env_file: source.path.ends_with("/.env"),
@@ -303,7 +305,7 @@ impl Evidence {
     /// Returns true if the way in which it is mounted suggests that programs only read it.
     pub(super) fn is_configuration(&self) -> bool {
         let Evidence { line, git, .. } = self;
-        // Replicas on several nodes cannot share a volume.
+        // A volume would keep the replicas on one node.
         let is_read = line.is_at_system_path && self.has_content() || line.is_spread && git.is_tracked;
         let is_built_site = line.is_at_web_root && self.has_content() && !git.is_tracked;
         is_read && !self.expects_writes() || is_built_site || git.has_filled_templates

@@ -38,7 +38,7 @@ pub(super) fn node_path(source: &Evidence) -> Option<Outcome> {
     let (node, line) = (source.node.as_ref()?, &source.line);
     let is_data_file = line.needs_writes || line.is_writable && !line.is_at_system_path && !line.is_in_home;
     let is_bound_file = node.is_file && (!is_data_file || source.swarm.lacks_subpaths);
-    let fits_no_volume = is_bound_file || node.is_shared || line.is_spread || line.is_whole_home;
+    let fits_no_volume = is_bound_file || node.is_shared || line.needs_separate_copies || line.is_whole_home;
     let is_filled_by_node = !line.is_writable && !source.git.is_tracked;
     (fits_no_volume || is_filled_by_node).then(|| Ok(Plan::Bind(node.path.clone())))
 }

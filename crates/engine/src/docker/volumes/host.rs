@@ -1,6 +1,6 @@
 //! The [`Host`] implementation for Docker.
 
-use super::{changes, host_dir, keeper, probes, threads};
+use super::{changes, host_dir, keeper, mark, probes, threads};
 use crate::data_search::can_bind;
 use crate::docker::file_link;
 use crate::docker::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, observe};
@@ -38,6 +38,15 @@ enum View {
 // === impl DockerEngine ===
 
 impl DockerEngine {
+    /// Returns true if this process sees all these host paths, and they are on the host's own disks.
+    async fn are_local(&self, paths: impl IntoIterator<Item = impl AsRef<Path>>) -> bool {
+        let (view, mounts) = (self.view().await, MountTable::read().await);
+        let is_local = |path: &Path| {
+            (view == View::All || view == View::Mounts && mounts.is_mounted(path)) && !mounts.is_shared(path)
+        };
+        paths.into_iter().all(|path| is_local(path.as_ref()))
+    }
+
     #[allow(clippy::disallowed_methods)] // this crate is the I/O boundary to the engine
     async fn view(&self) -> View {
         let Endpoint::Unix(path) = &self.endpoint else { return View::Nothing };
@@ -116,6 +125,7 @@ impl Host for DockerEngine {
             let networks = listed.network_settings.take().and_then(|settings| settings.networks).unwrap_or_default();
             let listed = observe::summary(listed);
             if !listed.labels.contains_key(keeper::VOLUME_LABEL)
+                && !listed.labels.contains_key(super::compose_guard::SERVICE_LABEL)
                 && let Some(mut summary) = ForeignSummary::new(listed, mounts)
             {
                 summary.container.networks = networks.into_keys().collect_set();
@@ -146,6 +156,14 @@ impl Host for DockerEngine {
             hostname: config.hostname.unwrap_or_default(),
             image: ForeignImage { name, id: image_id, ..ForeignImage::default() },
         }))
+    }
+
+    async fn guard_compose_services(
+        &self,
+        owner: &str,
+        services: &BTreeMap<model::ServiceName, Option<String>>,
+    ) -> Result<(), EngineError> {
+        super::compose_guard::apply(self, owner, services).await
     }
 
     async fn restart_unless_stopped(&self, id: &str) -> Result<(), EngineError> {
@@ -192,6 +210,16 @@ impl Host for DockerEngine {
         threads::blocking(&crate::VolumeWork::default(), move |_| file_link::link(&file)).await
     }
 
+    async fn path_mark(&self, path: &str) -> Option<Timestamp> {
+        if self.are_local([path]).await { mark::read_of_path(path).await } else { None }
+    }
+
+    async fn set_path_mark(&self, path: &str, mark: Timestamp) {
+        if self.are_local([path]).await {
+            mark::write_of_path(path, mark).await;
+        }
+    }
+
     async fn examine_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, FoundData> {
         let view = self.view().await;
         let mounts = if view == View::Nothing { MountTable::default() } else { MountTable::read().await };
@@ -201,12 +229,8 @@ impl Host for DockerEngine {
     }
 
     async fn are_unchanged_since(&self, paths: &BTreeSet<String>, since: Timestamp) -> bool {
-        let (view, mounts) = (self.view().await, MountTable::read().await);
         // Another host's clock stamps the files of a network file system.
-        let is_local = |path: &Path| {
-            (view == View::All || view == View::Mounts && mounts.is_mounted(path)) && !mounts.is_shared(path)
-        };
-        paths.iter().all(|path| is_local(Path::new(path))) && changes::are_unchanged(paths, since).await
+        self.are_local(paths).await && changes::are_unchanged(paths, since).await
     }
 
     async fn resolve_paths(&self, paths: &BTreeSet<String>) -> BTreeMap<String, PathBuf> {

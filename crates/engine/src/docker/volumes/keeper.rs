@@ -29,17 +29,32 @@ const ATTEMPTS: u32 = 4;
 impl DockerEngine {
     /// Starts the keeper of an existing volume, unless it is running.
     pub(super) async fn start_keeper(&self, owner: &str, volume: &VolumeName) -> Result<(), EngineError> {
-        let name = container_name(owner, volume);
+        self.start_idle_container(&container_name(owner, volume), &create_body(owner, volume)).await
+    }
+
+    /// Starts a container of [`idle_body`], and first creates it unless it exists.
+    pub(super) async fn start_idle_container(&self, name: &str, body: &ContainerCreateBody) -> Result<(), EngineError> {
         for _ in 1..ATTEMPTS {
-            match self.create_and_start_keeper(&name, owner, volume).await {
+            match self.create_and_start_idle(name, body).await {
                 Err(EngineError::NotFound(_) | EngineError::Conflict(_)) => {}
                 done => return done,
             }
         }
-        self.create_and_start_keeper(&name, owner, volume).await
+        self.create_and_start_idle(name, body).await
     }
 
-    async fn create_and_start_keeper(&self, name: &str, owner: &str, volume: &VolumeName) -> Result<(), EngineError> {
+    async fn create_and_start_idle(&self, name: &str, body: &ContainerCreateBody) -> Result<(), EngineError> {
+        // The name can be that of a user's container, which must not be started.
+        let is_own =
+            |found: &crate::ContainerState| body.labels.iter().flatten().all(|(key, _)| found.labels.contains_key(key));
+        match self.inspect(name).await? {
+            Some(found) if !is_own(&found) => {
+                return Err(EngineError::Rejected(format!("another container has the name {name}")));
+            }
+            Some(found) if found.phase == crate::ContainerPhase::Running => return Ok(()),
+            Some(found) => return self.start(&found.id).await,
+            None => {}
+        }
         let client = self.client().await?;
         let call = client.inspect_image(IMAGE, None::<query::InspectImageOptions>);
         match self.call_with_timeout("inspect an image", READ_TIMEOUT, call).await {
@@ -47,11 +62,8 @@ impl DockerEngine {
             found => drop(found?),
         }
         let options = query::CreateContainerOptionsBuilder::new().name(name).build();
-        let call = client.create_container(Some(options), create_body(owner, volume));
-        match self.call_with_timeout("create a container", WRITE_TIMEOUT, call).await {
-            Ok(_) | Err(EngineError::Conflict(_)) => self.start(name).await,
-            Err(error) => Err(error),
-        }
+        let call = client.create_container(Some(options), body.clone());
+        self.start(&self.call_with_timeout("create a container", WRITE_TIMEOUT, call).await?.id).await
     }
 
     async fn import_keeper_image(&self) -> Result<(), EngineError> {
@@ -87,15 +99,20 @@ fn create_body(owner: &str, volume: &VolumeName) -> ContainerCreateBody {
         }),
         ..Mount::default()
     };
+    idle_body([(VOLUME_LABEL, volume.as_str()), (OWNER_LABEL, owner)], Some(mount))
+}
+
+/// Returns the settings of a container that does nothing, and has no access to anything but `mount`.
+pub(super) fn idle_body(labels: [(&str, &str); 2], mount: Option<Mount>) -> ContainerCreateBody {
     ContainerCreateBody {
         image: Some(IMAGE.into()),
         entrypoint: Some(vec![format!("/{PROGRAM}")]),
-        labels: Some([(VOLUME_LABEL.into(), volume.to_string()), (OWNER_LABEL.into(), owner.into())].into()),
+        labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
         // As process 1 without a signal handler, the program ignores every other signal.
         stop_signal: Some("SIGKILL".into()),
         network_disabled: Some(true),
         host_config: Some(HostConfig {
-            mounts: Some(vec![mount]),
+            mounts: Some(Vec::from_iter(mount)),
             network_mode: Some("none".into()),
             cap_drop: Some(vec!["ALL".into()]),
             readonly_rootfs: Some(true),

@@ -5,7 +5,8 @@ use crate::existing_data::mounts::PathMount;
 use crate::host_paths::content;
 use compact::Collect;
 use control::volume_location::known_presence;
-use model::{CopyOrigin, Node, NodeId, PathLocation, PathPresence, Service};
+use control::volumes::recorded_mounts;
+use model::{CopyOrigin, DataSource, Node, NodeId, PathLocation, PathPresence, RecordedMount, Service};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -69,7 +70,10 @@ impl<'a> Decision<'a> {
         if chooses && !is_new {
             with_data = service.progress.data.paths.get(path).map(|known| known.with_data.clone()).unwrap_or_default();
         } else if chooses
-            && let Some(node) = self.node_of_writers(service, path).or(home.filter(|home| with_data.contains(home)))
+            && let Some(node) = self
+                .node_of_writers(service, path)
+                .or_else(|| self.recorded_node(service, path))
+                .or(home.filter(|home| with_data.contains(home)))
         {
             with_data = compact::set([node]);
         } else if chooses && with_data.len() > 1 && !all.iter().all(|one| one.found.is_file) {
@@ -107,6 +111,14 @@ impl<'a> Decision<'a> {
         };
         let has_path = |node: &Node| answer(node).and_then(|all| all.paths.get(path)).is_some_and(|f| content.is_in(f));
         Some(Arc::new(PathPresence::new(content, &nodes, |node| is_kept(node) || has_path(node))))
+    }
+
+    /// Returns the node on which an earlier service of this name wrote to the path, even if that node is silent.
+    fn recorded_node(&self, service: &Service, path: &str) -> Option<NodeId> {
+        let is_path =
+            |mount: &RecordedMount| matches!(&mount.source, DataSource::Bind(own) if Path::new(own) == Path::new(path));
+        let node = recorded_mounts(self.search.before, &service.spec).into_values().find(is_path)?.node?;
+        self.is_allowed(service, &node).then_some(node)
     }
 
     /// Returns the only suitable node on which other single replicas write to the path.

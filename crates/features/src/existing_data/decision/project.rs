@@ -2,23 +2,28 @@
 
 use super::takeover::is_of;
 use super::{CHOOSE_NODE, Decision, NAMES_MAX};
+use crate::existing_data::has_reported;
 use crate::existing_data::mounts::VolumeMount;
 use control::change::stop::services_of;
 use control::foreign_ports::ForeignPorts;
-use model::{ComposeMember, FoundData, Mount, NativeRoute, Node, STACK_LABEL, Service, VolumeName};
+use model::{ComposeMember, ForeignContainer, FoundData, Mount, NativeRoute, Node, STACK_LABEL, Service, VolumeName};
 use std::collections::BTreeSet;
 
 impl<'a> Decision<'a> {
     /// Gives a single replica the anonymous volumes of its container under Docker Compose, and returns them.
     pub(super) fn adopt_anonymous_volumes(&mut self, service: &mut Service) -> Vec<VolumeMount> {
         let (mut nodes, mut excluded, mut found) = (BTreeSet::new(), Vec::new(), model::AnonymousVolumes::new());
-        for (node, container) in
-            self.containers().filter(|(_, container)| is_of(service, container) && !container.is_removed)
-        {
+        // `docker compose down` removes the container, but not its volumes.
+        let counts = |found: &ForeignContainer| is_of(service, found) && !(found.is_removed && found.is_taken_over);
+        for (node, container) in self.containers().filter(|(_, container)| counts(container)) {
             for mount in
                 container.mounts.iter().filter(|mount| service.spec.task.allows_anonymous_volume(&mount.target))
             {
-                let Some(name) = mount.source.parse::<VolumeName>().ok().filter(VolumeName::is_anonymous) else {
+                let exists =
+                    |name: &VolumeName| !container.is_removed || self.findings[node].volumes.contains_key(name);
+                let Some(name) =
+                    mount.source.parse::<VolumeName>().ok().filter(VolumeName::is_anonymous).filter(exists)
+                else {
                     continue;
                 };
                 match service.progress.data.kept_volumes.get(&mount.target) {
@@ -63,26 +68,10 @@ impl<'a> Decision<'a> {
             .is_some_and(|deployment| services_of(self.search.before, deployment.stack).next().is_none())
     }
 
-    /// Returns the name of the stack if the swarm has neither its services nor its volumes.
-    fn new_stack(&self) -> Option<&'a str> {
-        let mut volumes = self.search.services.iter().flat_map(|own| &own.volumes);
-        let is_new =
-            self.is_first_deployment() && volumes.all(|mount| self.search.before.volume(&mount.name).is_none());
-        is_new.then_some(self.search.deployment?.stack)
-    }
-
-    /// Reports a relative mount whose directory on the server is unknown. `stack deploy` does not look for it, and after
-    /// `docker compose down` no label names it.
+    /// Reports a relative mount whose directory on the server is unknown, because no container's label names it.
     pub(super) fn check_unknown_directory(&mut self, service: &Service, mount: &VolumeMount) {
-        let (Some(path), Some(stack)) = (&mount.relative_path, self.new_stack()) else { return };
-        if let Some((node, _)) = self.containers().next().filter(|_| !self.refuses_hazards()) {
-            let message = format!(
-                "`{path}` starts empty, although {} has Compose project {stack}; to use its directory, run `swarmlite stack \
-         rm --volumes {stack}` and `swarmlite deploy`",
-                self.names([node])
-            );
-            return self.report(service, false, message);
-        }
+        let (Some(path), Some(stack)) = (&mount.relative_path, self.search.new_stack()) else { return };
+
         let is_own =
             |found: &FoundData| found.labels.get(ComposeMember::PROJECT_LABEL).is_some_and(|project| project == stack);
         let is_unknown = |all: &model::DataFindings| {
@@ -96,41 +85,56 @@ impl<'a> Decision<'a> {
                  its directory; run `docker compose create` in that directory, or mount a named volume instead",
                 self.names([node])
             );
-            self.report(service, self.refuses_hazards(), message);
+            self.withhold(service, mount.name.as_str(), &message);
         }
     }
 
-    /// A node that did not answer stops a deployment only if it is known to have the Compose project.
+    /// A node that did not answer stops a new stack if it may have that stack's data. Otherwise, it causes a warning.
     pub(super) fn check_silent_nodes(&mut self) {
-        let nodes = self.search.before.nodes().map(AsRef::as_ref);
-        let is_silent = |node: &Node| self.findings.get(&node.id).is_none_or(|all| !all.unanswered.is_empty());
-        let silent: Vec<&Node> = nodes.filter(|node| node.description.is_some() && is_silent(node)).collect();
-        let stack = self.new_stack();
-        let has_project = |node: &&&Node| {
-            node.description.iter().flat_map(|own| &own.compose_projects).any(|name| Some(name.as_str()) == stack)
-        };
-        if let (Some(node), Some(stack), Some(own)) =
-            (silent.iter().find(has_project), stack, self.search.services.first())
-        {
+        let search = self.search;
+        let is_silent = |node: &&Node| self.findings.get(&node.id).is_none_or(|all| !all.unanswered.is_empty());
+        let silent: Vec<&Node> = search.before.nodes().map(AsRef::as_ref).filter(is_silent).collect();
+        let reason = search
+            .new_stack()
+            .and_then(|stack| silent.iter().find_map(|node| Some((node, self.may_have_data(node, stack)?))));
+        if let (Some((node, (name, fact))), Some(own)) = (reason, search.services.first()) {
             let message = format!(
-                "{} has Compose project {stack}, but does not answer the search for its data: bring the node back, or \
-                 remove it to start without that data",
+                "{} {fact}, and does not answer the search for data: bring the node back, or remove it",
                 self.names([&node.id])
             );
-            self.report(own.service, self.refuses_hazards() || self.search.grant.is_some(), message);
-        } else if let Some(service) = self.starts_empty {
-            let silent: Vec<&Node> = silent.into_iter().filter(|node| self.is_allowed(service, &node.id)).collect();
-            if silent.is_empty() {
-                return;
+            // A limited user cannot decide about a project that only an administrator may take over.
+            match search.grant {
+                Some(_) => self.report(own.service, true, message),
+                None => self.withhold(own.service, &name, &message),
             }
-            let names = self.names(silent.iter().map(|node| &node.id));
-            self.report(service, false, format!("{names} could not be searched for existing data (no answer)"));
+        } else if let Some(service) = self.starts_empty {
+            let allowed = Vec::from_iter(silent.iter().map(|node| &node.id).filter(|id| self.is_allowed(service, id)));
+            if !allowed.is_empty() {
+                let names = self.names(allowed);
+                self.report(service, false, format!("{names} could not be searched for existing data (no answer)"));
+            }
         }
+    }
+
+    /// Returns the name of the project whose data a silent node may have, and the fact that suggests it.
+    fn may_have_data(&self, node: &Node, stack: &str) -> Option<(String, String)> {
+        if !has_reported(node) {
+            let applies = self.search.deployment.is_some()
+                && self.starts_empty.is_some_and(|service| self.is_allowed(service, &node.id));
+            return applies.then(|| (stack.to_owned(), "has never reported its data".to_owned()));
+        }
+        if node.description.iter().flat_map(|own| &own.compose_projects).any(|name| name == stack) {
+            return Some((stack.to_owned(), format!("has Compose project {stack}")));
+        }
+        let similar = self.search.similar_projects(node);
+        let project = similar.first().filter(|_| self.starts_empty.is_some())?;
+        Some(((*project).clone(), format!("has Compose project {project} with the same services")))
     }
 
     /// The search of a limited user finds only the named volumes of a Compose project.
     pub(super) fn check_limited_user(&mut self) {
-        let Some(stack) = self.new_stack().filter(|_| self.refuses_hazards() && self.search.grant.is_some()) else {
+        let Some(stack) = self.search.new_stack().filter(|_| self.refuses_hazards() && self.search.grant.is_some())
+        else {
             return;
         };
         let mut hosts = self.search.before.nodes().flat_map(|node| &node.description);
@@ -182,7 +186,7 @@ impl<'a> Decision<'a> {
         let has_adopted = self.containers().next().is_some() || !self.volumes.is_empty();
         let applies =
             self.refuses_hazards() && self.search.grant.is_none() && self.starts_empty.is_some() && !has_adopted;
-        let Some(stack) = self.new_stack().filter(|_| applies) else { return };
+        let Some(stack) = self.search.new_stack().filter(|_| applies) else { return };
         let before = self.search.before;
         let ports = ForeignPorts::new(before);
         for service in self.search.changed.iter().copied() {

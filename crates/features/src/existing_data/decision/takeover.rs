@@ -14,7 +14,7 @@ use super::{Decision, NAMES_MAX};
 use control::volume_location::node_name;
 use model::{
     ContainerSpec, DataFindings, ForeignContainer, ForeignMount, FoundData, ImageReference, Mount, MountKind, NodeId,
-    Service, TaskSpec,
+    Service,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,12 +25,16 @@ struct Comparison<'a> {
     container: &'a ForeignContainer,
     /// The findings of the container's node.
     found: &'a DataFindings,
+    /// Whether the service gets the container's anonymous volumes and directories, as a Compose service does.
+    adopts: bool,
 }
 
 /// The end of a sentence about the container, and the remedy.
 struct Difference {
     text: String,
     remedy: String,
+    /// The name of the written data that the service would start without.
+    data: Option<String>,
 }
 
 const RULES: [fn(&Comparison<'_>) -> Vec<Difference>; 3] = [lost_mounts, other_hostname, lost_neighbors];
@@ -44,13 +48,15 @@ fn lost_mounts(case: &Comparison<'_>) -> Vec<Difference> {
             None => "nothing".to_owned(),
         };
         let change = match source {
-            _ if is_anonymous(source) && !case.container.is_removed => "remove the mount at that path".to_owned(),
+            _ if !case.adopts => "deploy with `swarmlite deploy`, which takes such data over".to_owned(),
+            _ if is_anonymous(source) => "remove the mount at that path".to_owned(),
             path if path.starts_with('/') => format!("mount `{path}:{target}{}`", if *read_only { ":ro" } else { "" }),
             name => format!("mount a volume with `name: {name}` at that path"),
         };
         Difference {
             text: format!("has {} at {target}, where the service would mount {planned}", describe(source)),
             remedy: format!("{change}, or add the server's override file with -c"),
+            data: (!read_only).then(|| source.clone()),
         }
     };
     lost.map(difference).collect()
@@ -64,6 +70,7 @@ fn other_hostname(case: &Comparison<'_>) -> Vec<Difference> {
             "has the host name {had} instead of {planned}, and programs such as RabbitMQ find their data by it"
         ),
         remedy: format!("set `hostname: {had}`"),
+        data: None,
     }))
 }
 
@@ -81,6 +88,7 @@ fn lost_neighbors(case: &Comparison<'_>) -> Vec<Difference> {
                  {network}-swarm` and `external: true` in every project, and run `docker compose up -d` for those that \
                  stay"
             ),
+            data: None,
         })
     };
     case.container.networks.iter().filter_map(difference).collect()
@@ -98,14 +106,6 @@ fn describe(source: &str) -> String {
     }
 }
 
-/// Returns true for a socket or a system path, such as `/etc/localtime`.
-fn is_system_path(path: &str) -> bool {
-    let (mut spec, mount) =
-        (TaskSpec::default(), Mount { kind: MountKind::Bind, source: path.into(), ..Mount::default() });
-    spec.container_mut().into_iter().for_each(|container| container.mounts.push(mount.clone()));
-    !spec.writes_data()
-}
-
 // === impl Comparison ===
 
 impl Comparison<'_> {
@@ -114,7 +114,7 @@ impl Comparison<'_> {
     }
 
     fn has_data(&self, mount: &ForeignMount) -> bool {
-        let is_system = mount.kind == MountKind::Bind && is_system_path(&mount.source);
+        let is_system = mount.kind == MountKind::Bind && !Mount::is_data_path(&mount.source);
         !is_system && self.found_at(&mount.source).is_some_and(|found| found.has_data)
     }
 
@@ -128,9 +128,7 @@ impl Comparison<'_> {
 
     /// Returns true if the service gets the data of the container's mount at the same path.
     fn keeps(&self, had: &ForeignMount) -> bool {
-        // As under Compose, the anonymous volumes of a removed container are not attached again.
-        let (is_bind, is_adopted) =
-            (had.kind == MountKind::Bind, is_anonymous(&had.source) && !self.container.is_removed);
+        let (is_bind, is_adopted) = (had.kind == MountKind::Bind, self.adopts && is_anonymous(&had.source));
         let Some(planned) = self.planned_at(&had.target) else {
             // Compose binds the files of secrets and configs, and the client has compared a sent source with the node's.
             let is_file = self.spec.dependency_files().any(|file| Path::new(&file.path) == Path::new(&had.target));
@@ -142,7 +140,7 @@ impl Comparison<'_> {
             || identity(&planned.source).is_some_and(|own| Some(own) == identity(&had.source))
             || is_volume && planned.source.is_empty() && is_adopted
             // The client looks for a relative source wherever the container binds it.
-            || is_volume && is_bind && planned.volume_labels.contains_key(labels::RELATIVE_MOUNT)
+            || self.adopts && is_volume && is_bind && planned.volume_labels.contains_key(labels::RELATIVE_MOUNT)
     }
 }
 
@@ -179,37 +177,40 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// Gives the service the host name of its container, and reports the differences from it.
+    /// Gives a Compose service the host name of its container, and reports the differences from it. Any other service
+    /// is only kept from starting without the container's data.
     pub(super) fn continue_container(&mut self, service: &mut Service) {
         let (all, home) = (self.predecessors(service), self.pinned_node(service));
         let at_home = all.iter().find(|(node, _)| Some(*node) == home.as_ref());
         let Some(&(node, container)) = at_home.or(all.first()) else { return };
-        if service.spec.mode.has_single_slot() && !container.hostname.is_empty() {
+        let adopts = service.progress.data.is_compose;
+        if service.spec.mode.has_single_slot() && adopts && !container.hostname.is_empty() {
             service.progress.data.hostname = Some(container.hostname.clone());
         }
         let Some(spec) = service.spec.task.container().filter(|_| !container.is_taken_over) else { return };
-        let case = Comparison { spec, container, found: &self.findings[node] };
+        let case = Comparison { spec, container, found: &self.findings[node], adopts };
         let (name, host) = (&container.name, node_name(self.search.before, node));
-        self.note_settings(service, &case);
+        if adopts {
+            self.note_settings(service, &case);
+        }
         let is_kept = |mount: &ForeignMount| is_anonymous(&mount.source) && case.has_data(mount) && case.keeps(mount);
         let alternative = match container.mounts.iter().any(is_kept) {
             true => "make the change in a later deployment".to_owned(),
             false => format!("run `docker rm {name}` on that node"),
         };
-        for Difference { text, remedy } in RULES.iter().flat_map(|rule| rule(&case)) {
-            // Removing the container is how a user says that a difference is wanted.
-            if container.is_removed {
-                self.report(
+        for Difference { text, remedy, data } in RULES.iter().flat_map(|rule| rule(&case)) {
+            let state = if container.is_removed { "removed " } else { "" };
+            let message = format!("Compose's {state}container {name} on node {host} {text}: {remedy}");
+            match data {
+                Some(data) => self.withhold(service, &data, &message),
+                None if !adopts => {}
+                // Removing the container is how a user says that a difference without data is wanted.
+                None if container.is_removed => self.report(service, false, message),
+                None => self.report(
                     service,
-                    false,
-                    format!("Compose's removed container {name} on node {host} {text}: {remedy}"),
-                );
-            } else {
-                let message = format!(
-                    "Compose's container {name} on node {host} {text}: {remedy}; if you want the difference, \
-                     {alternative}"
-                );
-                self.report(service, self.refuses_hazards(), message);
+                    self.refuses_hazards(),
+                    format!("{message}; if you want the difference, {alternative}"),
+                ),
             }
         }
     }
@@ -250,7 +251,7 @@ impl<'a> Decision<'a> {
             let Some(member) = container.compose.as_ref().filter(|_| !is_planned(container)) else { continue };
             let is_renamed = |own: &&&Service| {
                 own.spec.task.container().is_some_and(|spec| {
-                    let case = Comparison { spec, container, found: &self.findings[node] };
+                    let case = Comparison { spec, container, found: &self.findings[node], adopts: true };
                     let tag = |image: &str| ImageReference::new(image).short_tagged();
                     tag(&spec.image) == tag(&container.image.name) && case.writes_data()
                 }) && !own.spec.mode.is_job()

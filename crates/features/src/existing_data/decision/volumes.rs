@@ -6,10 +6,10 @@ use crate::existing_data::Refusal;
 use crate::existing_data::mounts::VolumeMount;
 use crate::volume_origin;
 use compact::{Collect, Sort};
-use control::volume_location::{host, node_name};
+use control::volume_location::{host, new_copy, node_name};
 use model::{
-    AnonymousMount, CopyOrigin, FoundData, GrantedName, NodeId, PathLocation, STACK_LABEL, Service, Volume, VolumeCopy,
-    VolumeName, limits,
+    AnonymousMount, CopyOrigin, ForeignContainer, FoundData, GrantedName, NodeId, PathLocation, STACK_LABEL, Service,
+    Staleness, Volume, VolumeCopy, VolumeName, limits,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -91,11 +91,38 @@ impl<'a> Decision<'a> {
             self.check_writers(service, &subject, all.iter().filter(|one| is_reached(one.node)), is_shared);
         }
         all.retain(|one| record.copies.iter().chain(&record.forgotten).all(|copy| copy.node != *one.node));
-        let choice = Choice { record, subject, all, is_shared };
+        let mut choice = Choice { record, subject, all, is_shared };
         let Some(current) = current else { return self.decide_first_use(service, mount, choice) };
         self.check_ignored_directory(service, mount, &choice.record, &current);
+        self.check_stale_copies(service, &mut choice.record);
         self.keep_recorded(service, choice, &current, original.as_ref());
         true
+    }
+
+    /// Rejects a first deployment if Compose has run the service on a stale copy since the swarm left that copy.
+    fn check_stale_copies(&mut self, service: &Service, record: &mut Volume) {
+        let name = record.id.clone();
+        for index in 0..record.copies.len() {
+            let copy = &mut record.copies[index];
+            let left_at =
+                copy.staleness.filter(|_| !copy.is_foreign() && self.is_first_deployment()).map(|own| own.used_until);
+            let has_written = |container: &&ForeignContainer| {
+                left_at.is_some()
+                    && container.started_at > left_at
+                    && container.mounts.iter().any(|mount| !mount.read_only && mount.source == name.as_str())
+            };
+            if self.last_user(service, &copy.node).filter(has_written).is_none() {
+                continue;
+            }
+            copy.staleness = Some(Staleness { used_until: self.now, has_unique_writes: true, loss: None });
+            let message = format!(
+                "Compose has run on the stale copy of volume {name} on node {0}, so that copy has writes which the \
+                 swarm's lacks: to continue with it, run `swarmlite volume revert --node {0} --copy {name} {name}`",
+                host(copy)
+            );
+            self.withhold(service, name.as_str(), &message);
+            self.volumes.insert(name.clone(), record.clone());
+        }
     }
 
     /// Leaves the service with the `current` copy, and reports and protects the data on other nodes.
@@ -121,23 +148,23 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// Warns about an external volume that no node has reported. Compose refuses it, but files that rely on a node to create
-    /// it must keep working.
+    /// Rejects an external volume that no node has reported, as Compose does.
     fn check_external(&mut self, service: &Service, name: &VolumeName) {
         let is_external =
             self.search.deployment.is_some_and(|own| own.external_volumes.iter().any(|own| own == name.as_str()));
         if is_external && self.refuses_hazards() && self.search.grant.is_none() {
             let message = format!(
-                "no node has reported the external volume {name}, so it starts empty; check the name with `docker volume ls` on its node"
+                "no node has reported the external volume {name}: check the name with `docker volume ls` on its node, or \
+                 create the volume there"
             );
-            self.report(service, false, message);
+            self.withhold(service, name.as_str(), &message);
         }
     }
 
     /// Chooses the data of a volume that no service uses yet. The result is that of [`Decision::decide_volume`].
     fn decide_first_use(&mut self, service: &Service, mount: &VolumeMount, choice: Choice<'a>) -> bool {
         let (name, Choice { mut record, subject, all, is_shared }) = (&mount.name, choice);
-        if all.is_empty() {
+        if all.is_empty() && !record.lists_data() {
             self.check_external(service, name);
         }
         let is_directory = all.iter().any(|one| matches!(one.origin, CopyOrigin::Directory(_)));
@@ -285,11 +312,10 @@ impl<'a> Decision<'a> {
     }
 
     fn copy(&self, candidate: &Candidate<'_>) -> VolumeCopy {
-        let description = self.search.before.node(candidate.node).and_then(|node| node.description.as_ref());
-        let (hostname, engine_id) =
-            description.map(|own| (own.hostname.clone(), own.engine.id.clone())).unwrap_or_default();
-        let (node, origin) = (candidate.node.clone(), candidate.origin.clone());
-        VolumeCopy { node, hostname, engine_id, since: self.now, services: BTreeSet::new(), origin, staleness: None }
+        VolumeCopy {
+            origin: candidate.origin.clone(),
+            ..new_copy(self.search.before, candidate.node, self.now, BTreeSet::new())
+        }
     }
 
     /// Returns the records that protect the data that was not chosen. Nothing shows that it is stale.

@@ -71,7 +71,7 @@ fn each_mount_with_data_continues_or_is_named() {
         }
         case.assert_refused(refusal);
         case.predecessor().is_removed = true;
-        case.assert_warned("Compose's removed container");
+        case.assert_withheld(source);
         case.predecessor().is_taken_over = true;
         case.assert_accepted();
         (case.predecessor().is_removed, case.predecessor().is_taken_over) = (false, false);
@@ -198,12 +198,38 @@ fn container_that_has_not_run_since_the_move_is_outdated() {
 }
 
 #[test]
-fn anonymous_volume_of_a_removed_container_is_named_but_not_adopted() {
+fn anonymous_volume_of_a_removed_container_is_adopted_unless_a_task_has_replaced_it() {
     let anonymous = "f".repeat(64);
     let mut case = Case::after("shop_rows", &anonymous, "/other");
     case.predecessor().is_removed = true;
-    case.assert_warned(&format!("a volume with `name: {anonymous}`"));
+    assert_eq!(case.decide().services[0].progress.data.kept_volumes["/other"].as_str(), anonymous);
+    case.predecessor().is_taken_over = true;
     assert!(case.decide().services[0].progress.data.kept_volumes.is_empty());
+}
+
+#[test]
+fn writes_of_compose_to_a_stale_copy_need_consent() {
+    let mut case = Case::after("shop_rows", "shop_rows", "/data");
+    case.move_away();
+    let (stale, left_at) = (&mut case.records[0].copies[0], Timestamp(5));
+    (stale.origin, stale.staleness) =
+        (CopyOrigin::Swarm, Some(Staleness { used_until: left_at, has_unique_writes: false, loss: None }));
+    case.predecessor().started_at = Some(Timestamp(4));
+    assert_eq!(case.decide().refusals, []);
+    case.predecessor().started_at = Some(Timestamp(6));
+    case.assert_withheld("shop_rows");
+    assert!(case.decide().volumes[0].copies[0].staleness.unwrap().has_unique_writes);
+}
+
+#[test]
+fn written_data_of_any_container_needs_consent_from_every_client() {
+    let mut case = Case::after("shop_rows", "/srv/rows", "/data");
+    case.assert_withheld("/srv/rows");
+    case.predecessor().is_removed = true;
+    case.assert_withheld("/srv/rows");
+    (case.policy, case.service.progress.data.is_compose) = (DeploymentPolicy::STACK_DEPLOY, false);
+    case.service.spec.labels.insert(STACK_LABEL.into(), "shop".into());
+    case.assert_withheld("/srv/rows");
 }
 
 #[test]
