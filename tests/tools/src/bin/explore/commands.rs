@@ -263,12 +263,13 @@ fn stop_or_start(service: &snapshot::Service, client: Client, Context { action, 
     Command { waits, ..Command::new(client, args, goal).with_plan() }
 }
 
-/// Returns a command that must have the service's release and file, and none of the rows of a running task.
+/// Returns a command that must have the service's release and file. The caller adds the rows that it must see.
 fn one_off(service: &snapshot::Service, client: Client, Context { now, .. }: Context) -> Command {
     let release = snapshot::variable(service.template(), "RELEASE");
     let mut texts = vec![format!("{} {release} ", service.name)];
     texts.extend((!snapshot::variable(service.template(), "SENT").is_empty()).then(|| format!("sent-{release}-")));
-    texts.extend((!service.is_job() && is_steady(now, service)).then(|| "rows: 0".into()));
+    let mut mounts = snapshot::items(&service.template()["ContainerSpec"]["Mounts"]);
+    texts.extend(mounts.all(|mount| mount["Target"] != compose::DATA_PATH).then(|| "rows: 0".into()));
     // Otherwise, the command may fit on no node, or get the release from before an unfinished update.
     let is_certain = now.nodes.iter().all(snapshot::Node::is_available)
         && now.services_of(&service.stack).all(|other| is_complete(now, other) && other.is_up_to_date())

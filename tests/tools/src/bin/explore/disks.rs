@@ -1,11 +1,11 @@
-//! Restores and clones the disk with a node's data directory. The engine counts as having another disk, because
-//! Swarmlite cannot detect an old volume.
+//! Restores and clones the disk with a node's data directory. The engine counts as having another disk, except in
+//! `accidents`, which knows whether Swarmlite can detect the older volume.
 
 use crate::finding::{Checked, fail_finally};
 use crate::shell::check_text;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use swarmlite_tests::cluster::READY_TIMEOUT;
 use swarmlite_tests::private_engine::PrivateEngine;
@@ -14,10 +14,13 @@ use tempfile::TempDir;
 
 pub(crate) struct Disks {
     /// By node ID.
-    snapshots: BTreeMap<String, TempDir>,
+    snapshots: BTreeMap<String, HostSnapshot>,
     /// Additional arguments for the `dockerd` of a clone.
     engine_args: Vec<String>,
 }
+
+/// Directories of one host, each with a copy from the same moment.
+pub(crate) struct HostSnapshot(Vec<(PathBuf, TempDir)>);
 
 // === impl Disks ===
 
@@ -28,9 +31,7 @@ impl Disks {
 
     pub(crate) fn take_snapshots(&mut self, cluster: &Cluster) -> Outcome<()> {
         for node in &cluster.nodes {
-            let dir = new_dir()?;
-            copy_paused(node, dir.path())?;
-            self.snapshots.insert(node.id.clone(), dir);
+            self.snapshots.insert(node.id.clone(), HostSnapshot::take(node, vec![node.data_dir()])?);
         }
         Ok(())
     }
@@ -45,15 +46,9 @@ impl Disks {
 
     /// Cuts a host's power, and boots it from its snapshot.
     pub(crate) async fn restore(&mut self, cluster: &mut Cluster, index: usize) -> Outcome<()> {
-        cluster.cut_power(index);
-        let node = &mut cluster.nodes[index];
+        let node = &cluster.nodes[index];
         let snapshot = self.snapshots.remove(&node.id).ok_or(format!("{} has no snapshot", node.name()))?;
-        let is_off = || if node.is_running() { Err("its daemon still runs".into()) } else { Ok(()) };
-        wait::until_sync("the host is off", READY_TIMEOUT, is_off).await?;
-        // The directory itself may be a mount point.
-        programs::run(Command::new("find").arg(node.data_dir()).args(["-mindepth", "1", "-delete"]))?;
-        copy(snapshot.path(), &node.data_dir())?;
-        cluster.boot(index).await
+        snapshot.restore(cluster, index).await
     }
 
     /// Boots a copy of a running node on the spare host, and switches it off once it has recognized its original.
@@ -64,7 +59,7 @@ impl Disks {
         image::import_app(&engine.api()).await?;
         let mut clone =
             Node::new(original.index, original.manager, cluster.network().address(host), dir.path().join("n"))?;
-        copy_paused(original, &clone.data_dir())?;
+        while_paused(original, || copy(&original.data_dir(), &clone.data_dir()))?;
         clone.start(engine.command(&node::binary())?, &["--docker-host".into(), engine.address()])?;
         let is_marked = || if clone.data_dir().join("clone-of").exists() { Ok(()) } else { Err(clone.log_tail(15)) };
         let recognized = wait::until_sync("the clone gives way to its original", READY_TIMEOUT, is_marked).await;
@@ -77,14 +72,37 @@ impl Disks {
     }
 }
 
+// === impl HostSnapshot ===
+
+impl HostSnapshot {
+    pub(crate) fn take(node: &Node, dirs: Vec<PathBuf>) -> Outcome<Self> {
+        let save = |dir: PathBuf| new_dir().and_then(|saved| copy(&dir, saved.path()).map(|()| (dir, saved)));
+        while_paused(node, || dirs.into_iter().map(save).collect()).map(Self)
+    }
+
+    /// Cuts the host's power, and boots it with the earlier directories.
+    pub(crate) async fn restore(self, cluster: &mut Cluster, index: usize) -> Outcome<()> {
+        cluster.cut_power(index);
+        let node = &mut cluster.nodes[index];
+        let is_off = || if node.is_running() { Err("its daemon still runs".into()) } else { Ok(()) };
+        wait::until_sync("the host is off", READY_TIMEOUT, is_off).await?;
+        for (dir, saved) in &self.0 {
+            // The directory itself may be a mount point.
+            programs::run(Command::new("find").arg(dir).args(["-mindepth", "1", "-delete"]))?;
+            copy(saved.path(), dir)?;
+        }
+        cluster.boot(index).await
+    }
+}
+
 fn new_dir() -> Outcome<TempDir> {
     tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))
 }
 
 /// Pauses the daemon during the copy, so that all files are from one moment.
-fn copy_paused(node: &Node, target: &Path) -> Outcome<()> {
+fn while_paused<T>(node: &Node, copy: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
     node.signal(Signal::STOP)?;
-    let copied = copy(&node.data_dir(), target);
+    let copied = copy();
     node.signal(Signal::CONT).and(copied)
 }
 

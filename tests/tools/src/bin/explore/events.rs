@@ -11,9 +11,10 @@ use crate::features::Scope;
 use crate::finding::{Checked, fail_finally, unresponsive};
 use crate::scenario::Action;
 use crate::shell::{Client, Shell};
-use crate::snapshot::{Service, Snapshot, items, text};
+use crate::snapshot::{Container, Service, Snapshot, items, text};
 use crate::swarm::Swarm;
-use crate::{backups, releases, rivals};
+use crate::{accidents, backups, releases, rivals};
+use serde_json::Value;
 use std::time::Duration;
 use swarmlite_tests::wait;
 
@@ -38,6 +39,10 @@ pub(crate) async fn perform(
             rivals::run(action.variant as u64, swarm, shell, ledger).await?;
         }
         BadRelease if swarm.fault.is_none() => return releases::run(action.variant as u64, now, swarm, shell).await,
+        // A drain can move the data at any time.
+        DataAccidents if swarm.fault.is_none() && now.nodes.iter().all(|node| node.is_available()) => {
+            accidents::run(action.variant as u64, swarm, shell, ledger).await?;
+        }
         ScheduledBackup if swarm.fault.is_none() => return backups::run(Context { action, now, swarm }, shell).await,
         StartVpn if !swarm.neighbors.has_vpns() => {
             let started = swarm.neighbors.start_vpns(&swarm.cluster, action.variant)?;
@@ -53,18 +58,24 @@ pub(crate) async fn perform(
         Idle => return idle(now, swarm, shell).await,
         DeleteVolume => return delete_volumes(&action.stack, now, swarm, shell, ledger).await,
         PruneEngine if !swarm.is_faulty(swarm.index(action.node)) => {
-            let node = &swarm.cluster.nodes[swarm.index(action.node)];
-            ledger.forget_unused(now);
-            let flags = format!("--force{}", swarm.neighbors.prune_filter());
-            shell.run(Client::Docker, node, &format!("container prune {flags}")).await?;
-            // Engines before 23.0 lack the flag, and behave as if it were set.
-            if shell.run(Client::Docker, node, &format!("volume prune {flags} --all")).await?.code != Some(0) {
-                shell.run(Client::Docker, node, &format!("volume prune {flags}")).await?;
-            }
+            prune(swarm.index(action.node), swarm, shell, ledger).await?;
         }
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// Removes a node's stopped containers and unused volumes.
+pub(crate) async fn prune(node: usize, swarm: &Swarm, shell: &mut Shell, ledger: &mut Ledger) -> Checked {
+    let now = wait::until_command("the swarm responds", TIMEOUT, || Snapshot::take(swarm)).await;
+    ledger.forget_unused(&now.map_err(unresponsive)?);
+    let (node, flags) = (&swarm.cluster.nodes[node], format!("--force{}", swarm.neighbors.prune_filter()));
+    shell.run(Client::Docker, node, &format!("container prune {flags}")).await?;
+    // Engines before 23.0 lack the flag, and behave as if it were set.
+    if shell.run(Client::Docker, node, &format!("volume prune {flags} --all")).await?.code != Some(0) {
+        shell.run(Client::Docker, node, &format!("volume prune {flags}")).await?;
+    }
+    Ok(())
 }
 
 /// Reads what the loss of a node would cost, as an operator does.
@@ -160,7 +171,7 @@ async fn idle(now: &Snapshot, swarm: &Swarm, shell: &mut Shell) -> Checked<bool>
     passed.await.or_else(|message| fail_finally("commands/timers", message)).map(|()| true)
 }
 
-/// Deletes the unused volumes of a stack through Docker's API, as Portainer does.
+/// Deletes the unused volumes of a stack through Docker's API, as Portainer does. A keeper must not prevent that.
 async fn delete_volumes(
     stack: &str,
     now: &Snapshot,
@@ -171,15 +182,38 @@ async fn delete_volumes(
     let mut has_deleted = false;
     for (index, node) in now.nodes.iter().enumerate().filter(|(index, _)| !swarm.is_faulty(*index)) {
         let Some(engine) = &node.engine else { continue };
-        let mounts = || engine.containers.iter().flat_map(|container| items(&container.json["Mounts"]));
-        let unused = engine.volumes.iter().filter(|name| !mounts().any(|mount| mount["Name"] == **name));
+        let is_user = |container: &Container, name: &String| {
+            let is_awaited = |service: &Service| {
+                (service.can_sleep() || service.replicas() != Some(0))
+                    && (1..=3).any(|slot| service.volumes(slot).contains(name))
+            };
+            items(&container.json["Mounts"]).any(|mount| mount["Name"] == **name)
+                && (!container.is_keeper() || now.services.iter().any(is_awaited))
+        };
+        let unused = engine.volumes.iter().filter(|name| !engine.containers.iter().any(|found| is_user(found, name)));
         for name in unused.filter(|name| name.starts_with(stack)) {
             let output = shell.run(Client::Docker, &swarm.cluster.nodes[index], &format!("volume rm {name}")).await?;
             let mut stale = now.volume(name).into_iter().flat_map(|volume| items(&volume["StaleCopies"]));
             let is_stale = stale.any(|copy| copy["Node"]["ID"] == node.json["ID"] && copy["Name"] == **name);
             ledger.forget(|key, _| key == name && output.code == Some(0) && !is_stale);
+            if swarm.fault.is_none() && output.code == Some(0) {
+                check_record_ends(name, &node.json["ID"], swarm).await?;
+            }
             has_deleted = true;
         }
     }
     Ok(has_deleted)
+}
+
+/// Waits until no record lists the copy that a user has deleted on a node.
+async fn check_record_ends(name: &str, node: &Value, swarm: &Swarm) -> Checked {
+    let ended = wait::until_command("the record of the deleted volume ends", TIMEOUT, || async {
+        let now = Snapshot::take(swarm).await?;
+        let mut copies =
+            now.volumes.iter().flat_map(|volume| items(&volume["Copies"]).chain(items(&volume["StaleCopies"])));
+        copies
+            .find(|copy| copy["Name"] == name && copy["Node"]["ID"] == *node)
+            .map_or(Ok(()), |copy| Err(copy.to_string()))
+    });
+    ended.await.or_else(|message| fail_finally("data/record", message))
 }

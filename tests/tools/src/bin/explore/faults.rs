@@ -34,13 +34,17 @@ pub(crate) fn choose(swarm: &Swarm, kind: Feature, node: usize) -> Option<Fault>
     let node = if kind == FullDisk { last } else { swarm.index(node) };
     let is_possible = match kind {
         Rejoin => !swarm.managers.contains(&node),
-        // With fewer managers, the swarm waits for an operator's decision.
-        RestoredDisk if swarm.managers.contains(&node) && swarm.managers.len() < 3 => false,
-        RestoredDisk => swarm.disks.has_snapshot(&swarm.cluster.nodes[node]),
+        RestoredDisk => can_restore(swarm, node) && swarm.disks.has_snapshot(&swarm.cluster.nodes[node]),
         BlockedDataPath | BlockedGossip => last > 0,
         _ => true,
     };
     (is_possible && swarm.fault.is_none()).then_some(Fault { kind, node })
+}
+
+/// Returns whether a node may boot with an earlier data directory. With fewer than three managers, the swarm would wait
+/// for an operator's decision.
+pub(crate) fn can_restore(swarm: &Swarm, node: usize) -> bool {
+    !swarm.managers.contains(&node) || swarm.managers.len() >= 3
 }
 
 /// Returns the nodes that the leader may take for lost. An isolated single manager still leads, and loses all others.

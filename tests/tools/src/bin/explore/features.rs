@@ -53,7 +53,7 @@ features! {
         Copy, CopyWithData, ExpiringCopy, Backup, ScheduledBackup, Restore, Move, Drill, DeleteVolume,
         Stop, Start, OneOff, Read, Exec, Visit, Idle, Crash, Hang;
     NodeStep: Drain, Pause, Activate, Rebalance, ChangeRole, RotateCa, Diagnose, PruneEngine, StalledClient, Heal,
-        RivalDeployments, BadRelease, StartVpn, SnapshotDisks, ClonedDisk;
+        RivalDeployments, BadRelease, DataAccidents, StartVpn, SnapshotDisks, ClonedDisk;
     Fault: PowerCut, Reboot, DaemonCrash, DaemonRestart, HelperCrash, StoppedDaemon, StoppedEngine,
         Partition, OneWayLink, BlockedDataPath, BlockedGossip, FullDisk, Rejoin, RestoredDisk;
     Timing: Twice, Interrupted, Concurrent;
@@ -139,7 +139,8 @@ impl Feature {
 
     /// Returns whether the feature leaves something on the hosts or in the swarm, which a soak test would report.
     pub(crate) fn outlasts_scenario(self) -> bool {
-        [Https, Build, ForeignContainers, VpnRules, StartVpn, SnapshotDisks, RestoredDisk, ClonedDisk].contains(&self)
+        let disks = [SnapshotDisks, RestoredDisk, ClonedDisk, DataAccidents];
+        [Https, Build, ForeignContainers, VpnRules, StartVpn].contains(&self) || disks.contains(&self)
     }
 
     pub(crate) fn creates_copy(self) -> bool {
@@ -164,7 +165,7 @@ impl Feature {
             NewRelease | Reconfigure => &[RollBackStack, RollBackService, Deploy],
             NewSecret | UpdateSecret => &[NewSecret, Deploy, RollBackService],
             ScaleToZero => &[Scale, Deploy, PruneEngine, Drain],
-            RemoveStack | PruneService => &[Deploy, DeleteVolume, Relocate],
+            RemoveStack | PruneService => &[Deploy, DeleteVolume, Relocate, PruneEngine],
             RemoveWithVolumes | DeleteVolume => &[Deploy, Relocate],
             Copy | CopyWithData => &[NewRelease, Backup, Crash, RemoveWithVolumes],
             ExpiringCopy => &[Idle],

@@ -11,7 +11,8 @@ pub(crate) const SERVICES: [&str; 3] = ["db", "web", "worker"];
 const SIZES: [(usize, usize); 6] = [(1, 0), (1, 1), (1, 1), (1, 2), (3, 0), (3, 0)];
 /// The number of steps after the first deployments.
 const STEPS: usize = 12;
-/// The variant of [`RivalDeployments`] and [`BadRelease`] is the seed of their own choices.
+/// The steps whose variant is the seed of their own choices.
+const SEEDED_STEPS: [Feature; 3] = [RivalDeployments, BadRelease, DataAccidents];
 const SEED_VARIANTS: usize = 1 << 30;
 /// Steps that are always enabled, because other steps need them.
 const BASIC_STEPS: [Feature; 5] = [Deploy, Scale, Activate, Start, Idle];
@@ -174,7 +175,7 @@ impl Generator {
             stack: name.into(),
             service: self.random.pick(&stack.services).name.clone(),
             node: self.first_target + self.random.below(self.size.nodes() - self.first_target),
-            variant: self.random.below(if [RivalDeployments, BadRelease].contains(&kind) { SEED_VARIANTS } else { 60 }),
+            variant: self.random.below(if SEEDED_STEPS.contains(&kind) { SEED_VARIANTS } else { 60 }),
             toggled: (kind == Reconfigure && !options.is_empty()).then(|| *self.random.pick(&options)),
         }
     }

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // uses real processes and time
 
+mod accidents;
 mod backups;
 mod checks;
 mod commands;

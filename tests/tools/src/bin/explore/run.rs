@@ -12,7 +12,7 @@ use crate::scenario::{Action, Scenario, Step, Timing, copy_name, original_name};
 use crate::shell::{COMMAND_TIMEOUT, Client, Output, RunningCommand, Shell};
 use crate::snapshot::{Service, Snapshot, items, text};
 use crate::swarm::{Swarm, owner};
-use crate::{events, faults, releases};
+use crate::{accidents, events, faults, releases};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use swarmlite_tests::wait;
@@ -82,7 +82,7 @@ pub(crate) async fn clean_up(scenario: &Scenario, swarm: &mut Swarm, shell: &mut
     faults::heal(swarm, shell).await?;
     let now = wait::until_command("the swarm responds", SETTLE_TIMEOUT, || Snapshot::take(swarm)).await?;
     restore_nodes(scenario, &now, swarm, shell).await?;
-    let names = [vec![releases::STACK.into()], stack_names(scenario)].concat();
+    let names = [vec![releases::STACK.into(), accidents::STACK.into()], stack_names(scenario)].concat();
     leaks::remove_stacks(&names, &leaks::Traces::default(), swarm, shell).await?;
     swarm.unconfigure(scenario, shell).await
 }
@@ -185,7 +185,12 @@ impl Run<'_> {
     }
 
     fn prepare(&mut self, action: &Action, now: &Snapshot) -> Checked<Option<Command>> {
-        let command = self.users.prepare(Context { action, now, swarm: self.swarm }, &mut self.report.shell)?;
+        let context = Context { action, now, swarm: self.swarm };
+        let mut command = self.users.prepare(context, &mut self.report.shell)?;
+        if let Some(Command { goal: Goal::Prints(texts), .. }) = command.as_mut().filter(|_| action.kind == OneOff) {
+            let rows = context.service(|_| true).and_then(|service| self.ledger.count(service));
+            texts.extend(rows.map(|count| format!("rows: {count}\n")));
+        }
         if command.is_some() && !commands::keeps_services(action.kind) {
             self.unchanged.remove(&action.stack);
         }
@@ -207,7 +212,7 @@ impl Run<'_> {
         if has_object && action.kind == ScheduledBackup {
             self.unchanged.remove(&action.stack);
         }
-        if has_object && [DeleteVolume, PruneEngine].contains(&action.kind) {
+        if has_object && action.kind == DeleteVolume {
             let after = self.snapshot().await?;
             let engines = now
                 .nodes
@@ -351,7 +356,7 @@ impl Run<'_> {
                     Some(rival) => Some((action, self.start(action, &rival, "10s").await?)),
                     // These would judge the swarm by a state that the command has changed.
                     None if [Idle, Visit, DeleteVolume, PruneEngine, RivalDeployments].contains(&action.kind) => None,
-                    None if [BadRelease, ScheduledBackup, ClonedDisk].contains(&action.kind) => None,
+                    None if [BadRelease, DataAccidents, ScheduledBackup, ClonedDisk].contains(&action.kind) => None,
                     None => self.perform(action, before).await.map(|_| None)?,
                 }
             }

@@ -11,6 +11,8 @@ use swarmlite_tests::{ApiClient, Outcome};
 
 /// Shorter than the default, so that a request that was lost in an election is repeated soon.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The volume in which an engine keeps the data of deleted volumes.
+const RETIRED_VOLUME: &str = "swarmlite-retired";
 
 pub(crate) struct Snapshot {
     /// In the order of the cluster's nodes.
@@ -33,7 +35,7 @@ pub(crate) struct Node {
     pub(crate) engine: Option<Engine>,
 }
 
-/// The objects of an engine, without those of other software.
+/// The objects of an engine, without those of other software and [`RETIRED_VOLUME`].
 pub(crate) struct Engine {
     pub(crate) containers: Vec<Container>,
     pub(crate) volumes: BTreeSet<String>,
@@ -260,7 +262,11 @@ impl Engine {
         let volumes = list(api, "/volumes").await?;
         Ok(Self {
             containers: containers.collect(),
-            volumes: volumes.iter().filter(|v| !is_foreign(v)).map(|v| text(&v["Name"]).into()).collect(),
+            volumes: volumes
+                .iter()
+                .filter(|v| !is_foreign(v) && v["Name"] != RETIRED_VOLUME)
+                .map(|v| text(&v["Name"]).into())
+                .collect(),
         })
     }
 }
@@ -268,6 +274,11 @@ impl Engine {
 // === impl Container ===
 
 impl Container {
+    /// Returns whether the container only protects a volume from pruning.
+    pub(crate) fn is_keeper(&self) -> bool {
+        self.json["Labels"].get("com.swarmlite.keeps-volume").is_some()
+    }
+
     /// Sends a request to the application, from inside the container's network namespace.
     pub(crate) async fn request(&self, swarm: &Swarm, path: &str) -> Outcome<String> {
         let engine = swarm.cluster.private_engines.get(self.node).ok_or("the container is only simulated")?;

@@ -136,18 +136,20 @@ impl Ledger {
         self.backups.retain(|key, _| self.stores.contains_key(key));
     }
 
-    /// Accepts the loss of the data that no task uses, except that of sleeping and stopped services. A user has pruned
-    /// a node.
+    /// Returns the number of rows in the first slot's named volume, if a running task has written the last one.
+    pub(crate) fn count(&self, service: &Service) -> Option<usize> {
+        let mut stores = service.volumes(1).into_iter().filter_map(|name| self.stores.get(&name));
+        stores.find(|store| service.running().any(|task| task.id == store.task)).map(|store| store.rows.len())
+    }
+
+    /// Accepts the loss of the data that has no record and that no task uses, except that of sleeping services. A user
+    /// has pruned a node.
     pub(crate) fn forget_unused(&mut self, now: &Snapshot) {
         let is_used = |store: &Store| {
             let service = now.service(&store.service);
             service.is_some_and(|service| service.can_sleep() || service.running().any(|task| task.id == store.task))
         };
-        let stopped = now.services.iter().filter(|service| service.is_stopped());
-        let reserved: BTreeSet<String> =
-            stopped.flat_map(|service| service.settled().flat_map(|task| service.volumes(task.slot))).collect();
-        self.stores.retain(|key, store| is_used(store) || reserved.contains(key));
-        self.forget(|_, _| false);
+        self.stores.retain(|_, store| store.is_named || is_used(store));
     }
 
     /// Follows the backups, restores and copies that have happened since the last rows were written.

@@ -115,7 +115,19 @@ pub(crate) async fn remove_stacks(names: &[String], traces: &Traces, swarm: &Swa
     });
     let checked = cleaned.await.or_else(|message| fail_finally("leaks/objects", message));
     // In the soak test, a leaked volume would otherwise fail every later scenario too.
-    checked.and(delete_engine_volumes(swarm).await)
+    checked.and(delete_engine_volumes(swarm).await).and(purge_retired(swarm, shell).await)
+}
+
+/// Frees the data of the deleted volumes, which the nodes would keep for days.
+async fn purge_retired(swarm: &Swarm, shell: &mut Shell) -> Checked {
+    let manager = &swarm.cluster.nodes[0];
+    // A release that keeps no such data lacks the flag.
+    let listed = shell.query(Client::Administrator, manager, "volume ls --retired --quiet").await?;
+    let names = Vec::from_iter(listed.text.lines().filter(|line| listed.code == Some(0) && !line.contains(' ')));
+    if !names.is_empty() {
+        shell.require(manager, &format!("volume purge {}", names.join(" "))).await?;
+    }
+    Ok(())
 }
 
 async fn delete_engine_volumes(swarm: &Swarm) -> Checked {
