@@ -62,10 +62,7 @@ export function watchRole(onChange) {
   /** @param {Error} error */
   function onError(error) {
     if (api.isDenial(error)) return api.reportNoAccess(error.message);
-    if (!(error instanceof api.ApiError) || error.status !== 404) return onGrant(grant);
-    // A daemon of release 0.2.0 has no grants.
-    stopPolling();
-    onGrant({ Role: api.isViewer() ? "viewer" : "admin" });
+    onGrant(grant);
   }
 
   function check() {

@@ -42,8 +42,6 @@ export function reportNoAccess(reason) {
   dispatchEvent(new CustomEvent("no-access", { detail: reason }));
 }
 
-/** Whether the user's login or certificate is read-only. A grant can replace its rights. */
-export const isViewer = () => session?.Viewer ?? true;
 /** The name of the signed-in user. */
 export const name = () => session?.Name ?? "";
 

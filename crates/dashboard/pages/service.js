@@ -54,7 +54,7 @@ export function service(main, id) {
   function draw() {
     const summary = swarm.services.get(id);
     if (!summary) return page.notFound("service");
-    const { label, tone } = swarm.serviceStatus(summary, [...swarm.tasks.values()].filter((task) => task.Service === id));
+    const { label, tone } = swarm.serviceStatus(summary);
     const status = [element(`span.badge.${tone}`, {}, label), " ", !summary.Stopped && summary.Update && element(`span.badge.${updateTone(summary.Update)}`, {}, updateLabel(summary.Update))];
     page.head(summary.Name, status, summary.Mode, () => [
       may("readLogs") && element("a.button", { href: `#/output/${id}` }, "Logs"),
@@ -204,10 +204,8 @@ export function service(main, id) {
  * @param {{Message: string, CanaryPhase?: string}} [status] the service's update status
  */
 function splitDiagnosis({ Lines: lines, CanaryAnalysis: analysis }, status) {
-  const isAboutCanary = (/** @type {string} */ line) => status?.CanaryPhase
-    ? (status.CanaryPhase !== "paused" && line.startsWith(status.Message)) || (analysis !== undefined && line.endsWith(analysis))
-    // A daemon of release 0.2.0 sends neither field. These are its texts.
-    : /\bcanary(: (starting|waiting|comparing)| analysis:) /.test(line);
+  const isAboutCanary = (/** @type {string} */ line) => !!status?.CanaryPhase
+    && ((status.CanaryPhase !== "paused" && line.startsWith(status.Message)) || (analysis !== undefined && line.endsWith(analysis)));
   const first = lines.findIndex((line) => line.startsWith("autoscaling: "));
   const autoscaling = first < 0 ? [] : lines.slice(first).filter((line) => !isAboutCanary(line) && !/^and \d+ more task/.test(line));
   // The first line is always the overall status.

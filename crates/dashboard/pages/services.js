@@ -21,11 +21,8 @@ const PORT_PATTERN = "(\\d+)(?::(\\d+))?(?:/(tcp|udp))?";
 export function serviceTable(withStacks) {
   const [view, body] = table("Services", "Service", ...(withStacks ? ["Stack"] : []), "Tasks", "CPU", "Memory", "Requests", "Routes and ports", "Last update");
   return [view, (found, stats, emptyText) => {
-    const tasksByService = swarm.tasksBy("Service");
-    /** @param {swarm.Service} service */
-    const state = (service) => swarm.serviceStatus(service, tasksByService.get(service.ID) ?? []);
-    list(body, found, (service) => service.ID, (service) => JSON.stringify([service, state(service), stats.services.get(service.ID)]), (service) => {
-      const { label, tone } = state(service);
+    list(body, found, (service) => service.ID, (service) => JSON.stringify([service, stats.services.get(service.ID)]), (service) => {
+      const { label, tone } = swarm.serviceStatus(service);
       const load = stats.services.get(service.ID);
       const stack = service.Stack && element("a", { href: `#/stack/${encodeURIComponent(service.Stack)}` }, service.Stack);
       return row(

@@ -40,16 +40,15 @@ function describeCopy({ DataFrom: source, Drill: isDrill, Phase: phase, ExpiresA
 /**
  * Returns a stack's status label, and the label's CSS class.
  * @param {swarm.Service[]} services
- * @param {Map<string, swarm.Task[]>} [tasksByService]
  * @returns {{label: string, tone: string}}
  */
-function stackStatus(services, tasksByService) {
+function stackStatus(services) {
   const stopped = services.filter((service) => service.Stopped).length;
   if (stopped && stopped === services.length) return { label: "stopped", tone: "quiet" };
   const isInactive = services.length > 0 && services.every((service) => swarm.isInactive(service.ID));
   if (isInactive) return { label: [...new Set(services.map((service) => service.Reason ?? "inactive"))].join(", "), tone: "quiet" };
   const unhealthy = swarm.unhealthyCounts(services);
-  const { running, desired } = swarm.taskCounts(services, tasksByService);
+  const { running, desired } = swarm.taskCounts(services);
   const label = `${running} of ${plural(desired, "task")} running${stopped ? `, ${plural(stopped, "service")} stopped` : ""}`;
   if (unhealthy.length) return { label: [...unhealthy.map((count) => count.label), label].join(", "), tone: unhealthy[0].tone };
   return { label, tone: running < desired && !services[0].Health ? "bad" : "good" };
@@ -181,9 +180,8 @@ export function stacks(main) {
     }
     loose.hidden = !looseCount;
     patch(loose, element("a", { href: "#/services" }, `${plural(looseCount, "service is", "services are")} in no stack`));
-    const tasksByService = swarm.tasksBy("Service");
     const reports = new Map(status.Stacks.map((report) => [report.Name, report]));
-    const found = [...byStack].sort(([a], [b]) => compareNames(a, b)).map(([name, services]) => ({ name, services, ...stackStatus(services, tasksByService) }));
+    const found = [...byStack].sort(([a], [b]) => compareNames(a, b)).map(([name, services]) => ({ name, services, ...stackStatus(services) }));
     // Every report redraws the rows, even an unchanged one, because they show ages.
     list(body, found, ({ name }) => name, (stack) => JSON.stringify([stack, reportCount]), ({ name, services, label, tone }) =>
       row(

@@ -68,16 +68,14 @@ export function tasksBy(key) {
 /**
  * Returns a service's running and desired task counts, a status label, and the label's CSS class.
  * @param {Service} service
- * @param {Task[]} serviceTasks its tasks
  * @returns {{running: number, desired: number, label: string, tone: string}}
  */
-export function serviceStatus(service, serviceTasks) {
-  const { Health: health, Reason: reason, Serving: running = 0, Desired: desired = 0 } = service;
-  if (!health) return countedStatus(service, serviceTasks);
+export function serviceStatus(service) {
+  const { Health: health = "", Reason: reason, Serving: running = 0, Desired: desired = 0 } = service;
   const isJob = service.Completions !== undefined;
   const tone = HEALTH_TONES[health] ?? "quiet";
   let detail = desired ? `${running} of ${desired} running` : health === "completed" ? health : "no eligible nodes";
-  if (service.Completions && (health !== "completed" || service.Completed)) detail = countedStatus(service, serviceTasks).label;
+  if (service.Completions && (health !== "completed" || service.Completed)) detail = jobProgress(service);
   const isNamed = tone === "bad" || health === "degraded" || (health === "starting" && !reason);
   const label = `${isNamed ? `${health}: ` : ""}${reason ?? detail}`;
   return isJob ? { running: 0, desired: 0, label, tone } : { running, desired, label, tone };
@@ -93,40 +91,19 @@ export const unhealthyCounts = (all) => ["down", "failed", "degraded", "starting
   return count ? [{ label: `${plural(count, "service")} ${health}`, tone: HEALTH_TONES[health] }] : [];
 });
 
-/**
- * Derives a status from task counts alone. A manager of an earlier release reports no health.
- * @param {Service} service
- * @param {Task[]} serviceTasks
- * @returns {{running: number, desired: number, label: string, tone: string}}
- */
-function countedStatus(service, serviceTasks) {
-  if (service.Stopped) return { running: 0, desired: 0, label: "stopped", tone: "quiet" };
-  const { Completions: completions, Completed: completed = 0, Failed: failed = 0 } = service;
-  if (completions !== undefined) {
-    // A job has no desired number of running tasks.
-    const label = completions ? `${completed} of ${completions} completed${failed ? `, ${failed} failed` : ""}` : "waiting for next run";
-    return { running: 0, desired: 0, label, tone: failed ? "bad" : completed < completions ? "busy" : completions ? "good" : "quiet" };
-  }
-  const active = serviceTasks.filter((task) => ["running", "ready"].includes(task.Desired));
-  const running = active.filter((task) => taskState(task) === "running").length;
-  // A global service has one task per eligible node.
-  const desired = service.Replicas ?? new Set(active.map((task) => task.Node)).size;
-  // More tasks than desired can run during a canary deployment or a `start-first` update.
-  const extra = running > desired ? `, ${running - desired} extra` : "";
-  const label = desired ? `${Math.min(running, desired)} of ${desired} running${extra}` : service.Replicas === 0 ? "scaled to 0" : "no eligible nodes";
-  if (desired && service.RouteFault) return { running, desired, label: `${label}, route failing`, tone: "bad" };
-  return { running, desired, label, tone: running < desired ? "bad" : desired ? "good" : "quiet" };
+/** @param {Service} job */
+function jobProgress({ Completions: completions, Completed: completed = 0, Failed: failed = 0 }) {
+  return `${completed} of ${completions} completed${failed ? `, ${failed} failed` : ""}`;
 }
 
 /**
  * Returns the total running and desired task counts of these services.
  * @param {Iterable<Service>} all
- * @param {Map<string, Task[]>} [tasksByService]
  */
-export function taskCounts(all, tasksByService = tasksBy("Service")) {
+export function taskCounts(all) {
   let [running, desired] = [0, 0];
   for (const service of all) {
-    const counts = serviceStatus(service, tasksByService.get(service.ID) ?? []);
+    const counts = serviceStatus(service);
     running += Math.min(counts.running, counts.desired);
     desired += counts.desired;
   }

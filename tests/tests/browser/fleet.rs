@@ -31,7 +31,7 @@ impl DashboardBackend for MockFleet {
             let mut request = String::new();
             BufReader::new(&mut server_end).read_line(&mut request).await?;
             if request.starts_with("GET /swarmlite/whoami") {
-                return server_end.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
+                return server_end.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{\"Role\":\"admin\"}").await;
             }
             server_end.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n").await?;
             loop {
@@ -63,11 +63,17 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
             "NanoCPUs": 8_000_000_000_u64, "MemoryBytes": 1_u64 << 35, "FreeNanoCPUs": 1_000_000_000, "FreeMemoryBytes": 1_u64 << 34,
         })
     };
-    let service = |number: usize| json!({"ID": id('s', number), "Name": format!("service{number}"), "Mode": "replicated", "Replicas": NODES * TASKS_EACH / 50, "Image": "x"});
+    let replicas = NODES * TASKS_EACH / 50;
+    let service = |number: usize, serving: usize| {
+        json!({
+            "ID": id('s', number), "Name": format!("service{number}"), "Mode": "replicated", "Replicas": replicas,
+            "Image": "x", "Health": "healthy", "Serving": serving, "Desired": replicas,
+        })
+    };
     let all = watch_update(json!({
         "All": true,
         "Nodes": (0..NODES).map(node).collect::<Vec<_>>(),
-        "Services": (0..50).map(service).collect::<Vec<_>>(),
+        "Services": (0..50).map(|number| service(number, replicas)).collect::<Vec<_>>(),
         "Tasks": (0..NODES * TASKS_EACH).map(|number| task(number, "running")).collect::<Vec<_>>(),
     }));
     let (sender, updates) = watch::channel(all);
@@ -84,7 +90,8 @@ async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     // Unchanged elements must stay in place, so that reading position and focus are preserved.
     browser.run_script("document.querySelector('.card').dataset.seen = 'yes'").await?;
     browser.run_script("[...document.querySelectorAll('.card a')].at(-1).focus()").await?;
-    sender.send_replace(watch_update(json!({"Gone": [id('n', 1)], "Tasks": [task(5, "failed")]})));
+    let failure = json!({"Gone": [id('n', 1)], "Services": [service(5, replicas - 1)], "Tasks": [task(5, "failed")]});
+    sender.send_replace(watch_update(failure));
     browser.wait_for_text(&["9999 of 10000 tasks running"]).await?;
     let found = browser
         .run_script(

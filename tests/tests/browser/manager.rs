@@ -55,8 +55,8 @@ struct MockState {
     requests: Mutex<Vec<String>>,
     /// Whether the session has been revoked.
     is_revoked: AtomicBool,
-    /// The status and body of the response to `/swarmlite/whoami`. Without them, the handler responds.
-    whoami: watch::Sender<Option<(u16, Value)>>,
+    /// The status and body of the response to `/swarmlite/whoami`.
+    whoami: watch::Sender<(u16, Value)>,
 }
 
 /// A scripted response.
@@ -100,7 +100,7 @@ impl MockManager {
             handler,
             requests: Mutex::default(),
             is_revoked: false.into(),
-            whoami: watch::Sender::new(None),
+            whoami: watch::Sender::new((200, json!({"Role": "admin"}))),
         }))
     }
 
@@ -111,7 +111,7 @@ impl MockManager {
 
     /// Sets the response to `/swarmlite/whoami`, and closes the open streams, as a manager does when a grant shrinks.
     pub(crate) fn set_whoami(&self, status: u16, body: Value) {
-        self.0.whoami.send_replace(Some((status, body)));
+        self.0.whoami.send_replace((status, body));
     }
 
     /// Returns the recorded requests that contain `text`.
@@ -145,9 +145,8 @@ impl MockManager {
         if request.starts_with("GET /swarmlite/watch") {
             return MockResponse::lines("application/json", &[self.0.state.to_string()]).keep_open();
         }
-        if request.starts_with("GET /swarmlite/whoami")
-            && let Some((status, body)) = &*self.0.whoami.borrow()
-        {
+        if request.starts_with("GET /swarmlite/whoami") {
+            let (status, body) = &*self.0.whoami.borrow();
             return MockResponse::json(*status, body);
         }
         (self.0.handler)(request).unwrap_or_else(|| {

@@ -15,8 +15,7 @@ fn manager() -> MockManager {
         "ID": id('n', 1), "Name": TEXT, "Role": "worker", "State": "ready", "Availability": "active",
         "NanoCPUs": 2e9, "MemoryBytes": 1 << 30, "FreeNanoCPUs": 1e9, "FreeMemoryBytes": 1 << 29,
     });
-    let service =
-        json!({"ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": TEXT, "Stack": "shop"});
+    let service = json!({"ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": TEXT, "Stack": "shop", "Health": "starting", "Desired": 1});
     MockManager::new(json!({"All": true, "Nodes": [node], "Services": [service]}), respond)
 }
 
@@ -106,7 +105,7 @@ async fn overview_shows_usage_gaps_deployments_and_firing_alerts() -> Outcome<()
 async fn overview_lists_exactly_the_managers_problems() -> Outcome<()> {
     static HAS_CHANGED: AtomicBool = AtomicBool::new(false);
     // The service has no task, but its alert is muted.
-    let service = json!({"ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": "x"});
+    let service = json!({"ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 1, "Image": "x", "Health": "starting", "Desired": 1});
     let state = json!({"All": true, "Services": [service]});
     let manager = MockManager::new(state.clone(), |request| {
         let alert =
@@ -170,7 +169,7 @@ async fn stopped_service_is_not_a_problem_on_any_page() -> Outcome<()> {
         }],
         "Services": [{
             "ID": id('s', 1), "Name": "web", "Mode": "replicated", "Replicas": 2, "Image": "x", "Stack": "shop",
-            "Stopped": true
+            "Stopped": true, "Health": "inactive", "Inactivity": "stopped", "Reason": "stopped",
         }],
         "Tasks": [
             {"ID": "a", "Service": id('s', 1), "Slot": 1, "State": "ready", "Desired": "ready", "Node": "n"},
@@ -238,12 +237,9 @@ async fn service_page_changes_only_what_the_user_saw_and_edited() -> Outcome<()>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires chromedriver"]
 async fn viewer_is_offered_no_changes() -> Outcome<()> {
-    let browser = manager().open("alerts").await?;
-    browser.wait_for_text(&["Send a test alert"]).await?;
-    let script = "sessionStorage.swarmlite = JSON.stringify({ Word: 'word', Name: 'bob', Viewer: true });
-        return location.origin";
-    let origin = browser.run_script(script).await?;
-    browser.navigate(&format!("{}/?reload", origin.as_str().unwrap_or_default())).await?;
+    let manager = manager();
+    manager.set_whoami(200, json!({"User": "bob", "Role": "viewer"}));
+    let browser = manager.open("alerts").await?;
     for (link, text) in [("Alerts", "slack"), ("Services", "shop"), ("shop", "Stack of"), ("web", "20.5%")] {
         browser.click(link).await?;
         browser.wait_for_text(&[text]).await?;
