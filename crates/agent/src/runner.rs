@@ -447,8 +447,7 @@ impl Runner {
             self.set_status(directive, TaskStatus { container, ..self.status.clone() }).await;
         }
         self.observed = ObservedContainer::Present(created);
-        // The engine has just created the volumes that were new, and they need a mark too.
-        self.older_volume(&directive.task).await;
+
         Ok(())
     }
 

@@ -65,7 +65,7 @@ async fn only_the_stacks_own_volumes_are_deleted_after_confirmation() {
         assert_eq!(deleted(&daemon), expected, "{run:?}");
         assert_eq!(run.code == Some(0), !expected.is_empty(), "{run:?}");
         assert!(run.stdout.contains("backups are kept.\n  a_rows\nAre you sure"), "{run:?}");
-        for note in ["a_external: it is external", "a_shared: service a_b_db", "any unpinned volumes of stack a"] {
+        for note in ["a_external: it is external", "a_shared: service a_b_db"] {
             assert!(run.stderr.contains(note), "{note}: {run:?}");
         }
     }

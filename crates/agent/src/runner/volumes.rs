@@ -37,7 +37,15 @@ impl Runner {
 
     /// Returns whether the container may start. If not, reports the reason in the task's status and waits briefly.
     pub(super) async fn volumes_are_free(&mut self, directive: &TaskDirective) -> Result<bool, EngineError> {
-        let reason = self.busy_volume(directive).await?;
+        // The disk may have been restored since the container was created, for example while its service was stopped.
+        let older = match self.older_volume(&directive.task).await {
+            Some((name, cause)) => Some(format!("volume {name}: {cause}")),
+            None => marks::older_path(&self.context, &directive.task).await,
+        };
+        let reason = match older {
+            Some(older) => Some(format!("waiting for {older}")),
+            None => self.busy_volume(directive).await?,
+        };
         Ok(self.wait_for_volume(directive, reason).await)
     }
 
@@ -59,14 +67,10 @@ impl Runner {
             obstacle => obstacle,
         };
         let obstacle = if obstacle.is_some() { obstacle } else { self.older_volume(task).await };
-        let obstacle = match obstacle {
-            Some((name, cause)) => Some(format!("volume {name}: {cause}")),
-            None => marks::older_path(&self.context, task).await,
-        };
-        if let Some(obstacle) = obstacle.as_ref().filter(|_| task.job_iteration.is_some()) {
-            return Err(EngineError::Rejected(format!("cannot use {obstacle}")));
+        if let Some((name, cause)) = obstacle.as_ref().filter(|_| task.job_iteration.is_some()) {
+            return Err(EngineError::Rejected(format!("cannot use volume {name}: {cause}")));
         }
-        let reason = obstacle.map(|obstacle| format!("waiting for {obstacle}"));
+        let reason = obstacle.map(|(name, cause)| format!("waiting for volume {name}: {cause}"));
         Ok(self.wait_for_volume(directive, reason).await)
     }
 
@@ -105,7 +109,7 @@ impl Runner {
     }
 
     /// Raises the marks of the task's volumes. Returns the first one that has gone back in time, and the reason.
-    pub(super) async fn older_volume(&self, task: &Task) -> Option<(VolumeName, String)> {
+    async fn older_volume(&self, task: &Task) -> Option<(VolumeName, String)> {
         for (name, expected) in &task.data().marks {
             if let Err(error) = marks::advance(&self.context, name, *expected, task.meta.created_at).await {
                 return Some((name.clone(), error.message));
