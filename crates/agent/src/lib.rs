@@ -163,6 +163,8 @@ pub(crate) struct AgentContext {
     pub(crate) keepers: keepers::Keepers,
     pub(crate) kept_volumes: kept_volumes::KeptVolumes,
     pub(crate) takeovers: takeover::Takeovers,
+    /// Held while a mark is read and raised. Otherwise, the older of two tasks that share data could lower it.
+    pub(crate) marking: tokio::sync::Mutex<()>,
     pub(crate) plugins: plugin::PluginLocks,
     pub(crate) networks: attach::EngineNetworks,
 }
@@ -240,6 +242,7 @@ impl Agent {
             let context = AgentContext {
                 kept_volumes: kept_volumes::KeptVolumes::new(saved.kept_volumes.clone()),
                 takeovers: takeover::Takeovers::default(),
+                marking: tokio::sync::Mutex::default(),
                 keepers: keepers::Keepers::new(Arc::clone(&engine), config.node_id.clone()),
                 config,
                 env,

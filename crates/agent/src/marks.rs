@@ -13,6 +13,7 @@ pub(crate) async fn advance(
 ) -> Result<(), VolumeFailure> {
     let (engine, next) = (&context.engine, next.max(expected));
     let is_checked = !context.config.injected_bugs.ignore_marks.is_on();
+    let _marking = context.marking.lock().await;
     match engine.volume_mark(volume).await? {
         Some(mark) if mark < expected && is_checked => Err(VolumeFailure::permanent(format!(
             "the node's disk has gone back in time, so volume {volume} lacks its latest writes; to continue from a \
@@ -43,6 +44,7 @@ pub(crate) async fn older_path(context: &AgentContext, task: &Task) -> Option<St
 pub(crate) async fn raise_paths(context: &AgentContext, task: &Task) {
     for (path, expected) in &task.data().path_marks {
         let next = task.meta.created_at.max(*expected);
+        let _marking = context.marking.lock().await;
         if context.engine.path_mark(path).await < Some(next) {
             context.engine.set_path_mark(path, next).await;
         }

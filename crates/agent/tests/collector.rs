@@ -1,10 +1,10 @@
-//! Tests that a node keeps the data of deleted volumes, and when it frees it. They use the embedded engine and virtual
-//! time.
+//! Tests that a node keeps the data of deleted volumes, when it frees it, and how it marks volumes. They use the embedded
+//! engine and virtual time.
 
 use crate::common::Fixture;
-use crate::volume_calls::{call, name};
+use crate::volume_calls::{call, finish, name, start};
 use engine::Retirement as _;
-use model::{RemovalFacts, RetiredVolume, VolumeRequest, VolumeResponse};
+use model::{RemovalFacts, RetiredVolume, Timestamp, VolumeRequest, VolumeResponse};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -63,4 +63,20 @@ async fn data_is_freed_after_seven_days_or_when_the_disk_is_low() {
     node.engine.set_free_bytes(1 << 20);
     sleep(Duration::from_secs(30)).await;
     assert!(volumes(&node).await.is_empty());
+}
+
+// Promise: data-marks
+#[tokio::test(start_paused = true)]
+async fn concurrent_requests_never_lower_a_mark() {
+    let node = Fixture::started(1).await;
+    node.engine.put_volume("rows", &["order"]);
+    let mark = async |expected, next| {
+        let request =
+            VolumeRequest::Mark { volume: name("rows"), expected: Timestamp(expected), next: Timestamp(next) };
+        finish(start(&node, None, request).await).await
+    };
+    let raised = futures::future::join_all((1..=9).rev().map(|next| mark(0, next))).await;
+    assert!(raised.iter().all(Result::is_ok), "{raised:?}");
+    mark(9, 9).await.unwrap();
+    assert!(mark(10, 10).await.is_err());
 }

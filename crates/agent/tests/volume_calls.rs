@@ -58,7 +58,7 @@ async fn run_standalone(node: &Fixture) -> String {
 }
 
 /// Starts a request. If `version` is set, the request is part of a volume operation with that version.
-async fn start(node: &Fixture, version: Option<u64>, request: VolumeRequest) -> ExecCall {
+pub(crate) async fn start(node: &Fixture, version: Option<u64>, request: VolumeRequest) -> ExecCall {
     let fence = version.map(|version| OperationFence { operation: testing::id(1), version });
     node.manager().call(What::Volume(persisted::encode(&VolumeCall { fence, request }).unwrap())).await
 }
@@ -70,7 +70,7 @@ async fn next(call: &mut ExecCall) -> VolumeMessage {
     }
 }
 
-async fn finish(mut call: ExecCall) -> Outcome {
+pub(crate) async fn finish(mut call: ExecCall) -> Outcome {
     loop {
         if let VolumeMessage::Result(result) = next(&mut call).await {
             return result;
