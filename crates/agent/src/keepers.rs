@@ -41,7 +41,8 @@ pub(crate) struct Keepers {
 #[derive(Default)]
 struct State {
     needs: Needs,
-    /// The volumes that the leader has named. Until it has, those that had a keeper when the agent started.
+    /// The volumes that the leader has named. Until it has, those that had a keeper when the agent started, and the
+    /// pinned volumes of the node's tasks.
     protected: BTreeSet<VolumeName>,
     has_list: bool,
     /// The volume with the data of deleted ones, while it has any. Otherwise, scripts would find it dangling.
@@ -129,6 +130,9 @@ impl Keepers {
     pub(crate) fn observe(&self, tasks: &[Task]) {
         let needs = Needs::of(tasks);
         let state = &mut *self.state.lock();
+        if !state.has_list {
+            state.protected.extend(tasks.iter().flat_map(|task| task.data().marks.keys().cloned()));
+        }
         if needs != state.needs {
             state.deleted.retain(|volume| !needs.in_use.contains(volume));
             state

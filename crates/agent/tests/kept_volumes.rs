@@ -3,7 +3,7 @@
 
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
 use engine::Volumes as _;
-use model::{Mount, Parked, StopReason, Task, TaskState};
+use model::{Mount, Parked, StopReason, Task, TaskData, TaskState, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -84,6 +84,19 @@ async fn volume_survives_a_prune_until_the_next_task_runs() {
             assert_eq!(keepers(&fixture).await, 0, "{window}");
         }
     }
+}
+
+// Promise: data-prune
+#[tokio::test(start_paused = true)]
+async fn pinned_volume_is_protected_before_the_leader_has_named_it() {
+    let (fixture, mut task, volume) = start("rows").await;
+    task.set_data(TaskData { marks: [(volume.parse().unwrap(), Timestamp::default())].into(), ..TaskData::default() });
+    fixture.manager().assign(1, vec![task]);
+    assert_eq!(keepers(&fixture).await, 0);
+    fixture.manager().assign(1, Vec::new());
+    sleep(10 * SECOND).await;
+    fixture.engine.prune_volumes();
+    assert_eq!(fixture.engine.volume_content(&volume).unwrap(), ["row"]);
 }
 
 #[tokio::test(start_paused = true)]
