@@ -37,6 +37,23 @@ async fn obstacle_on_the_target_fails_a_move_or_restore_before_a_task_stops() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn task_that_started_while_the_clock_was_ahead_delays_no_move() {
+    let swarm = database(&[]).await;
+    let id = move_to(&swarm, "b").await;
+    swarm.reach(&id, CleaningUp).await;
+    while swarm.running_on("db") != Some(node("b")) {
+        sleep(MINUTE / 600).await;
+    }
+    let (state, start) = (swarm.snapshot(), swarm.now());
+    assert!(state.volume_operation(&id).unwrap().awaits_tasks());
+    let mut task = Task::clone(state.tasks().find(|task| task.should_run()).unwrap());
+    task.status.message = "started".into();
+    swarm.commit(Transaction::new(start.plus(60 * MINUTE)).update(task).clone()).await;
+    assert_eq!(swarm.finish(&id).await, Succeeded);
+    assert!(swarm.now().since(start) < MINUTE);
+}
+
+#[tokio::test(start_paused = true)]
 async fn move_goes_back_with_the_writes_of_the_failed_tasks_whatever_the_restart_policy() {
     for condition in [RestartCondition::Any, RestartCondition::None] {
         let mut swarm = database(&[]).await;

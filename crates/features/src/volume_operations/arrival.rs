@@ -119,7 +119,9 @@ fn judge_service(snapshot: &Snapshot, operation: &VolumeOperation, service: &Ser
     }
     if let Some(task) = active.iter().find(|task| is_running(task) || task.awaits_health_check()) {
         // As in an update, a task that has just started can still fail.
-        let stable_at = task.meta.updated_at.plus(service.spec.update.clone().unwrap_or_default().monitor_period());
+        // A time in the future means that the clock was set back, and the phase has then started again.
+        let started_at = if task.meta.updated_at > now { since } else { task.meta.updated_at };
+        let stable_at = started_at.plus(service.spec.update.clone().unwrap_or_default().monitor_period());
         let at = if is_running(task) { stable_at.min(end) } else { end };
         return if now >= at { Arrival::Confirmed } else { Arrival::Pending(at) };
     }
