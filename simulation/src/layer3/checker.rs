@@ -323,20 +323,25 @@ impl Checker {
         Some(Violation::new("no-false-alarm", format!("{name} was marked down although no fault affects it")))
     }
 
-    /// Checks the mass failure guard. While a partition cuts off more than half of the nodes, none of those nodes may
-    /// be marked down if its daemon is running.
+    /// Checks the mass failure guard. While a partition cuts off more than half of the ready nodes, none of those
+    /// may be marked down if its daemon is running.
     // Promise: brake
     fn check_mass_failure_guard(&self, commit: &Commit, faults: &ActiveFaults<'_>) -> Option<Violation> {
-        let side = faults.big_cut?;
+        let (side, state) = (faults.big_cut?, self.log.state());
+        let earlier = commit.deltas.iter().filter_map(|delta| match &delta.before {
+            Some(Object::Node(node)) => Some((&node.id, node.status.state)),
+            _ => None,
+        });
+        let states: BTreeMap<_, _> = state.nodes().map(|node| (&node.id, node.status.state)).chain(earlier).collect();
+        let ready =
+            Vec::from_iter(states.into_iter().filter(|(_, state)| *state == NodeState::Ready).map(|(id, _)| id));
+        let is_cut_off = |id: &NodeId| side.iter().any(|i| self.names.get(id) == Some(&self.hosts[*i].name));
+        let silent = Some(ready.iter().filter(|id| is_cut_off(id)).count()).filter(|count| 2 * count > ready.len())?;
         let cut_off = self.running_hosts_marked_down(commit, faults).into_iter().find(|i| side.contains(i))?;
         let name = &self.hosts[cut_off].name;
         Some(Violation::new(
             "brake",
-            format!(
-                "{name} was marked down while {} of {} nodes were unresponsive at the same time",
-                side.len(),
-                self.hosts.len()
-            ),
+            format!("{name} was marked down while {silent} of {} ready nodes were unresponsive", ready.len()),
         ))
     }
 
