@@ -18,6 +18,8 @@ use std::time::Duration;
 const PLAINTEXT_FILES: &[&str] = &[ca::ROOT_CERT_FILE, ca::NODE_CERT_FILE];
 /// The timeout for the snapshot and purge that complete a data key rotation.
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval at which the log is asked whether it has purged the entries with an old key.
+const PURGE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The data keys of an unlocked node. Clones share the keys.
 #[derive(Clone)]
@@ -196,6 +198,10 @@ impl DiskKeys {
                     biased;
                     () = tasks.stopped() => return Err(RetireError::Stopped),
                     compacted = raft.compact_through(through, COMPACT_TIMEOUT) => compacted?,
+                }
+                // Raft reports a purge before the log has carried it out, so another call would return without waiting.
+                if log.last_entry_with_old_key().is_some() {
+                    tokio::time::sleep(PURGE_INTERVAL).await;
                 }
             }
         } else if self.logs.open.lock().strong_count() > 0 {
