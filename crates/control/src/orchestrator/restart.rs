@@ -186,7 +186,10 @@ pub(crate) fn restart_state(context: &ServiceContext<'_>, newest: &SlotTask, kee
     if !newest.ended_on_its_own() {
         // The task was evicted, so pass on its delay unchanged. Moving to another node must not shorten the delay of a
         // task that has not started yet.
-        return RestartState { run_after: newest.task.run_after, failures: newest.task.failures };
+        let task = &newest.task;
+        let until = if task.status.state.is_terminal() { task.status.at } else { context.now };
+        let failures = if has_outlived_failures(context.service, task, until) { 0 } else { task.failures };
+        return RestartState { run_after: task.run_after, failures };
     }
     // A spec change may have fixed the cause, so reset the backoff.
     let failures = if !keeps_spec && newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
@@ -194,14 +197,18 @@ pub(crate) fn restart_state(context: &ServiceContext<'_>, newest: &SlotTask, kee
     RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }
 
-/// Returns the slot's consecutive failures, including this task. Earlier failures no longer count if the task ran long
-/// enough: at least a minute, and at least as long as the restart delay that preceded it.
+/// Returns true if the task has run long enough `until` that time for earlier failures not to count: at least a minute,
+/// and at least as long as the restart delay that preceded it.
+fn has_outlived_failures(service: &Service, task: &Task, until: Timestamp) -> bool {
+    let ran = task.status.running_at.map_or(Duration::ZERO, |since| until.since(since));
+    ran >= limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures))
+}
+
+/// Returns the slot's consecutive failures, including this task.
 fn failures_with(service: &Service, item: &SlotTask) -> u32 {
     let (task, status) = (&item.task, &item.task.status);
-    let ran = status.running_at.map_or(Duration::ZERO, |since| status.at.since(since));
-    let long = limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
     match status.state {
-        TaskState::Failed | TaskState::Rejected if ran >= long => 1,
+        TaskState::Failed | TaskState::Rejected if has_outlived_failures(service, task, status.at) => 1,
         TaskState::Failed | TaskState::Rejected => task.failures.saturating_add(1),
         _ => 0,
     }
