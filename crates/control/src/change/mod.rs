@@ -19,6 +19,7 @@ pub mod node;
 pub mod order_retry;
 pub(crate) mod quota;
 pub mod registry_auth;
+mod route_protection;
 pub mod secret;
 pub mod service;
 pub mod stack_copy;

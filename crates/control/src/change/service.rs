@@ -439,6 +439,9 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
     if let Some(reserved) = policy.and_then(|policy| routing::reserved_host(spec, policy)) {
         return Err(Rejection::HostReserved(reserved.clone()));
     }
+    if let Some(policy) = policy {
+        super::route_protection::check(spec, state.service_named(&spec.name).map(|old| &old.spec), policy)?;
+    }
     if let Some(container) = spec.task.container() {
         check_dependencies_exist(state, container)?;
     }
