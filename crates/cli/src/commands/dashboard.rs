@@ -63,9 +63,12 @@ struct CreateArgs {
     /// How long the login is valid (ns|us|ms|s|m|h) (default no expiry)
     #[arg(long, value_parser = ttl, value_name = "duration")]
     ttl: Option<GoDuration>,
-    /// Grant read-only access
+    /// Make the user an administrator
     #[arg(long)]
-    viewer: bool,
+    admin: bool,
+    /// Grant read-only access (default)
+    #[arg(long = "viewer", conflicts_with = "admin")]
+    _viewer: bool,
     /// Name of the user
     #[arg(value_name = "NAME")]
     name: String,
@@ -100,7 +103,7 @@ pub(crate) async fn run(ctx: &Context, args: DashboardArgs) -> Result<(), CliErr
 }
 
 async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {
-    let request = LoginCreateRequest { name: args.name, viewer: args.viewer, ttl: args.ttl.unwrap_or_default() };
+    let request = LoginCreateRequest { name: args.name, viewer: !args.admin, ttl: args.ttl.unwrap_or_default() };
     let response = ctx.client.post("/swarmlite/logins", &[], &request).await?;
     let created: LoginCreateResponse = decode("POST /swarmlite/logins", &response)?;
     if args.quiet {

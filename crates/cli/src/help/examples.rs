@@ -231,7 +231,7 @@ pub(super) const EXAMPLES: &[Example] = &[
     example("doctor", "Print the findings for a script", "--format json"),
     example("debug bundle", "Write a file to attach to a bug report", "--output bundle.tar.gz"),
     example("dashboard", "Serve the dashboard on this host, and print a link that signs you in", ""),
-    example("dashboard login create", "Give a user read-only access for a day", "--viewer --ttl 24h alice"),
+    example("dashboard login create", "Give a user read-only access for a day", "--ttl 24h alice"),
     example(
         "events",
         "Show the service events of the last ten minutes, and follow new ones",
