@@ -171,6 +171,36 @@ async fn unset_variable_takes_nothing_away() {
 }
 
 #[tokio::test]
+async fn variable_that_had_a_value_is_empty_only_if_the_user_names_it() {
+    let project = Project::start("127.67.121.31").await;
+    let mut file = json!({"services": {"cache": service("cache:1")}});
+    file["services"]["cache"]["command"] = json!(["--requirepass", "${PASSWORD:-}"]);
+    project.write(&file);
+    let deploy = format!("{DEPLOY} --detach shop");
+    project.run(&format!("PASSWORD=horse {deploy}"), 0).await;
+    for line in [format!("{deploy} --yes"), format!("PASSWORD= {deploy} --plan"), format!("stack {DEPLOY} shop")] {
+        project.fails(&line, &["--allow-empty PASSWORD"]).await;
+    }
+    project.run(&format!("{deploy} --allow-empty PASSWORD"), 0).await;
+    project.run(&deploy, 0).await;
+}
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods)] // The file is the user's input, not state of a node.
+async fn deployment_that_names_no_files_leaves_none_out() {
+    let project = Project::start("127.67.121.32").await;
+    project.write(&json!({"services": {"web": service("web:1")}}));
+    std::fs::write(project.directory.path().join("login.yaml"), "services: {web: {environment: [LOGIN=1]}}").unwrap();
+    let deploy = format!("{DEPLOY} --detach shop");
+    project.run(&format!("{deploy} -c compose.yaml -c login.yaml"), 0).await;
+    let remedies = ["-c compose.yaml -c login.yaml", "COMPOSE_FILE=compose.yaml:login.yaml"];
+    project.fails(&format!("{deploy} --yes"), &remedies).await;
+    project.run(&format!("{} {deploy}", remedies[1]), 0).await;
+    project.run(&format!("{deploy} -c ./compose.yaml"), 0).await;
+    project.run(&deploy, 0).await;
+}
+
+#[tokio::test]
 async fn unset_variable_does_not_take_the_data_of_a_service() {
     let project = Project::start("127.67.121.9").await;
     let mut file = json!({"services": {"db": service("db:1")}});
@@ -192,9 +222,10 @@ async fn unset_variable_does_not_take_the_data_of_a_service() {
         ("WAL=live", "shop_live at /wal"),
         ("ROOT=/srv", "/srv/shop at /files"),
     ] {
-        project.fails(&format!("{} --yes", all.replace(&format!("{variable} "), "")), &[data, "--release-data"]).await;
+        let line = format!("{} --yes --allow-empty WAL --allow-empty ROOT", all.replace(&format!("{variable} "), ""));
+        project.fails(&line, &[data, "--release-data"]).await;
     }
-    project.fails(&format!("{deploy} --plan"), &["shop_live at /rows"]).await;
+    project.fails(&format!("WAL=live ROOT=/srv {deploy} --plan"), &["shop_live at /rows"]).await;
     project.run(&format!("{} --release-data live_logs", all.replace("live_logs", "new_logs")), 0).await;
 }
 

@@ -1,6 +1,6 @@
 //! Tests which image a deployment chooses after a tag has moved. A fake daemon plays the swarm and the registry.
 
-use crate::support::{FakeDaemon, Reply, RunOutput, finish_with_input, in_terminal};
+use crate::support::{FakeDaemon, Reply, RunOutput, finish_with_input};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
@@ -56,7 +56,8 @@ fn database_image(commit: &Value) -> Option<&str> {
 async fn policy_decides_whether_a_moved_tag_is_deployed() {
     let before = first_commit("volumes: ['rows:/rows']").await;
     for (command, policy, expected, is_noted) in [
-        ("deploy", "''", Some(NEW), true),
+        ("deploy", "''", None, true),
+        ("deploy --pull always", "''", Some(NEW), false),
         ("deploy", "always", Some(NEW), false),
         ("deploy", "missing", None, false),
         ("deploy", "never", None, false),
@@ -67,7 +68,11 @@ async fn policy_decides_whether_a_moved_tag_is_deployed() {
             (daemon(&before, NEW), file(&format!("volumes: ['rows:/rows'], pull_policy: {policy}"), 2));
         let (run, commit) = deploy(&daemon, command, &file).await;
         assert_eq!(database_image(&commit), expected, "{command} {policy}");
-        assert_eq!(run.stderr.contains("the tag db:latest has moved"), is_noted, "{command} {policy}: {run:?}");
+        assert_eq!(
+            run.stderr.contains("although db:latest is now sha256:2e4"),
+            is_noted,
+            "{command} {policy}: {run:?}"
+        );
         let rules = &commit["Deployment"]["StartRules"]["shop_db"];
         assert_eq!(rules["PreferLocalImage"] == true, command == "deploy" && ["missing", "never"].contains(&policy));
         assert_eq!(rules["ForbidPull"] == true, policy == "never");
@@ -95,7 +100,7 @@ async fn pushed_image_is_deployed_with_any_policy_and_without_a_note() {
             daemon(&before, NEW).on("GET /swarmlite/images", Reply::json(json!([{"RepoTags": ["db:latest"]}])));
         let file = file(&format!("volumes: ['rows:/rows'], pull_policy: {policy}"), 2);
         let (run, commit) = deploy(&daemon, "deploy", &file).await;
-        assert_eq!((database_image(&commit), run.stderr.contains("has moved")), (Some(NEW), false), "{policy}");
+        assert_eq!((database_image(&commit), run.stderr.contains("keeps its image")), (Some(NEW), false), "{policy}");
     }
 }
 
@@ -115,17 +120,28 @@ async fn first_deployment_prefers_the_copy_of_the_manager() {
 }
 
 #[tokio::test]
-async fn note_needs_data_and_a_change_to_other_services_only() {
-    for (database, added, release, is_noted) in [
-        ("volumes: ['/srv/rows:/rows']", "", 2, true),
-        ("volumes: ['rows:/rows:ro', '/var/run/docker.sock:/var/run/docker.sock']", "", 2, false),
-        ("volumes: ['rows:/rows']", ", user: postgres", 2, false),
-        ("volumes: ['rows:/rows']", "", 1, false),
+async fn only_a_service_with_data_keeps_its_image() {
+    for (database, expected) in [
+        ("volumes: ['/srv/rows:/rows']", OLD),
+        ("volumes: ['rows:/rows']", OLD),
+        ("volumes: ['rows:/rows:ro', '/var/run/docker.sock:/var/run/docker.sock']", NEW),
     ] {
         let daemon = daemon(&first_commit(database).await, NEW);
-        let (run, commit) = deploy(&daemon, "deploy", &file(&format!("{database}{added}"), release)).await;
-        assert_eq!(database_image(&commit), Some(NEW));
-        assert_eq!(run.stderr.contains("pull_policy: missing"), is_noted, "{database}{added} {release}: {run:?}");
+        let (_, commit) = deploy(&daemon, "deploy", &file(&format!("{database}, user: postgres"), 1)).await;
+        assert_eq!(database_image(&commit), Some(expected), "{database}");
+    }
+}
+
+#[tokio::test]
+async fn moved_tag_of_an_application_with_data_needs_a_policy() {
+    let routed = file("volumes: ['rows:/rows'], labels: {swarmlite.route: shop.test=80}", 1);
+    let shared = file("volumes: ['rows:/rows']", 1).replace("'web:1'", "db");
+    for (file, sign) in [(routed, "has a route"), (shared, "shares that tag with service shop_web")] {
+        let before = deploy(&daemon(&Value::Null, OLD), "deploy", &file).await.1;
+        let daemon = daemon(&before, NEW);
+        let run = finish_with_input(daemon.command(&["deploy", "--yes", "-c", "-", "shop"]), file.as_bytes()).await;
+        assert!(run.code == Some(1) && run.stderr.contains(sign), "{run:?}");
+        assert_eq!(database_image(&deploy(&daemon, "deploy --pull always", &file).await.1), Some(NEW));
     }
 }
 
@@ -182,19 +198,4 @@ async fn login_in_the_environment_is_sent() {
     finish_with_input(command, file("", 1).as_bytes()).await;
     let commit = daemon.body_of(COMMIT);
     assert_eq!(logins::password_of(commit["Logins"]["shop_db"].as_str().unwrap()), Some(("u".into(), "p".into())));
-}
-
-#[tokio::test]
-#[allow(clippy::disallowed_methods)] // The file is the user's input, not state of a node.
-async fn question_on_a_terminal_offers_to_keep_the_image() {
-    let (before, directory) = (first_commit("volumes: ['rows:/rows']").await, tempfile::tempdir().unwrap());
-    std::fs::write(directory.path().join("compose.yaml"), file("volumes: ['rows:/rows']", 2)).unwrap();
-    for (reply, expected) in [("y\n", Some(NEW)), ("k\n", None)] {
-        let daemon = daemon(&before, NEW).on("POST /swarmlite/validate", Reply::json(json!({})));
-        let mut command = in_terminal(&daemon.command(&[]), "\"$CLI\" deploy shop");
-        command.current_dir(directory.path());
-        let run = finish_with_input(command, reply.as_bytes()).await;
-        assert_eq!(run.stdout.matches("k to continue but keep").count(), 1, "{run:?}");
-        assert_eq!(database_image(&daemon.body_of(COMMIT)), expected, "{run:?}");
-    }
 }

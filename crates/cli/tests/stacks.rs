@@ -543,13 +543,9 @@ async fn unchanged_service_receives_registry_credentials() {
 }
 
 #[tokio::test]
-async fn unreadable_optional_files_are_reported() {
+async fn unreadable_optional_file_is_an_error() {
     let daemon = FakeDaemon::start();
-    for (name, code, expected) in [
-        (".env", 0, ".env: its variables are not set"),
-        ("web.env", 0, "web.env: its variables are not set"),
-        ("compose.yaml", 1, "cannot read `compose.yaml`"),
-    ] {
+    for name in [".env", "web.env", "compose.yaml"] {
         let dir = tempfile::tempdir().unwrap();
         let mut text = &b"services: {web: {image: nginx, env_file: [{path: web.env, required: false}]}}"[..];
         let mut file = tokio::fs::File::create(dir.path().join("docker-compose.yml")).await.unwrap();
@@ -559,7 +555,7 @@ async fn unreadable_optional_files_are_reported() {
         let mut command = daemon.command(&["stack", "config"]);
         command.current_dir(dir.path());
         let run = finish_with_input(command, b"").await;
-        assert!(run.code == Some(code) && run.stderr.contains(expected), "{name}: {run:?}");
+        assert!(run.code == Some(1) && run.stderr.contains(&format!("cannot read `{name}`")), "{name}: {run:?}");
         assert_eq!(run.stderr.lines().count(), 1, "missing files are not reported: {run:?}");
     }
 }

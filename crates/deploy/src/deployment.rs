@@ -4,6 +4,7 @@ pub(super) mod backup;
 mod changes;
 pub(super) mod guards;
 mod image;
+mod inputs;
 pub(super) mod partial;
 mod pre_start;
 pub(super) mod problems;
@@ -79,6 +80,8 @@ pub struct Options {
     pub released_data: Vec<String>,
     /// The variables of the files. Without them, no loss counts as an omission.
     pub variables: Option<ProjectVariables>,
+    /// The variables that may be empty although the last deployment had a value.
+    pub allowed_empty: Vec<String>,
     /// The backup to take before the commit.
     pub backup: Option<std::rc::Rc<dyn backup::StackBackup>>,
     /// Whether the caller of a rollback has stopped the stack, and restores the data of that version.
@@ -102,6 +105,7 @@ impl Default for Options {
             consent: Consent::Unattended,
             released_data: Vec::new(),
             variables: None,
+            allowed_empty: Vec::new(),
             backup: None,
             restores_data: false,
         }
@@ -239,6 +243,7 @@ pub fn deploy<'a>(
             copy.adapt(ctx, &mut stack).await.map_err(|error| problems::with_problems(&stack, error))?;
         }
         let mut deployment = Deployment { images, copy, ..Deployment::new(session, options) };
+        deployment.refuse_missing_inputs().await?;
         deployment.check_problems(&mut stack).await?;
         if let Some(images) = images.filter(|_| stack.services.iter().any(|service| service.build.is_some())) {
             images.build(&mut stack).await?;
@@ -355,8 +360,9 @@ impl<'a> Deployment<'a> {
         let is_judged = committed.as_ref().is_some_and(|response| response.deployment.is_some());
         if self.options.policy.rolls_back_stack && !is_judged {
             self.ctx.warn(
-                "Warning: the managers cannot judge this deployment, because the daemon is Docker's or the stack is \
-                 too large. It follows only the file's update_config, and the stack is not rolled back if it fails.",
+                "Warning: the managers cannot judge this deployment, because the daemon is Docker's or the stack's \
+                 record is too large. It follows only the file's update_config, and the stack is not rolled back if it \
+                 fails.",
             );
         }
         let Deployment { ids, existing, restores, copy, retired, .. } = self;
@@ -465,11 +471,14 @@ impl<'a> Deployment<'a> {
             }
             return Ok(Attempt::TooLarge);
         }
-        if !set.stack.directories.is_empty() {
+        if self.options.policy.refuses_hazards {
             return Err(CommandError::text(format!(
-                "cannot take over the directories of stack {}, because it is too large for one commit: deploy the \
-                 services with data first",
-                self.stack
+                "cannot deploy stack {}, because its changes exceed the limit of one transaction ({} KiB, or {} \
+                 objects): change fewer services at a time, split the stack, or use `swarmlite stack deploy`, which \
+                 applies them one by one without the guards\nNo service was changed.",
+                self.stack,
+                model::limits::TRANSACTION_BYTES_MAX >> 10,
+                model::limits::TRANSACTION_CHANGES_MAX
             )));
         }
         compat::apply(&self.session.live(), set, "its changes exceed the size of one transaction").await

@@ -57,12 +57,24 @@ pub struct VersionStamp {
     /// The Git commit of the deployed files, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub commit: String,
-    /// The names of the variables that the files used, and that were not empty. Their values may be secret.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub variables: BTreeSet<String>,
+    /// What it was made from.
+    #[serde(flatten)]
+    pub inputs: Inputs,
     /// The version whose release it only restarted. A rollback goes back from that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_of: Option<u64>,
+}
+
+/// The inputs of a deployment that a later one could leave out by accident.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inputs {
+    /// The names of the variables that the files used, and that were not empty. Their values may be secret.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub variables: BTreeSet<String>,
+    /// The files as the user named them. Empty if a deployment without `-c` would read them all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
 }
 
 /// A version of a stack.
@@ -305,13 +317,15 @@ impl DeploymentRecord {
         self.effective().nth(1).map_or(0, |version| version.stamp.number)
     }
 
-    /// Returns the names of the variables of the version `number`, or else of the last deployment that still applies.
-    pub(super) fn variables(&self, number: Option<u64>) -> BTreeSet<String> {
+    /// Returns the inputs of the version `number`, or else of the last deployment that still applies.
+    pub(super) fn inputs(&self, number: Option<u64>) -> Inputs {
         let version = match number {
             Some(number) => self.versions.iter().find(|version| version.stamp.number == number),
-            None => self.effective().find(|v| v.stamp.kind != VersionKind::Found || !v.stamp.variables.is_empty()),
+            None => {
+                self.effective().find(|v| v.stamp.kind != VersionKind::Found || v.stamp.inputs != Inputs::default())
+            }
         };
-        version.map(|version| version.stamp.variables.clone()).unwrap_or_default()
+        version.map(|version| version.stamp.inputs.clone()).unwrap_or_default()
     }
 
     /// Returns the services of the current version and of the one before it, which defaults to the current one.

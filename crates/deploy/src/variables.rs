@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::record::Inputs;
 use compact::Collect;
 use docker_api::{Hazard, ServiceSpec};
 use stack::{Dialect, Entry, FileSource, LoadOptions, Node, Source, Value};
@@ -18,8 +19,9 @@ const TRIAL_VALUE: &str = "swarmlite-trial-value";
 /// The variables of a project, with all that it takes to load its files again.
 #[derive(Clone)]
 pub struct ProjectVariables {
-    /// The names of the variables that the files use, and that are not empty.
-    pub(crate) names: BTreeSet<String>,
+    pub(crate) inputs: Inputs,
+    /// See [`stack::LoadedProject::empty_variables`].
+    pub(crate) empty: BTreeSet<String>,
     pub(crate) stack: String,
     pub(crate) dialect: Dialect,
     pub(crate) sources: Vec<Source>,
@@ -59,7 +61,7 @@ impl FileSource for Trial<'_> {
 impl ProjectVariables {
     /// Returns the `losses` that happen because one of the variables `had` is now unset, each with that variable.
     pub(crate) fn omissions<'a>(&self, had: &BTreeSet<String>, losses: &[Loss<'a>]) -> Vec<(&'a Hazard, String)> {
-        let unset = had - &self.names;
+        let unset = had - &self.inputs.variables;
         if losses.is_empty() || unset.is_empty() {
             return Vec::new();
         }
@@ -75,6 +77,11 @@ impl ProjectVariables {
             }
         }
         found
+    }
+
+    /// Returns true if the command or `COMPOSE_FILE` names the files.
+    pub(crate) fn has_chosen_files(&self) -> bool {
+        stack::has_chosen_files(&self.sources, &*self.files)
     }
 
     fn load(&self, files: &dyn FileSource) -> Option<Node> {

@@ -64,6 +64,9 @@ pub(crate) fn resolve(service: &mut Node, key: &str, dialect: Dialect, loader: &
             }
             _ => None,
         };
+        if entry.node.value == Value::Null && value.as_ref().is_none_or(String::is_empty) {
+            loader.empty_variables.insert(entry.key.clone());
+        }
         if let Some(value) = value.filter(|value| loader.spend(value.len(), &entry.node.location, key)) {
             entry.node.value = Value::Text(value);
         }
@@ -239,6 +242,7 @@ fn assignments(
         Vec::new()
     });
     for assignment in &assignments {
+        loader.empty_variables.extend(assignment.missing.iter().cloned());
         for missing in &assignment.missing {
             let advice = "set it, or put the value in single quotes if the `$` is literal";
             loader.note_missing(missing, &at(assignment.line), shortened(&assignment.name), advice);

@@ -40,6 +40,8 @@ pub(crate) struct VariableLookup<'a, 'b> {
     /// Whether the text refers to [`PROJECT_NAME`] while it is unset.
     pub(crate) lacks_project_name: bool,
     pub(crate) missing: Vec<String>,
+    /// The variables whose expressions have produced no text.
+    pub(crate) empty: Vec<String>,
 }
 
 impl Lookup for VariableLookup<'_, '_> {
@@ -56,5 +58,9 @@ impl Lookup for VariableLookup<'_, '_> {
             self.missing.push(name.to_string());
         }
         substitute.unwrap_or_default().to_string()
+    }
+
+    fn yields_nothing(&mut self, name: &str) {
+        self.empty.push(name.to_string());
     }
 }

@@ -23,6 +23,9 @@ pub(crate) trait Lookup {
 
     /// Called for an unset variable without a default. Returns the text to use instead.
     fn missing(&mut self, name: &str) -> String;
+
+    /// Called for an expression that has produced no text, with its variable.
+    fn yields_nothing(&mut self, _name: &str) {}
 }
 
 struct Interpolator<'a> {
@@ -123,6 +126,9 @@ impl<'a> Interpolator<'a> {
             return Ok(());
         }
         let value = self.lookup.value(name)?.unwrap_or_else(|| self.lookup.missing(name));
+        if value.is_empty() {
+            self.lookup.yields_nothing(name);
+        }
         self.add(&value, emit)
     }
 
@@ -143,6 +149,9 @@ impl<'a> Interpolator<'a> {
         let length = self.result.len();
         self.text(depth + 1, emit_word)?;
         self.rest = &self.rest[1..];
+        if emit && self.result.len() == length && value.as_ref().is_none_or(String::is_empty) {
+            self.lookup.yields_nothing(name);
+        }
         match (operator.kind, value) {
             (OperatorKind::Default | OperatorKind::Required, Some(value)) => self.add(&value, emit),
             (OperatorKind::Required, None) if emit => {

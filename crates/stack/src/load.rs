@@ -14,7 +14,7 @@ use crate::document::Source;
 use crate::file_source::{FileSource, PROJECT_NAME, Variables};
 use crate::include::Includer;
 use crate::key_path::{KeyPath, shortened};
-use crate::loader::Loader;
+use crate::loader::{Loader, is_absent};
 use crate::merge::{apply_resets, merge, merge_cost};
 use crate::paths::directory;
 use crate::secret_use::{build_secrets, container_secrets};
@@ -48,6 +48,10 @@ pub struct LoadedProject {
     pub first_file: String,
     /// The names of the variables that the files use, and that are not empty.
     pub set_variables: BTreeSet<String>,
+    /// The names of the variables that are unset or empty in a place where no default applies.
+    pub empty_variables: BTreeSet<String>,
+    /// The names of the merged files, in order.
+    pub files: Vec<String>,
     /// The variable defaults from `.env`.
     pub(crate) defaults: BTreeMap<String, String>,
 }
@@ -112,7 +116,15 @@ pub fn load_with(
         return Err(loader.errors);
     }
     let set_variables = used.with_value(&loader.with_default);
-    Ok(LoadedProject { tree, notes: loader.notes, first_file, set_variables, defaults: loader.variables.defaults })
+    Ok(LoadedProject {
+        tree,
+        notes: loader.notes,
+        first_file,
+        set_variables,
+        empty_variables: loader.empty_variables,
+        files: sources.iter().map(|source| source.name.clone()).collect(),
+        defaults: loader.variables.defaults,
+    })
 }
 
 fn first_of(sources: &[Source]) -> String {
@@ -156,7 +168,10 @@ pub fn project_name(
 ) -> Result<Option<String>, Vec<Diagnostic>> {
     let used = UsedVariables::new(file_source);
     let (mut loader, sources) = open(sources, None, &used);
-    let Some(first) = sources.first() else { return Ok(None) };
+    let Some(first) = sources.first() else {
+        let exists = |name| !file_source.read(name).is_err_and(|error| is_absent(&error));
+        return if settings::DEFAULT_FILES.into_iter().any(exists) { Err(loader.errors) } else { Ok(None) };
+    };
     let setting_errors = std::mem::take(&mut loader.errors);
     let chooses_files = used.take_unset().take(settings::FILE);
     let mut name = loader.variables.get(PROJECT_NAME).filter(|name| !name.is_empty());
@@ -271,6 +286,38 @@ mod tests {
         let notes = load(&[source("stack.yml", text)], &[], &FakeFiles(&[])).unwrap().notes;
         assert!(notes[0].to_string().starts_with("stack.yml:1: services.web.image: `A` is not set"), "{}", notes[0]);
         assert_eq!(notes.len(), 5);
+    }
+
+    #[test]
+    fn variables_that_yield_nothing_are_listed() {
+        let text =
+            "services: {a: {command: '$A ${B} ${C:-} ${D:-d} ${E:+e} ${F:-$G} ${SET:+} $SET', environment: [H, SET]}}";
+        let loaded =
+            load(&[source("a.yml", text)], &[], &FakeFiles(&[("$B", ""), ("$G", "g"), ("$SET", "1")])).unwrap();
+        assert_eq!(Vec::from_iter(loaded.empty_variables), ["A", "B", "C", "E", "H"]);
+    }
+
+    #[test]
+    fn unreadable_file_is_an_error_with_its_cause() {
+        struct Denied(&'static str);
+        impl FileSource for Denied {
+            fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
+                match path {
+                    _ if path == self.0 => Err(std::io::ErrorKind::PermissionDenied.into()),
+                    "compose.yaml" => Ok(b"services: {a: {env_file: [{path: a.env, required: false}]}}".to_vec()),
+                    _ => Err(std::io::ErrorKind::NotFound.into()),
+                }
+            }
+
+            fn variable(&self, _name: &str) -> Option<String> {
+                None
+            }
+        }
+        for name in [".env", "a.env", "compose.yaml"] {
+            let errors =
+                project_name(&[], "/shop", &Denied(name)).and_then(|_| load(&[], &[], &Denied(name))).unwrap_err();
+            assert!(errors[0].text.contains(&format!("`{name}`: permission denied")), "{errors:?}");
+        }
     }
 
     #[test]

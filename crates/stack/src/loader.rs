@@ -25,6 +25,8 @@ pub(crate) struct Loader<'a> {
     pub(crate) include_defaults: Vec<BTreeMap<String, String>>,
     /// The variables to which any of the `.env` files gives a value that is not empty.
     pub(crate) with_default: BTreeSet<String>,
+    /// See [`crate::LoadedProject::empty_variables`].
+    pub(crate) empty_variables: BTreeSet<String>,
     /// The text of environment files that was skipped because of an error.
     pub(crate) skipped_assignments: String,
     /// The first file's directory, to which all paths are relative.
@@ -65,6 +67,7 @@ impl<'a> Loader<'a> {
             variables,
             include_defaults,
             with_default,
+            empty_variables: BTreeSet::new(),
             skipped_assignments: String::new(),
             directory,
             stack_name: None,
@@ -102,10 +105,11 @@ impl<'a> Loader<'a> {
         self.spend(result.as_ref().map_or(0, Vec::len), location, key).then_some(result)
     }
 
-    /// Adds a note if an optional environment file exists but cannot be read.
+    /// Records an error if an optional environment file exists but cannot be read, because it may have a password.
     pub(crate) fn skip_env_file(&mut self, path: &str, error: &io::Error) {
         if !is_absent(error) {
-            self.note(None, path, format_args!("its variables are not set, because it cannot be read: {error}"));
+            let text = format!("cannot read `{path}`: {error}; give your user access to it, or remove it");
+            self.errors.push(Diagnostic { location: None, key: String::new(), text });
         }
     }
 

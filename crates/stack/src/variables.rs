@@ -50,10 +50,17 @@ pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: 
     match &mut node.value {
         Value::Text(text) if text.contains('$') && !loader.is_stopped() => {
             let (variables, budget, stack_name) = (&loader.variables, &mut loader.budget, loader.stack_name);
-            let mut lookup =
-                VariableLookup { variables, budget, stack_name, lacks_project_name: false, missing: Vec::new() };
+            let mut lookup = VariableLookup {
+                variables,
+                budget,
+                stack_name,
+                lacks_project_name: false,
+                missing: Vec::new(),
+                empty: Vec::new(),
+            };
             let interpolated = interpolate(text, &mut lookup);
-            let VariableLookup { lacks_project_name, missing, .. } = lookup;
+            let VariableLookup { lacks_project_name, missing, empty, .. } = lookup;
+            loader.empty_variables.extend(empty);
             for name in missing {
                 let advice = format!("set it, or use `${{{name}:-default}}`, or `$$` for a literal dollar sign");
                 loader.note_missing(&name, &node.location, key_path, &advice);

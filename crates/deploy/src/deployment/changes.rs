@@ -99,12 +99,12 @@ impl<'a> Deployment<'a> {
         }
         let mut record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
         let live = LiveStack::read(self.ctx, &self.existing).await?;
-        let variables = self.variable_names(&record);
-        let has_other_variables = self.options.policy.refuses_hazards && variables != record.variables(None);
+        let inputs = self.inputs(&record);
+        let has_other_inputs = self.options.policy.refuses_hazards && inputs != record.inputs(None);
         let repeats = set.version.add_to(&mut record, self.ctx, &live, &user_name(self.ctx).await);
-        record.versions[0].stamp.variables.clone_from(&variables);
-        let amended_record = match repeats.filter(|_| has_other_variables) {
-            Some(number) => self.amended_record(number, variables).await?,
+        record.versions[0].stamp.inputs.clone_from(&inputs);
+        let amended_record = match repeats.filter(|_| has_other_inputs) {
+            Some(number) => self.amended_record(number, inputs).await?,
             None => None,
         };
         let (config, count) = record.to_config(self.ctx, self.stack).unzip();
@@ -142,7 +142,7 @@ impl<'a> Deployment<'a> {
         if fits_in_request(&changes) {
             return Ok(Some(changes));
         }
-        // One commit matters more than the names of the variables.
+        // One commit matters more than the names of the inputs.
         let was_amended = changes.deployment.as_mut().and_then(|request| request.amended_record.take()).is_some();
         Ok((was_amended && fits_in_request(&changes)).then_some(changes))
     }

@@ -2,14 +2,12 @@
 //!
 //! The manager commits a deployment only if the request accepts all its hazards. A running job is never accepted.
 
-use super::image::moved_tags::MovedTag;
 use super::{Deployment, DeploymentRecord};
 use crate::error::CommandError;
 use crate::project::short_name;
 use crate::variables::Loss;
-use docker_api::{Hazard, SecretOrConfigSpec};
+use docker_api::Hazard;
 use stack::Stack;
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -38,16 +36,8 @@ pub enum Consent {
 #[derive(Default)]
 pub(super) struct Guards {
     pub(super) accepted: Vec<Hazard>,
-    /// Whether the user has decided about the moved tags.
-    has_decided_tags: bool,
-    waiting_since: Option<Instant>,
-}
 
-/// A reply that lets the deployment continue.
-#[derive(PartialEq, Eq)]
-enum Reply {
-    Continue,
-    KeepImages,
+    waiting_since: Option<Instant>,
 }
 
 fn indented(lines: &[String]) -> String {
@@ -63,14 +53,13 @@ fn split_jobs(hazards: Vec<Hazard>) -> (Vec<String>, Vec<Hazard>) {
 impl Deployment<'_> {
     /// Deals with the hazards of the changes. Returns true if the deployment must start over from the new state.
     pub(super) async fn review(&mut self, stack: &Stack, hazards: Vec<Hazard>) -> Result<bool, CommandError> {
-        let mut starts_over = !hazards.is_empty();
+        let starts_over = !hazards.is_empty();
         let (jobs, others) = split_jobs(hazards);
         let (unrestored, others): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|hazard| hazard.kind == Hazard::UNRESTORED_VOLUME);
         self.refuse_mistakes(stack, &others).await?;
-        if self.options.consent == Consent::Asked && self.ask(&others).await? == Reply::KeepImages {
-            self.keep_running_images(stack);
-            starts_over = true;
+        if self.options.consent == Consent::Asked {
+            self.ask(&others).await?;
         }
         super::unrestored::offer_restore(self.ctx, &unrestored).await?;
         self.guards.accepted.extend(others.into_iter().chain(unrestored));
@@ -128,24 +117,22 @@ impl Deployment<'_> {
                 hazard.message
             )
         };
-        Ok(variables.omissions(&record.variables(None), &Vec::from_iter(losses)).into_iter().map(describe).collect())
+        Ok(variables
+            .omissions(&record.inputs(None).variables, &Vec::from_iter(losses))
+            .into_iter()
+            .map(describe)
+            .collect())
     }
 
     /// Asks one question about all that the deployment removes or replaces. Fails unless the user agrees.
-    async fn ask(&mut self, hazards: &[Hazard]) -> Result<Reply, CommandError> {
-        let was_asked = std::mem::replace(&mut self.guards.has_decided_tags, true);
-        let tags = if was_asked { &[] } else { self.moved_tags() };
+    async fn ask(&self, hazards: &[Hazard]) -> Result<(), CommandError> {
         let listed = hazards.iter().filter(|hazard| hazard.kind != Hazard::REPLACED_SCHEDULE);
-        let lines =
-            Vec::from_iter(tags.iter().map(MovedTag::effect).chain(listed.map(|hazard| hazard.message.clone())));
+        let lines = Vec::from_iter(listed.map(|hazard| hazard.message.clone()));
         if lines.is_empty() {
-            return Ok(Reply::Continue);
+            return Ok(());
         }
-        let choices = if tags.is_empty() { "[y/N]" } else { "[y/N, or k to continue but keep the images that run]" };
-        match self.ctx.ask(&format!("This deployment will:{}\nContinue? {choices} ", indented(&lines))).await?.as_str()
-        {
-            "y" | "yes" => Ok(Reply::Continue),
-            "k" | "keep" if !tags.is_empty() => Ok(Reply::KeepImages),
+        match self.ctx.ask(&format!("This deployment will:{}\nContinue? [y/N] ", indented(&lines))).await?.as_str() {
+            "y" | "yes" => Ok(()),
             _ => Err(CommandError::text(format!(
                 "the deployment of stack {} was not confirmed\nNothing was changed.",
                 self.stack
@@ -179,26 +166,5 @@ impl Deployment<'_> {
             )
         });
         Err(CommandError::text(lines.collect::<String>() + "Nothing was changed."))
-    }
-
-    /// Returns the names of the variables to record with the new version. Without files, they stay as they were.
-    pub(super) fn variable_names(&self, record: &DeploymentRecord) -> BTreeSet<String> {
-        self.options.variables.as_ref().map_or_else(|| record.variables(self.restores), |own| own.names.clone())
-    }
-
-    /// Returns the record in which the repeated version `number` has these variables, unless it has them already.
-    pub(super) async fn amended_record(
-        &self,
-        number: u64,
-        names: BTreeSet<String>,
-    ) -> Result<Option<SecretOrConfigSpec>, CommandError> {
-        let mut record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
-        let mut stamps = record.versions.iter_mut().map(|version| &mut version.stamp);
-        let Some(stamp) = stamps.find(|stamp| stamp.number == number && stamp.variables != names) else {
-            return Ok(None);
-        };
-        stamp.variables = names;
-        let whole = record.to_config(self.ctx, self.stack).filter(|(_, count)| *count == record.versions.len());
-        Ok(whole.map(|(config, _)| config))
     }
 }

@@ -1,6 +1,6 @@
 //! Images in a deployment: resolves each tag once, chooses the logins to send, and detects local rebuilds.
 
-pub(super) mod moved_tags;
+mod moved_tags;
 mod pull_policy;
 mod takeover;
 mod unresolved;
@@ -16,7 +16,7 @@ use logins::{is_login, registry_of};
 use model::{ImageReference, familiar_name};
 use serde_json::Value;
 use stack::{IMAGE_LABEL, PullPolicy, Stack, StackService};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long the manager's engine may take to describe an image, or to tell whether it was rebuilt.
@@ -30,9 +30,6 @@ pub(super) struct KnownImages {
     logins: BTreeMap<String, String>,
     /// The services whose image does not come from a lookup, by name. Each has a spec with the image that it gets.
     kept: BTreeMap<String, ServiceSpec>,
-    /// The tags whose running images the user has chosen to keep.
-    held: BTreeSet<String>,
-    moved: Vec<moved_tags::MovedTag>,
 }
 
 pub(super) fn image_of(spec: &ServiceSpec) -> &str {
@@ -76,7 +73,7 @@ impl Deployment<'_> {
         self.try_logins(private).await?;
         self.check_release()?;
         self.prefer_copies_of_manager(stack, &pushed).await;
-        self.find_moved_tags(stack).await
+        self.keep_images_with_data(stack).await
     }
 
     /// Keeps the images of the services that only a build gives one. The latest push may be a release that has failed,
@@ -219,9 +216,7 @@ impl Deployment<'_> {
         if !platforms.is_empty() {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
-        let Err(unpinned) = pinned else {
-            return self.moved_tags().iter().find(|moved| moved.service == spec.name).map(moved_tags::MovedTag::note);
-        };
+        let unpinned = pinned.err()?;
         let ResolvedImage { name, error, .. } = found;
         if self.options.policy.requires_digests {
             return Some(unresolved::note(found, self.options.sends_logins));

@@ -190,9 +190,9 @@ async fn new_version(
     let deployment = Deployment { existing, ..Deployment::new(session, options) };
     // After another client's change, the restart is the first version that has it.
     let is_same_release = matches!(cause, VersionCause::Restart) && live.changed(&record).is_empty();
-    let (variables, restart_of) = (deployment.variable_names(&record), record.origin().filter(|_| is_same_release));
+    let (inputs, restart_of) = (deployment.inputs(&record), record.origin().filter(|_| is_same_release));
     let repeats = deployment.new_version(now).add_to(&mut record, session, &live, &user_name(session).await);
-    record.versions[0].stamp.variables = variables;
+    record.versions[0].stamp.inputs = inputs;
     record.versions[0].stamp.restart_of = restart_of;
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
     let as_in_file = running.specs.services.iter().filter(|spec| deployment.existing.contains_key(&spec.name));

@@ -28,7 +28,8 @@ fn project(web: &str, others: &[(&str, &str)]) -> (ProjectVariables, Option<Serv
         stack::convert_leniently(&stack, &loaded, &ProjectDirectory::NONE, &*files, BuildMode::Never, dialect);
     let spec = converted.services.into_iter().map(|service| service.spec).find(|spec| spec.name == "shop_web");
     let (names, sources, profiles) = (loaded.set_variables, Vec::new(), Vec::new());
-    (ProjectVariables { names, stack, dialect, sources, profiles, files }, spec)
+    let (inputs, empty) = (Inputs { variables: names, files: Vec::new() }, loaded.empty_variables);
+    (ProjectVariables { inputs, empty, stack, dialect, sources, profiles, files }, spec)
 }
 
 /// Returns the variables that are blamed for a loss, if the first project has `values` and the second only `files`.
@@ -36,7 +37,7 @@ fn blamed(kind: &str, [first, second]: [&str; 2], values: &[(&str, &str)], files
     let ((had, old), (now, new)) = (project(first, &[values, files].concat()), project(second, files));
     let hazard = Hazard { kind: kind.to_owned(), ..Hazard::default() };
     let loss = Loss { hazard: &hazard, name: "web", old: &old.unwrap(), new: new.as_ref() };
-    Vec::from_iter(now.omissions(&had.names, &[loss]).into_iter().map(|(_, variable)| variable)).join(" ")
+    Vec::from_iter(now.omissions(&had.inputs.variables, &[loss]).into_iter().map(|(_, variable)| variable)).join(" ")
 }
 
 fn label(text: &str) -> String {

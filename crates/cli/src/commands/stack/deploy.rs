@@ -30,7 +30,7 @@ use deploy::{AppliedStack, Consent, Context as _, LocalImages, Options, Outcome,
 use docker_api::{CommitResponse, DeploymentProgress, DryRunReport, GoDuration};
 use model::DeploymentPolicy;
 use serde::Serialize;
-use stack::{BuildMode, Dialect, Stack};
+use stack::{BuildMode, Dialect, PullPolicy, Stack};
 use std::cell::RefCell;
 use std::rc::Rc;
 use with_data::{DataRollback, ShownBackup};
@@ -70,6 +70,9 @@ pub(crate) struct DeployArgs {
     flags: DeployFlags,
     #[command(flatten)]
     copy: copy::CopyArgs,
+    /// Deploy although this variable, which had a value in the last deployment, is unset or empty
+    #[arg(long, value_name = "name")]
+    allow_empty: Vec<String>,
     /// Back up the stack's volumes before the release, for `rollback --with-data`; a failed backup stops the deployment
     #[arg(long)]
     backup: bool,
@@ -80,6 +83,9 @@ pub(crate) struct DeployArgs {
     /// Prune services that are no longer referenced
     #[arg(long, alias = "remove-orphans")]
     prune: bool,
+    /// Use this pull_policy for all services (only for `swarmlite deploy`)
+    #[arg(long, value_parser = pull_parser(), value_name = "string")]
+    pull: Option<PullPolicy>,
     /// Query the registry to resolve image digest and supported platforms
     #[arg(long, value_parser = resolve_image_parser(), default_value = "always", value_name = "string")]
     resolve_image: ResolveImage,
@@ -171,6 +177,14 @@ struct JsonReport {
     plan: Option<Box<DryRunReport>>,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
+}
+
+fn pull_parser() -> impl TypedValueParser<Value = PullPolicy> {
+    PossibleValuesParser::new(["always", "missing", "never"]).map(|name: String| match name.as_str() {
+        "missing" => PullPolicy::Missing,
+        "never" => PullPolicy::Never,
+        _ => PullPolicy::Always,
+    })
 }
 
 fn resolve_image_parser() -> impl TypedValueParser<Value = ResolveImage> {
@@ -320,6 +334,12 @@ impl<'a> Invocation<'a> {
         let dialect = if self.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };
         let ConvertedProject { mut stack, directory, defaults, variables } =
             project.convert(ctx, &name, &copy, builds, dialect).await?;
+        if let Some(policy) = args.pull {
+            if !self.policy.follows_compose {
+                return Err(CliError::text("only `swarmlite deploy` has a pull policy: use --resolve-image instead"));
+            }
+            stack.services.iter_mut().for_each(|service| service.pull_policy = policy);
+        }
         if stack.problems.is_empty() && (!self.flags.plan.plan || args.run_secret_commands) {
             secret_commands::run_all(&mut stack, &directory, &defaults).await?;
         }
@@ -337,8 +357,17 @@ impl<'a> Invocation<'a> {
         let (prune, resolve_image, consent, variables) =
             (args.prune, args.resolve_image, self.consent(args), Some(variables));
         let backup = args.backup.then(|| Rc::new(ShownBackup { ctx: ctx.clone(), quiet: self.flags.quiet }) as _);
-        let options =
-            Options { prune, resolve_image, sends_logins, commit, consent, variables, backup, ..self.options() };
+        let options = Options {
+            prune,
+            resolve_image,
+            sends_logins,
+            commit,
+            consent,
+            variables,
+            allowed_empty: args.allow_empty.clone(),
+            backup,
+            ..self.options()
+        };
         let images = UserImages { ctx, quiet: self.flags.quiet, built: RefCell::default() };
         let deployment = deploy::deploy(&session, stack, options, &copy, Some(&images));
         // After a question or a backup, Ctrl-C no longer ends the process by itself.

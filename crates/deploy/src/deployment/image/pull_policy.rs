@@ -48,16 +48,7 @@ impl Deployment<'_> {
             };
             self.known.kept.extend(kept.map(|kept| (service.spec.name.clone(), kept)));
         }
-        self.keep_held_tags(stack);
         Ok(pushed)
-    }
-
-    /// Makes the services without a policy keep the tags that the user has chosen.
-    pub(super) fn keep_held_tags(&mut self, stack: &Stack) {
-        for (service, tag) in tagged(stack).filter(|(service, _)| service.pull_policy == PullPolicy::Unset) {
-            let running = self.running(&service.spec, &tag).filter(|_| self.known.held.contains(&tag)).cloned();
-            self.known.kept.extend(running.map(|running| (service.spec.name.clone(), running)));
-        }
     }
 
     /// Returns the service as it runs, if it has this tag. Otherwise returns another one with a digest of the tag.
