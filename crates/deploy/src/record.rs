@@ -57,7 +57,7 @@ pub struct VersionStamp {
     /// The Git commit of the deployed files, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub commit: String,
-    /// What it was made from.
+    /// The variables and files of its deployment.
     #[serde(flatten)]
     pub inputs: Inputs,
     /// The version whose release it only restarted. A rollback goes back from that one.
