@@ -481,6 +481,13 @@ impl<'a> Deployment<'a> {
                 model::limits::TRANSACTION_CHANGES_MAX
             )));
         }
+        if !set.stack.directories.is_empty() {
+            return Err(CommandError::text(format!(
+                "cannot take over the directories of stack {}, because it is too large for one commit: deploy the \
+                 services with data first",
+                self.stack
+            )));
+        }
         compat::apply(&self.session.live(), set, "its changes exceed the size of one transaction").await
     }
 
