@@ -2,8 +2,6 @@
 services:
   postgres:
     image: postgres:17
-    # A deployment keeps the running image, even if the tag has moved.
-    pull_policy: missing
     environment:
       POSTGRES_PASSWORD_FILE: /run/secrets/db-password
     secrets: [db-password]

@@ -18,6 +18,8 @@ mod fleet;
 mod manager;
 #[path = "browser/operations.rs"]
 mod operations;
+#[path = "browser/parity.rs"]
+mod parity;
 #[path = "browser/reading.rs"]
 mod reading;
 #[path = "browser/release.rs"]

@@ -18,6 +18,12 @@ fn is_full(disk: DiskSpace, was_full: bool) -> bool {
     disk.free_bytes < if was_full { reserve + reserve / 2 } else { reserve }
 }
 
+/// Returns whether a disk has so little space that writes fail. PostgreSQL, for one, needs 16 MiB at a time.
+fn is_exhausted(disk: DiskSpace, was_exhausted: bool) -> bool {
+    let limit = (disk.reserve() / 4).min(16 << 20);
+    disk.free_bytes < if was_exhausted { 2 * limit } else { limit }
+}
+
 /// Returns whether a disk has so little space that unused images should be removed early.
 fn is_low(disk: DiskSpace) -> bool {
     disk.free_bytes < 3 * disk.reserve()
@@ -35,12 +41,17 @@ pub(crate) async fn is_under_pressure(context: &AgentContext) -> bool {
         || context.engine.disk_space().await.is_ok_and(|disks| disks.into_iter().any(is_low))
 }
 
-/// Keeps `AgentContext::disk_full` up to date until the agent stops.
+/// Keeps `AgentContext::disk_full` and `disk_exhausted` up to date until the agent stops.
 pub(crate) async fn watch(context: Arc<AgentContext>) {
     loop {
         // While the engine does not respond, the last result stays in effect.
         if let Ok(disks) = context.engine.disk_space().await {
             *context.fullest_disk.lock() = disks.iter().copied().min_by_key(|disk| disk.free_bytes);
+            let was_exhausted = *context.disk_exhausted.borrow();
+            seams::send_if_changed(
+                &context.disk_exhausted,
+                disks.iter().any(|disk| is_exhausted(*disk, was_exhausted)),
+            );
             let was_full = *context.disk_full.borrow();
             let full = disks.into_iter().find(|disk| is_full(*disk, was_full));
             if full.is_some() != was_full {

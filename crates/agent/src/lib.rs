@@ -151,6 +151,8 @@ pub(crate) struct AgentContext {
     pub(crate) engine_losses: AtomicU64,
     /// Whether the engine's disk is nearly full.
     pub(crate) disk_full: watch::Sender<bool>,
+    /// Whether writes to a disk of the engine fail for lack of space.
+    pub(crate) disk_exhausted: watch::Sender<bool>,
     /// The size and free space of whichever engine disk had the least free space when last measured.
     pub(crate) fullest_disk: Mutex<Option<engine::DiskSpace>>,
     pub(crate) start_faults: start_faults::StartFaults,
@@ -250,6 +252,7 @@ impl Agent {
                 engine_unavailable,
                 engine_losses,
                 disk_full: watch::Sender::new(false),
+                disk_exhausted: watch::Sender::new(false),
                 fullest_disk: Mutex::default(),
                 start_faults: start_faults::StartFaults::default(),
                 images,

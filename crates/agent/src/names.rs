@@ -7,6 +7,7 @@ use model::{ContainerSpec, GenericResource, Network, NodeId, Task, TaskId, secre
 use network::driver::CUSTOM_DNS_OPTION;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The label on every task container. Its value is empty.
 pub const TASK_LABEL: &str = "com.docker.swarm.task";
@@ -79,6 +80,8 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
     }
     let default_log_driver = || task.inherited.as_ref().and_then(|i| i.log_driver.clone());
     let resources = task.spec.resources.clone().unwrap_or_default();
+    // A check that runs before a program has written its first files can get in its way.
+    let start_interval = Duration::from_secs(if task.writes_data() { 5 } else { 1 });
     NewContainer {
         name,
         spec,
@@ -88,6 +91,7 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
         swap_bytes: resources.swap_bytes,
         memory_swappiness: resources.memory_swappiness,
         log_driver: task.spec.log_driver.clone().or_else(default_log_driver),
+        start_interval: task.is_behind_traefik().then_some(start_interval),
         rotates_logs: task.inherited.as_ref().is_some_and(|i| i.rotates_logs),
         stdin_once: task.one_off().is_some(),
         ports: task.host_ports.clone(),

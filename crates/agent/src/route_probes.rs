@@ -7,6 +7,9 @@ use futures::future::join_all;
 use model::{Listeners, RouteAnswer, RouteProbe};
 use std::time::Duration;
 
+/// The maximum number of redirects that a probe follows. A login can redirect without end if the client has no cookies.
+const REDIRECTS_MAX: usize = 5;
+
 /// Sends the probes concurrently. Returns `None` if this node cannot reach the container, which says nothing about
 /// its application.
 pub(crate) async fn send(
@@ -47,12 +50,19 @@ async fn send_to(
     port: u16,
     probe: &RouteProbe,
 ) -> Option<RouteAnswer> {
-    match context.engine.connect_to_port(&container.id, port).await {
-        Ok(stream) => Some(proxy::probe_route(stream, probe, &context.env.clock).await),
-        Err(EngineError::Rejected(_)) => Some(RouteAnswer::Closed),
-        Err(error) => {
-            tracing::debug!(container = container.name, "failed to probe a route: {error}");
-            None
+    let (mut probe, mut redirects) = (probe.clone(), 0);
+    loop {
+        let stream = match context.engine.connect_to_port(&container.id, port).await {
+            Ok(stream) => stream,
+            Err(EngineError::Rejected(_)) => return Some(RouteAnswer::Closed),
+            Err(error) => {
+                tracing::debug!(container = container.name, "failed to probe a route: {error}");
+                return None;
+            }
+        };
+        match proxy::probe_route(stream, &probe, &context.env.clock).await {
+            (_, Some(next)) if redirects < REDIRECTS_MAX => (probe, redirects) = (next, redirects + 1),
+            (answer, _) => return Some(answer),
         }
     }
 }

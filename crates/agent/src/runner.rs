@@ -247,6 +247,7 @@ impl Runner {
                 self.apply_early_check(&mut observed);
                 self.track_exit(&directive.task, &observed, losses).await?;
                 self.observed = observed;
+                self.spare_start(&directive.task).await;
             }
             Action::Prepare => self.prepare(directive).await?,
             Action::Start => self.start(directive).await?,

@@ -323,6 +323,7 @@ impl Session {
         let is_proxy_port_published = proxy_error.as_ref().is_some_and(|error| error.is_port_published);
         let proxy_error = proxy_error.map(|error| error.message);
         let is_disk_full = *self.context.disk_full.borrow();
+        let is_disk_exhausted = *self.context.disk_exhausted.borrow();
         let no_networks = self.context.networks.node.unavailable.borrow().clone();
         let start_failures = self.context.start_faults.report.borrow().clone();
         let last_fault = self.context.networks.node.last_fault.borrow().clone();
@@ -334,6 +335,7 @@ impl Session {
             proxy_error,
             is_proxy_port_published,
             is_disk_full,
+            is_disk_exhausted,
             start_failures,
             last_fault,
             ..described
@@ -422,6 +424,7 @@ impl Session {
         let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
         let mut no_networks = self.context.networks.node.unavailable.subscribe();
         let mut disk_full = self.context.disk_full.subscribe();
+        let mut disk_exhausted = self.context.disk_exhausted.subscribe();
         let mut start_failures = self.context.start_faults.report.subscribe();
         let mut last_fault = self.context.networks.node.last_fault.subscribe();
         let mut foreign_use = self.context.networks.node.foreign_use.subscribe();
@@ -442,6 +445,7 @@ impl Session {
                     _ = no_networks.wait_for(|reason| *reason != sent.no_networks) => {}
                     () = self.context.networks.node.encryption_changed(sent.encryption) => {}
                     _ = disk_full.wait_for(|is_full| *is_full != sent.is_disk_full) => {}
+                    _ = disk_exhausted.wait_for(|is_exhausted| *is_exhausted != sent.is_disk_exhausted) => {}
                     _ = start_failures.wait_for(|report| *report != sent.start_failures) => {}
                     _ = last_fault.wait_for(|fault| *fault != sent.last_fault) => {}
                     _ = foreign_use.wait_for(|found| self.with_foreign_use(sent.clone(), found.as_ref()) != sent) => {

@@ -309,7 +309,7 @@ fn exit_status(input: StepInput<'_>, container: &ContainerState, now: Timestamp)
 
 /// Returns true if a health check's program is missing or not executable. A shell then exits with 126 or 127. The
 /// engine reports -1, as it does for a timeout, and tells the two apart only in its text (moby daemon/health.go).
-fn cannot_run(code: i64, output: &model::LastLines) -> bool {
+pub(crate) fn cannot_run(code: i64, output: &model::LastLines) -> bool {
     matches!(code, 126 | 127) || code == -1 && output.lines().any(|line| line.contains("OCI runtime exec failed"))
 }
 

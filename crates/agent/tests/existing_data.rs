@@ -37,7 +37,7 @@ fn compose_up(fixture: &Fixture, project: &str, service: &str, source: &str) -> 
     let container = ForeignContainer {
         name: format!("{project}-{service}-1"),
         is_running: true,
-        compose: Some(ComposeMember { project: project.into(), service: service.into(), directory: String::new() }),
+        compose: Some(ComposeMember { project: project.into(), service: service.into(), ..ComposeMember::default() }),
         mounts: vec![ForeignMount { kind: kind(source), source: source.into(), target: "/d".into(), read_only: false }],
         ..ForeignContainer::default()
     };

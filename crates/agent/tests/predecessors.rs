@@ -103,7 +103,7 @@ async fn removal_of_the_source_discards_a_partial_copy() {
 #[tokio::test(start_paused = true)]
 async fn only_the_first_task_gets_the_companions_of_compose() {
     let fixture = Fixture::started(1).await;
-    let compose = Some(ComposeMember { project: "shop".into(), service: "db".into(), directory: String::new() });
+    let compose = Some(ComposeMember { project: "shop".into(), service: "db".into(), ..ComposeMember::default() });
     let old = ForeignContainer { name: "shop-db-1".into(), is_running: true, compose, ..ForeignContainer::default() };
     let old = fixture.engine.put_foreign(&old, ForeignSettings::default()).unwrap();
     write(&fixture, &old).await;

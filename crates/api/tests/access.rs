@@ -221,7 +221,7 @@ impl Team {
     }
 
     async fn revoke(&self, user: &str, parts: Value) -> Value {
-        self.world.post(&format!("/swarmlite/access/{user}/revoke"), &parts).await.ok(200).json()
+        self.world.post(&format!("/swarmlite/access/{user}/revoke?force=1"), &parts).await.ok(200).json()
     }
 
     fn client(&self, name: &str, access: AccessLevel, credential: Credential) -> User<'_> {
@@ -352,4 +352,50 @@ impl User<'_> {
         let response = self.post(&format!("/swarmlite/stacks/{stack}/deploy"), &body).await;
         serde_json::from_value(response.ok(200).json()).unwrap()
     }
+}
+
+#[tokio::test]
+async fn roles_below_deploy_read_no_values_and_still_get_true_plans() {
+    let team = Team::new().await;
+    let with_password = |password: &str| {
+        let mut file = compose("shop", 8080);
+        file["services"]["web"]["environment"] = json!({"PASSWORD": password});
+        file["services"]["web"]["command"] = json!(["--password", password]);
+        file["configs"]["site"]["content"] = json!("horse in a file");
+        file
+    };
+    for password in ["old-horse", "new-horse"] {
+        assert_eq!(team.root().deploy("shop", &with_password(password), false).await.error, "");
+    }
+    team.start("shop_web", 1).await;
+    let grant = json!({"Role": "plan", "Stacks": ["shop"], "Hosts": ["*.shop.example.org"], "Ports": ["8080"]});
+    team.grant("pr", grant).await;
+    for (name, reads) in [("ci", true), ("pr", false)] {
+        let user = team.user(name);
+        for path in ["/services", "/services/shop_web", "/tasks", "/swarmlite/stacks/shop/state"] {
+            assert_eq!(text(&user.get(path).await.ok(200)).contains("horse"), reads, "{name}: {path}");
+        }
+        for config in ["shop_site", "swarmlite.stack.shop"] {
+            let found: docker_api::SecretOrConfig =
+                serde_json::from_value(user.get(&format!("/configs/{config}")).await.ok(200).json()).unwrap();
+            assert_eq!(String::from_utf8_lossy(&found.spec.data.0).contains("horse"), reads, "{name}: {config}");
+        }
+        for (password, changes) in [("new-horse", false), ("other", true)] {
+            let response = user.deploy("shop", &with_password(password), true).await;
+            assert_eq!(response.plan.map(|plan| plan.changes), Some(changes), "{name}: {}", response.error);
+        }
+        let plan = text(&user.post("/swarmlite/stacks/shop/rollback", &json!({"Plan": true})).await.ok(200));
+        assert!(plan.contains("environment") && !plan.contains("horse"), "{name}: {plan}");
+    }
+}
+
+#[tokio::test]
+async fn removed_grant_blocks_its_name_and_an_unknown_name_is_rejected() {
+    let team = Team::new().await;
+    team.root().delete("/swarmlite/access/ci").await.ok(204);
+    team.client("ci", AccessLevel::Admin, Credential::Certificate).get("/services").await.ok(403);
+    let refusal = team.world.post("/swarmlite/access/cj/revoke", &json!({})).await.ok(404);
+    assert!(text(&refusal).contains("--force"), "{}", text(&refusal));
+    team.world.post("/swarmlite/access/cj/revoke?force=1", &json!({})).await.ok(200);
+    team.user("cj").get("/services").await.ok(403);
 }

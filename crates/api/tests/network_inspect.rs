@@ -209,6 +209,7 @@ async fn worker_shows_networks_in_use() {
         is_yet_to_start: false,
         is_starting: false,
         awaits_health_check: false,
+        is_confined: false,
         network_order: 0,
     };
     let service = ServiceRecord {
@@ -220,6 +221,7 @@ async fn worker_shows_networks_in_use() {
         addresses: vec!["10.0.5.4".parse().expect("an address")],
         ports: Vec::new(),
         prefer_local: false,
+        local_ports: Default::default(),
         shutdown_delay: None,
         has_routes: false,
         stack: None,

@@ -15,7 +15,7 @@ fn stack_status_names_a_restored_disk() {
     store.apply(1, &tx).unwrap();
     let (managers, load) = Default::default();
     let inputs = AlertInputs { managers, load, parse_certificate: convert::secrets::certificate_scope };
-    let problems = convert::status::report(&store.snapshot(), Some("shop"), &inputs, now).problems;
+    let problems = convert::status::report(&store.snapshot(), Some("shop"), &inputs, false, now).problems;
     assert!(matches!(&problems[..], [only] if only.contains("`swarmlite volume restore`")), "{problems:?}");
 }
 
@@ -45,7 +45,7 @@ fn status(change: Change, is_limited: bool) -> StatusReport {
     store.apply(1, &tx).unwrap();
     let state = store.snapshot();
     let state = if is_limited { state.restricted_to([service.into(), task.into()]) } else { state };
-    convert::status::report(&state, Some("shop"), &AlertInputs::default(), Timestamp(1))
+    convert::status::report(&state, Some("shop"), &AlertInputs::default(), false, Timestamp(1))
 }
 
 fn fill_disk(node: &mut Node) {

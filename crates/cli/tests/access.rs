@@ -95,14 +95,6 @@ async fn revoke_takes_everything_only_without_flags() {
 }
 
 #[tokio::test]
-async fn revoking_a_user_without_a_grant_warns() {
-    for (grants, warns) in [(json!([grant()]), false), (json!([]), true)] {
-        let run = daemon().on("GET /swarmlite/access", Reply::json(grants)).run(&words("access revoke ci")).await;
-        assert_eq!((run.code, run.stderr.contains("user ci had no grant")), (Some(0), warns), "{run:?}");
-    }
-}
-
-#[tokio::test]
 async fn grants_are_listed_and_removed() {
     let daemon = FakeDaemon::start()
         .on("GET /swarmlite/access", Reply::json(json!([grant(), {"User": "Ann Lee", "Role": "revoked"}])))

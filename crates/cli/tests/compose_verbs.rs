@@ -53,7 +53,7 @@ async fn daily_commands_act_on_the_project() {
     assert!(project.run("restart", 0).await.stdout.ends_with("Restarted db, web\n"));
     let third = ids().await;
     assert!(second[0] != third[0] && second[1] != third[1] && second[2] == third[2], "{second:?} {third:?}");
-    assert_eq!(project.words("stack history --format {{.Summary}}").await, "restart restart first version");
+    assert_eq!(project.words("stack history --format {{.Summary}}").await, "restart first version");
     assert!(project.run("rollback", 1).await.stderr.contains("no earlier good version"));
     assert!(project.run(UP, 0).await.stdout.contains("Nothing changed"));
     project.write(&shop("web:2")).run(UP, 0).await;

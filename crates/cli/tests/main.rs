@@ -24,6 +24,7 @@ mod node_upgrade;
 mod pull_policy;
 mod release;
 mod route_dns;
+mod safe_defaults;
 mod secrets;
 mod sshd;
 mod stack_copies;

@@ -22,6 +22,8 @@ pub enum AlertKind {
     QuorumAtRisk,
     /// A manager does not take part in the Raft group, and is not already reported as a node that is down.
     ManagerUnreachable,
+    /// A node's disk has no space left.
+    DiskExhausted,
     /// A node's disk is nearly full.
     DiskFull,
     /// Tasks fail to start on a node for a reason of its own, or one of its processes has panicked or hung.
@@ -30,6 +32,8 @@ pub enum AlertKind {
     StateFull,
     /// A node cannot use swarm networks.
     NetworkUnavailable,
+    /// Traffic to or from a public address is not encrypted, because the tunnel's port has not passed its test.
+    TrafficUnencrypted,
     /// A node has not renewed its certificate in time.
     NodeCertificateExpiring,
     /// A change of the CA is waiting for nodes.
@@ -82,17 +86,19 @@ pub fn one_line(text: &str) -> String {
 
 impl AlertKind {
     /// All kinds, in order.
-    pub const ALL: [AlertKind; 30] = [
+    pub const ALL: [AlertKind; 32] = [
         AlertKind::WebhookFailing,
         AlertKind::StateMismatch,
         AlertKind::QuorumLost,
         AlertKind::NodeDown,
         AlertKind::QuorumAtRisk,
         AlertKind::ManagerUnreachable,
+        AlertKind::DiskExhausted,
         AlertKind::DiskFull,
         AlertKind::NodeFailing,
         AlertKind::StateFull,
         AlertKind::NetworkUnavailable,
+        AlertKind::TrafficUnencrypted,
         AlertKind::NodeCertificateExpiring,
         AlertKind::RotationStuck,
         AlertKind::VolumeStuck,
@@ -124,10 +130,12 @@ impl AlertKind {
             AlertKind::NodeDown => "node-down",
             AlertKind::QuorumAtRisk => "quorum-at-risk",
             AlertKind::ManagerUnreachable => "manager-unreachable",
+            AlertKind::DiskExhausted => "disk-exhausted",
             AlertKind::DiskFull => "disk-full",
             AlertKind::NodeFailing => "node-failing",
             AlertKind::StateFull => "state-full",
             AlertKind::NetworkUnavailable => "network-unavailable",
+            AlertKind::TrafficUnencrypted => "traffic-unencrypted",
             AlertKind::NodeCertificateExpiring => "node-certificate-expiring",
             AlertKind::RotationStuck => "rotation-stuck",
             AlertKind::VolumeStuck => "volume-stuck",

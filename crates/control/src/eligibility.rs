@@ -38,9 +38,9 @@ pub fn is_down(node: Option<&Arc<Node>>) -> bool {
     node.is_none_or(|n| n.status.state == NodeState::Down)
 }
 
-/// Returns true if the node has not connected since the state was restored, so its tasks' states may be outdated.
+/// Returns true if the node has had no session since the state was restored, so its tasks' states may be outdated.
 pub fn is_unconfirmed(node: Option<&Arc<Node>>) -> bool {
-    node.is_some_and(|n| n.status.state == NodeState::Unknown)
+    node.is_some_and(|n| n.status.state == NodeState::Unknown || n.status.newer_state.is_some())
 }
 
 /// Returns true if a status may count the task as running. The stored state alone is no evidence: it dates from before

@@ -4,7 +4,7 @@
 //! it, even if the user has reversed the direction meanwhile. Turning back earlier would make the reports of the
 //! previous stage look current, although those nodes may be about to apply the abandoned one.
 
-use model::{Cluster, EncryptionStage, Node, NodeState, Timestamp};
+use model::{Cluster, ClusterSpec, EncryptionStage, Node, NodeState, Timestamp, is_internet_address};
 use std::time::Duration;
 use store::Snapshot;
 
@@ -29,6 +29,25 @@ pub enum Progress {
 /// Returns the stage that nodes must apply.
 pub fn stage(state: &Snapshot) -> EncryptionStage {
     state.cluster().map(|cluster| cluster.encryption).unwrap_or_default()
+}
+
+/// Returns true if traffic crosses the internet in plain text, although no user has chosen that.
+pub fn is_due(state: &Snapshot) -> bool {
+    let is_unset = state.cluster().is_some_and(|cluster| !cluster.spec.labels.contains_key(labels::POLICY_ENCRYPTION));
+    is_unset && state.nodes().len() > 1 && state.nodes().any(|node| node.data_path().is_some_and(is_internet_address))
+}
+
+/// Returns true if encryption [is due](is_due), and a test of the tunnel's port would cover all nodes.
+pub fn can_be_tested(state: &Snapshot) -> bool {
+    is_due(state) && state.is_upgraded() && state.nodes().all(|node| node.status.state == NodeState::Ready)
+}
+
+/// Turns the policy on, unless a user has set it.
+pub fn enable_by_default(spec: &mut ClusterSpec) {
+    if !spec.labels.contains_key(labels::POLICY_ENCRYPTION) {
+        spec.labels.insert(labels::POLICY_ENCRYPTION.to_owned(), "all".to_owned());
+        spec.policy.encrypts_all = true;
+    }
 }
 
 /// Returns the cluster in its next stage, if the swarm can move on.

@@ -1,7 +1,7 @@
-//! Services that must never run a replica twice: those with their own label `swarmlite.volume.on-node-loss=wait`.
+//! Services that must [never run a replica twice](model::Service::never_runs_twice).
 //!
 //! A node that is down may only be cut off from the managers, and its tasks may still write to shared storage. Such a
-//! *lost* task therefore keeps its slot until its node reports on it, or a user removes the node or the label, or
+//! *lost* task therefore keeps its slot until its node reports on it, or a user removes the node or sets another label, or
 //! continues from another copy of its volume. It is never orphaned or deleted meanwhile, so no other record is needed.
 //!
 //! Updates, drains and rebalancing never start the new task first either, because the old task's node could be cut off
@@ -21,12 +21,12 @@ pub fn awaited_node<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Node>
     let has_moved = |volume: VolumeName| {
         observe(snapshot, &volume, Evidence::Started).copy_of(&spec.name).is_some_and(|copy| copy.node != node.id)
     };
-    (may_run && OnNodeLoss::is_explicit_wait(spec) && !pinned_volumes(task, service).any(has_moved)).then_some(node)
+    (may_run && service.never_runs_twice() && !pinned_volumes(task, service).any(has_moved)).then_some(node)
 }
 
 /// Explains the wait of a task whose slot has a lost one.
 pub fn obstacle(snapshot: &Snapshot, task: &Task) -> Option<String> {
-    snapshot.service(&task.service_id).filter(|service| OnNodeLoss::is_explicit_wait(&service.spec))?;
+    snapshot.service(&task.service_id).filter(|service| service.never_runs_twice())?;
     let mut others = snapshot.tasks_of_slot(task).filter(|other| other.id != task.id);
     others.find_map(|other| awaited_node(snapshot, other)).map(|node| explain(snapshot, node))
 }
@@ -42,8 +42,8 @@ pub fn explain(snapshot: &Snapshot, node: &Node) -> String {
         Role::Worker => String::new(),
     };
     format!(
-        "waiting for node {name}, which is down and may still run the old task ({}=wait); if the task has stopped, run \
-         {demote}`swarmlite node rm {target}` or remove the label",
+        "waiting for node {name}, which is down and may still run the old task; if the task has stopped, run \
+         {demote}`swarmlite node rm {target}`, or set the label {}=start-empty",
         OnNodeLoss::LABEL
     )
 }

@@ -13,8 +13,8 @@ use crate::history::{self, HistoryReport, NodeCondition, Verdict, YieldReason};
 use crate::volume_location::{Evidence, node_name, observe};
 use compact::{Collect, Sort};
 use model::{
-    HistoryMark, NewerState, Node, NodeId, NodeState, OnNodeLoss, ReplacedCopy, ServiceName, Staleness, Task,
-    TaskCause, TaskId, TaskState, TaskStatus, TaskSummary, Timestamp, Volume, VolumeCopy, VolumeName, WriteLoss,
+    HistoryMark, NewerState, Node, NodeId, NodeState, ReplacedCopy, ServiceName, Staleness, Task, TaskCause, TaskId,
+    TaskState, TaskStatus, TaskSummary, Timestamp, Volume, VolumeCopy, VolumeName, WriteLoss,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub fn is_paused(state: &Snapshot) -> bool {
 /// Returns whether a task that starts from an outdated state could harm data: by using an old copy of a volume, or by
 /// running beside a task that the state lacks.
 pub fn has_data_at_stake(state: &Snapshot) -> bool {
-    state.volumes().next().is_some() || state.services().any(|service| OnNodeLoss::is_explicit_wait(&service.spec))
+    state.volumes().next().is_some() || state.services().any(|service| service.never_runs_twice())
 }
 
 /// Returns whether the leader must wait for the nodes of a branch that was just found or has just lost, because a volume
@@ -275,7 +275,7 @@ fn await_unknown_tasks(state: &Snapshot, node: &NodeId, tasks: &[TaskSummary], t
     let has_no_volume = |task: &&TaskSummary| task.volumes.is_empty() && task.past_volumes.is_empty();
     let mut slots = BTreeSet::new();
     for task in tasks.iter().filter(is_unknown).filter(has_no_volume) {
-        let service = state.service_named(&task.service).filter(|service| OnNodeLoss::is_explicit_wait(&service.spec));
+        let service = state.service_named(&task.service).filter(|service| service.never_runs_twice());
         let mut siblings = service.into_iter().flat_map(|service| state.tasks_of_service(&service.id));
         let sibling = siblings.find(|sibling| sibling.slot == task.slot && sibling.for_node.is_none());
         if let Some(sibling) = sibling.filter(|_| slots.insert((&task.service, task.slot))) {

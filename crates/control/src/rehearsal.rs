@@ -54,7 +54,8 @@ pub fn obstacle(snapshot: &Snapshot, spec: &TaskSpec) -> Option<Obstacle> {
     } else if requests(spec, &NetworkTarget::Host) {
         Some(Obstacle::HostNetwork)
     } else {
-        let outside = spec.mounts().iter().find(|mount| writes_outside(mount) || writes_shared_path(snapshot, mount));
+        let outside =
+            spec.mounts().iter().find(|mount| mount.writes_shared_storage() || writes_shared_path(snapshot, mount));
         outside.map(|m| Obstacle::SharedVolume(m.target.clone()))
     }
 }
@@ -99,12 +100,6 @@ pub fn isolate_task(snapshot: &Snapshot, mut task: Arc<Task>) -> Arc<Task> {
 
 fn requests(spec: &TaskSpec, target: &NetworkTarget) -> bool {
     spec.networks.iter().any(|request| request.network == *target)
-}
-
-fn writes_outside(mount: &Mount) -> bool {
-    let (driver, options) = (&mount.volume_driver, &mount.volume_driver_opts);
-    let is_in_memory = options.get("type").is_some_and(|kind| kind == "tmpfs");
-    mount.kind == MountKind::Volume && !mount.read_only && !is_in_memory && !Mount::is_on_local_disk(driver, options)
 }
 
 fn writes_shared_path(snapshot: &Snapshot, mount: &Mount) -> bool {

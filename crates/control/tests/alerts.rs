@@ -303,3 +303,17 @@ fn errors_of_settings_never_quote_the_url() {
     }
     assert_eq!(parse_url("hook", b"https://a/b\r\n").unwrap(), "https://a/b");
 }
+
+#[test]
+fn full_disk_is_critical_and_only_critical_alerts_are_repeated() {
+    let mut world = world(1);
+    let node = world.node_ids().remove(0);
+    world.change_node(&node, |node| node.description.as_mut().unwrap().is_disk_full = true);
+    assert_eq!(messages(&mut world, 120), ["+disk-full"]);
+    world.change_node(&node, |node| node.description.as_mut().unwrap().is_disk_exhausted = true);
+    assert_eq!(messages(&mut world, 120), ["+disk-exhausted"]);
+    world.run_for(Duration::from_hours(3));
+    assert_eq!(messages(&mut world, 120), NO_MESSAGES);
+    world.run_for(Duration::from_hours(1));
+    assert_eq!(messages(&mut world, 120), ["+disk-exhausted"]);
+}

@@ -39,8 +39,9 @@ async fn create(swarm: &Swarm, spec: ServiceSpec) {
     swarm.commit(service::create(&swarm.snapshot(), id, spec, swarm.now()).unwrap()).await;
 }
 
+/// Returns the request for a copy that may reach the outside, because these swarms have no ingress network to confine it.
 fn request(source: &str) -> CopyRequest {
-    CopyRequest { source: source.into(), ttl: Some(TTL), ..CopyRequest::default() }
+    CopyRequest { source: source.into(), ttl: Some(TTL), allows_outside: true, ..CopyRequest::default() }
 }
 
 async fn prepare(swarm: &Swarm, request: &CopyRequest) {

@@ -66,6 +66,9 @@ pub(super) fn extensions(
     labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
     labels.one_of(labels::VOLUME_SHARED, &[("true", true), ("false", false)])?;
     ServiceBackup::from_labels(labels.all).map_err(Failure::invalid)?;
+    let is_path =
+        |text: &str| text.starts_with('/') && text.len() <= 1024 && text.bytes().all(|b| b.is_ascii_graphic());
+    labels.parsed(labels::ROUTE_PROBE, "a path such as /health", |text| is_path(text).then_some(()))?;
     Ok(Extensions {
         cron: cron(&labels, mode)?,
         backoff: backoff(&labels)?,

@@ -22,6 +22,7 @@ mod dry_run;
 pub mod import;
 mod labels;
 pub mod lookup;
+pub mod mask;
 mod mount;
 mod network;
 mod node;

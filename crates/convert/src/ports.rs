@@ -103,7 +103,11 @@ pub fn reconcile_update(sent: &mut ServiceSpec, service: &Service, is_rollback: 
         take_host_ips(sent);
         return;
     }
-    let Some(label) = service.spec.labels.get(HOST_IP_LABEL) else { return };
+    let Some(label) = service.spec.labels.get(HOST_IP_LABEL) else {
+        // The ports of a Compose service stay bound without the label, and the client may have copied their addresses.
+        let bound = CurrentPorts::of(service).addresses.into_values().collect_set();
+        return ports_mut(sent).filter(|port| bound.contains(&port.host_ips)).for_each(|port| port.host_ips.clear());
+    };
     let parsed: Result<Vec<_>, _> = ports_mut(sent).map(|sent| port(sent.clone())).collect();
     let Ok(ports) = parsed else { return };
     let current = CurrentPorts::of(service);
@@ -159,8 +163,11 @@ impl<'a> CurrentPorts<'a> {
     }
 }
 
-/// Returns a warning if `new` frees a port of `service` from its host addresses or from its source addresses.
+/// Returns a warning if `new` lacks the host addresses or the source addresses of a port of `service`.
 pub fn port_exposure_warning(service: &Service, new: &model::ServiceSpec) -> Option<String> {
+    if service.progress.data.is_compose {
+        return control::port_restrictions::warning(&service.spec, new);
+    }
     let warnings = [host_ip_warning(service, new), opened_port_warning(&service.spec, new)];
     warnings.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
 }

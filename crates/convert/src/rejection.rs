@@ -102,7 +102,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
             name.as_str()
         )),
         Rejection::PortTaken(reason) => Failure::invalid(reason),
-        Rejection::PortDisplaces(reason) | Rejection::RouteUnprotected(reason) => Failure::bad_request(reason),
+        Rejection::PortDisplaces(reason) | Rejection::Unprotected(reason) => Failure::bad_request(reason),
         Rejection::PortReserved(port) => Failure::invalid(format_args!(
             "port '{port}' cannot be published in ingress mode: the swarm uses it for communication between nodes"
         )),

@@ -136,7 +136,9 @@ fn lasting_run(state: &Snapshot, job: &Service) -> Option<String> {
 fn add_routes(report: &mut DeploymentProgress, routes: &[RouteRecord], is_active: bool) {
     for route @ RouteRecord { id: RouteId { service, url, .. }, .. } in routes {
         match (RouteEvidence { probe: Some(route), errors: None }).state() {
-            RouteState::StoppedAnswering(answer) if is_active => {
+            RouteState::StoppedAnswering(answer) | RouteState::Unproven(answer)
+                if is_active && (route.has_answered || answer.is_server_error()) =>
+            {
                 let (name, message) = (service.to_string(), format!("GET {url} {answer}"));
                 let line = ServiceRolloutProgress { name, message, ..ServiceRolloutProgress::default() };
                 match report.progress.iter_mut().find(|own| own.name == line.name) {
@@ -146,12 +148,9 @@ fn add_routes(report: &mut DeploymentProgress, routes: &[RouteRecord], is_active
                 }
             }
             RouteState::StoppedAnswering(answer) | RouteState::Unproven(answer) if report.failures.is_empty() => {
-                report.warnings.extend((!is_active).then(|| {
-                    format!(
-                        "GET {url} {answer}. That fails no deployment, because the route is new or did not answer \
-                         before: see `swarmlite service logs {service}`"
-                    )
-                }));
+                report.warnings.extend(
+                    (!is_active).then(|| format!("GET {url} {answer}: see `swarmlite service logs {service}`")),
+                );
             }
             _ => {}
         }

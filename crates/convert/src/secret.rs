@@ -32,6 +32,7 @@ pub fn dependency(object: &Dependency, data: Option<&Data>) -> SecretOrConfig {
         updated_at: time(object.meta.updated_at),
         spec,
         certificate_for: Vec::new(),
+        swarm_setting: String::new(),
         data_version: 0,
     }
 }

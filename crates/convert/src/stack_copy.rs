@@ -14,6 +14,7 @@ pub fn stack_copy_request(sent: StackCopyRequest) -> CopyRequest {
         ttl: sent.ttl.map(|ttl| ttl.to_std().unwrap_or_default()),
         shared: sent.shared.into_iter().collect_set(),
         runs_cron: sent.cron,
+        allows_outside: sent.allows_outside,
         images: sent.images.into_iter().collect_set(),
         is_fresh: sent.fresh,
     }
@@ -37,6 +38,7 @@ pub fn stack_copy(stack: &str, copy: &StackCopy) -> docker_api::StackCopy {
         volumes: copy.volumes.iter().map(|(name, volume)| copied_volume(copy, name, volume)).collect(),
         shared: copy.shared.iter().cloned().collect(),
         cron: copy.runs_cron,
+        is_confined: copy.is_confined,
         waiting: copy.waiting.clone(),
     }
 }

@@ -12,7 +12,9 @@ use diagnostics::service_health::{Health, ServiceHealth};
 use diagnostics::why::RouteHealth;
 use diagnostics::why::route_list::{self, RouteStatus};
 use docker_api::{MountReport, NodeReport, RouteCertificate, ServiceReport, StackReport, StatusReport, VolumeReport};
-use model::{Availability, DataSource, Node, NodeState, Protocol, STACK_LABEL, Service, ServiceId, Timestamp};
+use model::{
+    Availability, DataSource, Node, NodeState, PortConfig, Protocol, STACK_LABEL, Service, ServiceId, Timestamp,
+};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -30,8 +32,15 @@ pub(crate) struct Reporter<'a> {
     routes: BTreeMap<ServiceId, Vec<RouteStatus>>,
 }
 
-/// Reports one stack, or else all stacks and nodes. The caller adds the versions.
-pub fn report(state: &Snapshot, only: Option<&str>, inputs: &AlertInputs, now: Timestamp) -> StatusReport {
+/// Reports one stack, or else all stacks and nodes. The caller adds the versions. `may_lack_quorum` is true if
+/// no quorum has confirmed `state`.
+pub fn report(
+    state: &Snapshot,
+    only: Option<&str>,
+    inputs: &AlertInputs,
+    may_lack_quorum: bool,
+    now: Timestamp,
+) -> StatusReport {
     let mut stacks: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
     for service in state.services().filter(|service| service.progress.one_off.is_none()) {
         stacks.entry(service.spec.labels.get(STACK_LABEL).map_or("", String::as_str)).or_default().push(service);
@@ -39,7 +48,14 @@ pub fn report(state: &Snapshot, only: Option<&str>, inputs: &AlertInputs, now: T
     stacks.retain(|name, _| only.map_or(!name.starts_with(model::StackCopy::DRILL_PREFIX), |only| only == *name));
     let reporter = Reporter::new(state, &inputs.load, now);
     let services: Vec<&Service> = stacks.values().flatten().copied().collect();
-    let stacks: Vec<StackReport> = stacks.into_iter().map(|(name, services)| reporter.stack(name, &services)).collect();
+    let mut stacks: Vec<StackReport> =
+        stacks.into_iter().map(|(name, services)| reporter.stack(name, &services)).collect();
+    // Without a quorum, no node can confirm its tasks.
+    if may_lack_quorum && inputs.managers.fault_tolerance().is_none() {
+        for service in stacks.iter_mut().flat_map(|stack| &mut stack.services).filter(|own| own.serving > 0) {
+            (service.health, service.serving, service.is_down) = ("unknown".to_owned(), 0, true);
+        }
+    }
     let listed = || state.nodes().filter(|_| only.is_none());
     let mut nodes = Vec::from_iter(listed().map(|node| NodeReport {
         name: node_name(state, &node.id).to_owned(),
@@ -194,6 +210,7 @@ impl<'a> Reporter<'a> {
             image: task.map_or(&service.spec.task, |task| &task.spec).image_reference().to_owned(),
             urls: self.urls(service),
             ports: self.ports(service),
+            port_scopes: self.port_scopes(service),
         }
     }
 
@@ -214,11 +231,31 @@ impl<'a> Reporter<'a> {
             .collect()
     }
 
+    /// Says for each of [`Reporter::ports`] on which nodes it is open, unless the swarm has only one.
+    fn port_scopes(&self, service: &Service) -> Vec<String> {
+        let local = service.local_ports();
+        let node = serving_tasks(self.state, service).find_map(|task| task.node_id.as_ref());
+        let scope = |port: PortConfig| {
+            let is_local = port.mode == model::PublishMode::Host || local.contains(&port.published_port);
+            let nodes = match node.filter(|_| service.spec.mode.has_single_slot()) {
+                _ if self.state.nodes().len() == 1 => None,
+                Some(node) if is_local => {
+                    Some(format!("only on node {}", control::volume_location::node_name(self.state, node)))
+                }
+                None if is_local => Some("only on the nodes of its tasks".to_owned()),
+                _ if port.host_ips.iter().any(|ip| !ip.is_unspecified() && !ip.is_loopback()) => None,
+                _ => Some("on every node".to_owned()),
+            };
+            let sources = (!port.allow_from.is_empty()).then(|| "for the listed sources".to_owned());
+            Vec::from_iter(nodes.into_iter().chain(sources)).join(", ")
+        };
+        published_ports(service).map(scope).collect()
+    }
+
     fn ports(&self, service: &Service) -> Vec<String> {
         let node = serving_tasks(self.state, service).find_map(|task| self.state.node(task.node_id.as_ref()?));
         let address: Option<IpAddr> = node.and_then(|node| node.status.addr.parse().ok());
-        let in_mesh = service.endpoint.ports.iter().filter(|port| port.mode == model::PublishMode::Ingress).cloned();
-        let ports = in_mesh.chain(service.host_ports()).filter(|port| port.published_port != 0).map(|port| {
+        let ports = published_ports(service).map(|port| {
             let (ip, number) =
                 (port.host_ips.iter().copied().find(|ip| !ip.is_unspecified()).or(address), port.published_port);
             let address = ip.map_or(format!(":{number}"), |ip| SocketAddr::new(ip, number).to_string());
@@ -226,4 +263,9 @@ impl<'a> Reporter<'a> {
         });
         ports.collect()
     }
+}
+
+fn published_ports(service: &Service) -> impl Iterator<Item = PortConfig> {
+    let in_mesh = service.endpoint.ports.iter().filter(|port| port.mode == model::PublishMode::Ingress).cloned();
+    in_mesh.chain(service.host_ports()).filter(|port| port.published_port != 0)
 }

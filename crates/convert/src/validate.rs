@@ -278,6 +278,7 @@ impl<'a> DryRun<'a> {
         let requested_steps = self.store.steps().len();
         deployment.iter().for_each(|deployment| self.set_start_rules(deployment));
         deployment.iter().for_each(|deployment| self.follow_compose(deployment));
+        deployment.iter().for_each(|deployment| self.choose_local_ports(deployment));
         let version = recorded.and_then(|(deployment, version)| self.hand_over(deployment, version));
         deployment.iter().for_each(|deployment| self.tie_to_data(deployment, version));
         let stack = deployment.as_ref().map_or(&copy_name, |deployment| &deployment.stack);

@@ -130,6 +130,11 @@ fn node(state: &Snapshot, n: &model::Node) -> NodeSummary {
         memory_bytes: total.memory_bytes,
         free_nano_cpus: free.nano_cpus,
         free_memory_bytes: free.memory_bytes,
+        down_since: if n.status.state == model::NodeState::Down {
+            millis(control::eligibility::down_since(n))
+        } else {
+            0
+        },
         certificate_ends: millis(valid.1),
         // A node renews its certificate by the time that 80% of the validity period has passed. At 90%, the renewal
         // counts as overdue.

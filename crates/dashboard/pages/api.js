@@ -134,7 +134,11 @@ export async function call(method, path, body, signal) {
  * @returns {Promise<any>}
  */
 export async function get(path) {
-  return (await call("GET", path)).json();
+  // A spec can have 64-bit numbers, which must return to the API without being rounded.
+  /** @type {(key: string, value: any, context?: {source?: string}) => unknown} */
+  const keepExact = (_, value, context) =>
+    (Number.isInteger(value) && !Number.isSafeInteger(value) && context?.source ? /** @type {any} */ (JSON).rawJSON(context.source) : value);
+  return JSON.parse(await (await call("GET", path)).text(), keepExact);
 }
 
 /**

@@ -13,13 +13,22 @@ const INTERVAL_MS = 10_000;
 /** @type {[string, number][]} the label and the hours of each period; 0 selects the whole log */
 const PERIODS = [["1 h", 1], ["24 h", 24], ["7 days", 7 * 24], ["30 days", 30 * 24], ["All", 0]];
 
+/** The actions whose work continues after the request. If it fails, the swarm adds an entry. */
+const LASTING = /^(service|stack|volume) (create|update|deploy|rollback|backup|restore|move)/;
+
+/** @param {AuditRecord} entry */
+function resultBadge({ Result: result, Action: action }) {
+  if (result === "ok" && LASTING.test(action)) return element("span.badge.quiet", {}, "accepted");
+  return element(`span.badge.${result === "ok" ? "good" : result === "unknown" ? "busy" : "bad"}`, {}, result);
+}
+
 /** @param {AuditRecord} entry */
 const entryRow = (entry) => row(
   element("span.number", {}, formatTime(entry.Time)),
   [entry.User || element("span.quiet", {}, "unknown"), element("div.quiet", {}, entry.From), entry.Node && element("div.quiet", {}, `through ${entry.Node}`)],
   entry.Action,
   [entry.Object, entry.Stack && element("div.quiet", {}, `stack ${entry.Stack}`)],
-  element(`span.badge.${entry.Result === "ok" ? "good" : entry.Result === "denied" ? "bad" : "busy"}`, {}, entry.Result),
+  resultBadge(entry),
   [entry.Result === "ok" ? entry.Detail : withCode(entry.Detail ?? ""), entry.Omitted ? element("div.quiet", {}, `The rate limit left out ${plural(entry.Omitted, "earlier rejection")}.`) : null],
 );
 

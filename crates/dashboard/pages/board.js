@@ -94,7 +94,7 @@ export function healthSummary() {
       ? element("strong.bad", {}, "Quorum lost: this stops no task, but no changes are possible.")
       : element(`span${tolerance ? "" : ".busy"}`, {},
         `${managers}: ${tolerance || "none"} can fail without losing quorum.`);
-  return [quorum, element(`span${running < desired ? ".busy" : ""}`, {}, ` ${running} of ${plural(desired, "task")} running.`),
+  return [quorum, element(`span${running < desired ? ".busy" : ""}`, {}, ` ${swarm.describeCounts({ running, desired })}.`),
     ...swarm.unhealthyCounts([...swarm.services.values()]).map(({ label, tone }) => element(`span.${tone}`, {}, ` ${label}.`)),
     down > 0 && element("span.bad", {}, ` ${plural(down, "node is", "nodes are")} down.`)];
 }

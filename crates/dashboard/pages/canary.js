@@ -6,6 +6,8 @@ import { may } from "./access.js";
 import * as api from "./api.js";
 import { element, patch, row, table, withCode } from "./dom.js";
 import { previewChange } from "./plan.js";
+import * as swarm from "./swarm.js";
+import { rollBackService } from "./versions.js";
 import { formatLatency, formatPercent, formatShortTime, plural, sentence, withoutDigest } from "./words.js";
 
 /** @typedef {{Image: string, DesiredTasks: number, RunningTasks: number, Requests: number, Errors: number, P50?: number, P95?: number}} Release */
@@ -43,7 +45,8 @@ export function canarySection(id, onTasks) {
   const promote = () => previewChange("Promote the canary", { method: "POST", path: `/swarmlite/services/${id}/promote?version=${version}` });
   const rollBack = () => {
     const path = `/services/${id}/update?version=${version}&rollback=previous`;
-    previewChange("Roll back the canary", api.get(`/services/${id}`).then(({ Spec }) => ({ method: "POST", path, body: Spec })));
+    const request = () => api.get(`/services/${id}`).then(({ Spec }) => ({ method: "POST", path, body: Spec }));
+    rollBackService(swarm.services.get(id)?.Stack, "Roll back the canary", request);
   };
   const promoteButton = element("button.main", { click: promote }, "Promote");
   const view = element("section.panel.canary", { hidden: true },

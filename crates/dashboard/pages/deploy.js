@@ -24,14 +24,16 @@ function parseVariables(text) {
 }
 
 /**
- * Returns whether `swarmlite deploy` manages the stack. Its changes are then judged and rolled back in the same way.
+ * Returns whether `swarmlite deploy` manages the stack, or it is new. Its changes are then judged and rolled back in the
+ * same way.
  * @param {string | undefined} stack
  * @returns {Promise<boolean>}
  */
 export async function hasSafeDefaults(stack) {
   if (!stack || !mayPlanStack(stack)) return false;
   try {
-    return Boolean((await api.get(`/swarmlite/stacks/${encodeURIComponent(stack)}/state`)).SafeDefaults);
+    const state = await api.get(`/swarmlite/stacks/${encodeURIComponent(stack)}/state`);
+    return Boolean(state.SafeDefaults) || state.Services?.length === 0;
   } catch (error) {
     if (error instanceof api.ApiError && error.status === 404) return false;
     throw error;
@@ -46,19 +48,22 @@ export async function hasSafeDefaults(stack) {
  */
 export async function planStackOperation(stack, operation, body) {
   const policy = (await hasSafeDefaults(stack)) ? { SafeDefaults: true } : {};
-  /** @param {boolean} isPlan */
-  const send = async (isPlan) => {
-    const response = await api.call("POST", `/swarmlite/stacks/${encodeURIComponent(stack)}/${operation}`, { ...body, ...policy, Plan: isPlan });
-    /** @type {{Plan: unknown, Output: string, Notes: string[], Error: string}} */
+  /**
+   * @param {boolean} isPlan
+   * @param {string} [preview] the plan that the user has confirmed
+   */
+  const send = async (isPlan, preview) => {
+    const response = await api.call("POST", `/swarmlite/stacks/${encodeURIComponent(stack)}/${operation}`, { ...body, ...policy, Plan: isPlan, Preview: preview });
+    /** @type {{Plan: unknown, Preview?: string, Output: string, Notes: string[], Error: string}} */
     const outcome = await response.json();
     // The API returns status 200 even if the operation fails. `Output` then lists the steps that were completed.
     if (outcome.Error) throw new api.ApiError(response.status, `${isPlan ? "" : outcome.Output}${outcome.Error}`);
     return outcome;
   };
-  const { Plan: plan, Notes: notes, Output: output } = await send(true);
+  const { Plan: plan, Notes: notes, Output: output, Preview: preview } = await send(true);
   // Only the output names the version that the manager has chosen for a rollback.
   const target = /^Restoring version (\d+)$/m.exec(output)?.[1];
-  return { plan, notes: target ? [`This restores version ${target}.`, ...notes] : notes, apply: () => send(false) };
+  return { plan, notes: target ? [`This restores version ${target}.`, ...notes] : notes, apply: () => send(false, preview) };
 }
 
 /**
@@ -86,18 +91,32 @@ export function deployStack(stackName = "") {
   const compose = /** @type {HTMLTextAreaElement} */ (element("textarea.mono", { ...VERBATIM, name: "compose", rows: 14, wrap: "off", required: true, placeholder: EXAMPLE }));
   const variables = /** @type {HTMLTextAreaElement} */ (element("textarea.mono", { ...VERBATIM, name: "variables", rows: 2, placeholder: "TAG=1.27" }));
   const prune = /** @type {HTMLInputElement} */ (element("input", { name: "prune", type: "checkbox" }));
+  const yes = /** @type {HTMLInputElement} */ (element("input", { name: "yes", type: "checkbox" }));
+  const lastVariables = element("p.quiet", { hidden: true });
+  if (stackName) {
+    // A failure only hides this hint. The manager refuses a deployment that lacks one of the variables.
+    api.get(`/swarmlite/stacks/${encodeURIComponent(stackName)}/history?stale=1`).then((versions) => {
+      const names = versions.find((/** @type {any} */ version) => version.Kind !== "found")?.Variables ?? [];
+      lastVariables.textContent = `The last deployment had these variables: ${names.join(", ")}. To leave one empty, enter NAME=.`;
+      lastVariables.hidden = !names.length;
+    }, () => {});
+  }
   const fields = [
     labeled("Stack name", name),
     labeled("Compose file (YAML that refers to no other files)", compose),
     labeled("Variables, one NAME=VALUE per line, without quotes (optional)", variables),
+    lastVariables,
     element("label.check", {}, prune, "Remove the stack's services that are not in this file"),
+    element("label.check", {}, yes, "Deploy even if that looks like a mistake (--yes)"),
   ];
   showCustomForm("Deploy a stack", fields, (back) => {
     const prepare = async () => {
       if (!mayPlanStack(name.value)) {
         throw new Error(`Cannot deploy ${name.value}: it is not granted to ${describeUser()}. Enter one of your stacks, or ask an administrator to grant this one.`);
       }
-      return planStackOperation(name.value, "deploy", { Compose: compose.value, Env: parseVariables(variables.value), Prune: prune.checked });
+      const values = parseVariables(variables.value);
+      const empty = Object.keys(values).filter((key) => !values[key]);
+      return planStackOperation(name.value, "deploy", { Compose: compose.value, Env: values, Prune: prune.checked, AllowEmpty: empty, Yes: yes.checked });
     };
     confirmPlan(`Deploy ${name.value}`, prepare, { back, done: () => (location.hash = `#/stack/${encodeURIComponent(name.value)}`) });
   });

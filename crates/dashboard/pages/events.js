@@ -20,6 +20,10 @@ const ATTRIBUTE_LABELS = { updatestate: "update" };
  */
 function describe(event) {
   const { by, name, "autoscale.reason": reason, ...attributes } = event.Actor.Attributes;
+  if (event.Action.startsWith("operation_")) {
+    const { kind, outcome = "started", error } = attributes;
+    return `${kind} of ${name ? `volume ${name}` : "the swarm"} ${outcome}${error ? `: ${error}` : ""}`;
+  }
   const changes = Object.keys(attributes)
     .filter((key) => key.endsWith(".new"))
     .map((key) => key.slice(0, -4))

@@ -81,7 +81,7 @@ export function node(main, id) {
     const summary = swarm.nodes.get(id);
     if (!summary) return page.notFound("node");
     const [label, toneClass] = nodeState(summary);
-    const state = element(`span.${toneClass}`, {}, label, summary.Message && withCode(`: ${summary.Message}`));
+    const state = element(`span.${toneClass}`, {}, label, summary.DownSince ? ` since ${formatShortTime(summary.DownSince)}` : "", summary.Message && withCode(`: ${summary.Message}`));
     page.head(summary.Name, [state], JSON.stringify([summary.Role, summary.Availability, summary.State]), () => (may("administer") ? actions(summary, drawDetails) : []));
     const nodeTasks = [...swarm.tasks.values()].filter((task) => task.Node === id).sort((a, b) => compareNames(swarm.taskName(a), swarm.taskName(b)));
     list(body, nodeTasks, (task) => task.ID, (task) => JSON.stringify([task, swarm.taskState(task)]), (task) => {
@@ -89,13 +89,13 @@ export function node(main, id) {
       return row(
         element("a", { href: `#/service/${task.Service}` }, swarm.taskName(task)),
         [element(`span.badge.${taskTone(taskState)}`, {}, taskState), task.Error && element(taskState === "stopped" ? "div.quiet" : "div.bad", {}, withCode(task.Error))],
-        formatShortTime(task.Since),
+        formatShortTime(summary.DownSince ?? task.Since),
         element("span.mono", {}, withoutDigest(task.Image ?? swarm.services.get(task.Service)?.Image ?? "")),
       );
     }, "No tasks on this node.");
   }
 
-  const drawDetails = () => api.get(`/nodes/${id}`).then((found) => {
+  const drawDetails = () => api.get(`/nodes/${id}?stale=1`).then((found) => {
     if (isClosed) return;
     const { Description: description, Spec, Status } = found;
     /** @param {Record<string, string> | undefined} labels */

@@ -44,7 +44,7 @@ export function networks(main) {
   const [view, body] = table("Networks", "Network", "Subnets", "Attached services");
   fill(main, element("h1", {}, "Networks"), element("p.quiet", {}, "Services can reach each other by name only if they share a network."), view);
   return redrawOnChange(["network", "Services", "Gone"], body, async () => {
-    const [all, services] = await Promise.all([api.get(`/networks?${api.filterQuery({ scope: ["swarm"] })}`), api.get("/services")]);
+    const [all, services] = await Promise.all([api.get(`/networks?stale=1&${api.filterQuery({ scope: ["swarm"] })}`), api.get("/services?stale=1")]);
     /** @param {any} network */
     const attachedServices = (network) =>
       services.filter((/** @type {any} */ service) =>
@@ -70,7 +70,7 @@ export function secretsAndConfigs(main) {
     element("button.main", { click: () => createSecretOrConfig("secret") }, "New secret"),
   ]), view);
   return redrawOnChange(["secret", "config", "Services", "Gone"], body, async () => {
-    const [secrets, configs, services] = await Promise.all([api.get("/secrets"), may("readConfigs") ? api.get("/configs") : [], api.get("/services")]);
+    const [secrets, configs, services] = await Promise.all([api.get("/secrets?stale=1"), may("readConfigs") ? api.get("/configs?stale=1") : [], api.get("/services?stale=1")]);
     const all = [...secrets.map((/** @type {any} */ item) => ({ ...item, kind: "secret" })), ...configs.map((/** @type {any} */ item) => ({ ...item, kind: "config" }))];
     all.sort((a, b) => compareNames(a.Spec.Name, b.Spec.Name));
     /** @param {any} item */
@@ -80,7 +80,12 @@ export function secretsAndConfigs(main) {
         const container = service.Spec.TaskTemplate.ContainerSpec ?? {};
         return [...(container.Secrets ?? []), ...(container.Configs ?? [])].some((used) => [used.SecretID, used.ConfigID].includes(item.ID));
       });
-    list(body, all, (item) => item.ID, (item) => JSON.stringify([item.Spec.Name, item.UpdatedAt, users(item).map((/** @type {any} */ service) => service.Spec.Name)]), (item) =>
-      row(item.Spec.Name, item.kind, users(item).length ? serviceLinks(users(item)) : element("span.quiet", {}, "none"), formatTime(item.CreatedAt), formatTime(item.UpdatedAt)), "No secrets or configs.");
+    /** @param {any} item */
+    const usedBy = (item) => {
+      const setting = item.SwarmSetting && element("div", {}, "the swarm's setting ", element("code", {}, item.SwarmSetting));
+      return users(item).length || setting ? [serviceLinks(users(item)), setting].flat() : element("span.quiet", {}, "none");
+    };
+    list(body, all, (item) => item.ID, (item) => JSON.stringify([item.Spec.Name, item.UpdatedAt, item.SwarmSetting, users(item).map((/** @type {any} */ service) => service.Spec.Name)]), (item) =>
+      row(item.Spec.Name, item.kind, usedBy(item), formatTime(item.CreatedAt), formatTime(item.UpdatedAt)), "No secrets or configs.");
   });
 }

@@ -8,8 +8,7 @@ import { formatShortTime } from "./words.js";
 
 /** The maximum number of lines kept. The oldest are dropped first. */
 const MAX_LINES = 5000;
-/** The number of lines loaded initially. */
-const TAIL = 500;
+
 /** How far back to read again after a reconnect, to allow for clock skew between nodes. */
 const OVERLAP_SECONDS = 60;
 /** Docker's stream header: the first byte is the stream, and the last four are the payload length. */
@@ -34,17 +33,27 @@ export function output(main, route) {
   };
 }
 
+/** @type {WeakSet<HTMLElement>} the views that have received a line since the last frame */
+const measuredViews = new WeakSet();
+
 /**
  * Appends a line, and scrolls to it if the view was already at the bottom.
  * @param {HTMLElement} view
  * @param {...import("./dom.js").Child} children
  */
 function appendLine(view, ...children) {
-  const atEnd = view.scrollTop + view.clientHeight >= view.scrollHeight - 30;
+  // Each measurement lays out all lines, so the lines of one frame share one.
+  if (!measuredViews.has(view)) {
+    const atEnd = view.scrollTop + view.clientHeight >= view.scrollHeight - 30;
+    measuredViews.add(view);
+    requestAnimationFrame(() => {
+      measuredViews.delete(view);
+      if (atEnd) view.scrollTop = view.scrollHeight;
+    });
+  }
   const line = element("div", {}, ...children);
   view.append(line);
   while (view.childElementCount > MAX_LINES) view.firstElementChild?.remove();
-  if (atEnd) view.scrollTop = view.scrollHeight;
   return line;
 }
 
@@ -99,7 +108,10 @@ async function* logLines(response) {
 function logs(main, name, view, id) {
   const controller = new AbortController();
   const [searchField, applyFilter] = lineFilter("Filter lines", view);
-  fill(main, element("div.top", {}, name, searchField, element("a.button", { href: `#/service/${id}` }, "Back to service")), view);
+  // A new filter changes the height of the view, which would end the following.
+  searchField.addEventListener("input", () => (view.scrollTop = view.scrollHeight));
+  const limit = element("p.quiet", { hidden: true }, `Only the latest ${MAX_LINES} lines are shown and searched. For all, use `, element("code", {}, "swarmlite service logs"), ".");
+  fill(main, element("div.top", {}, name, searchField, element("a.button", { href: `#/service/${id}` }, "Back to service")), limit, view);
   /**
    * The timestamp of each task's last line.
    * @type {Map<string, string>}
@@ -110,12 +122,12 @@ function logs(main, name, view, id) {
   /** @param {AbortSignal} signal */
   const follow = async (signal) => {
     const before = new Map(last);
-    // The first request loads only the last TAIL lines. A reconnect can return older lines, which would appear out of
-    // order, so lines up to the timestamp `start` are skipped. If fewer than TAIL lines are shown, the first request
+    // The first request loads only the last MAX_LINES lines. A reconnect can return older lines, which would appear out
+    // of order, so lines up to the timestamp `start` are skipped. If fewer lines are shown, the first request
     // loaded the whole log, so there are no older lines to skip.
-    const start = view.childElementCount < TAIL ? "" : first;
+    const start = view.childElementCount < MAX_LINES ? "" : first;
     const newest = [...before.values()].sort().pop();
-    const range = newest ? `since=${Math.floor(Date.parse(newest) / 1000) - OVERLAP_SECONDS}&tail=${MAX_LINES}` : `tail=${TAIL}`;
+    const range = newest ? `since=${Math.floor(Date.parse(newest) / 1000) - OVERLAP_SECONDS}&tail=${MAX_LINES}` : `tail=${MAX_LINES}`;
     const path = `/services/${id}/logs?follow=1&stdout=1&stderr=1&timestamps=1&details=1&${range}`;
     for await (const [stream, line] of logLines(await api.call("GET", path, undefined, signal))) {
       const text = line.replace(/\r?\n?$/, "");
@@ -129,6 +141,7 @@ function logs(main, name, view, id) {
       if (parts[1] <= (before.get(from) ?? start)) continue;
       first ||= parts[1];
       last.set(from, parts[1]);
+      limit.hidden = view.childElementCount < MAX_LINES - 1;
       const task = swarm.tasks.get(from);
       const message = element(`span${stream === 2 ? ".stderr" : ""}`, {}, parts[3]);
       const source = task ? swarm.taskName(task) : `task ${from.slice(0, 6)}`;

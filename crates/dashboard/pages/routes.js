@@ -29,6 +29,7 @@ const certificateCell = (certificates) => certificates.map(({ Host: host, Expire
 /** @param {Route} route */
 function backendCell({ ServiceID: service, Backends: desired, HealthyBackends: healthy }) {
   if (swarm.isInactive(service)) return element("span.badge.quiet", {}, swarm.services.get(service)?.Reason ?? "stopped");
+  if (swarm.lacksQuorum()) return element("span.badge.busy", {}, "unknown");
   if (swarm.isDown(service)) return element("span.badge.bad", {}, "down");
   const tone = !desired ? "quiet" : healthy >= desired ? "good" : healthy ? "busy" : "bad";
   return element(`span.badge.${tone}`, {}, `${healthy} of ${desired} healthy`);

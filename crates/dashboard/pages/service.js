@@ -5,16 +5,16 @@ import { may } from "./access.js";
 import * as api from "./api.js";
 import { AUTOSCALE_LABEL, editBounds } from "./autoscale.js";
 import { canarySection } from "./canary.js";
-import { hasSafeDefaults, previewServiceUpdate } from "./deploy.js";
+import { hasSafeDefaults, planStackOperation, previewServiceUpdate } from "./deploy.js";
 import { detailPage } from "./detail.js";
 import { element, fill, list, patch, row, table, withCode } from "./dom.js";
 import { editService } from "./edit.js";
 import { historySection } from "./history.js";
 import { pin } from "./pin.js";
-import { showError, showForm, previewChange } from "./plan.js";
+import { confirmPlan, planChange, showForm, previewChange } from "./plan.js";
 import { usageCells, watchStats } from "./stats.js";
 import * as swarm from "./swarm.js";
-import { rollBackStack } from "./versions.js";
+import { rollBackService } from "./versions.js";
 import { withoutDigest, compareNames, formatTime, taskTone, updateLabel, updateTone, formatShortTime, sentence } from "./words.js";
 
 /** The minimum interval between requests for the service's details. */
@@ -56,7 +56,7 @@ export function service(main, id) {
     if (!summary) return page.notFound("service");
     const { label, tone } = swarm.serviceStatus(summary);
     const status = [element(`span.badge.${tone}`, {}, label), " ", !summary.Stopped && summary.Update && element(`span.badge.${updateTone(summary.Update)}`, {}, updateLabel(summary.Update))];
-    page.head(summary.Name, status, summary.Mode, () => [
+    page.head(summary.Name, status, `${summary.Mode} ${summary.Stopped}`, () => [
       may("readLogs") && element("a.button", { href: `#/output/${id}` }, "Logs"),
       ...(may("plan") ? actions(summary, () => Boolean(spec?.Spec.Labels?.[AUTOSCALE_LABEL])) : []),
     ]);
@@ -248,17 +248,17 @@ function actions(service, isAutoscaled) {
   const updateImage = () =>
     showForm(`Update ${name}`, [{ name: "image", label: "Image", value: withoutDigest(current().Image) }], ({ image }, back) =>
       previewServiceUpdate(`Update ${name} to ${image}`, imageUpdateRequest(image), { back }));
-  const restart = () => previewServiceUpdate(`Restart ${name}`, updateRequest((spec) => (spec.TaskTemplate.ForceUpdate = (spec.TaskTemplate.ForceUpdate ?? 0) + 1)));
-  // Alone, a migration would run again, and a database could get an image that cannot read its files.
-  const rollBack = () => hasSafeDefaults(service.Stack).then(
-    (isManaged) => (isManaged ? rollBackStack(service.Stack ?? "", null, () => {}) : previewChange(`Roll back ${name}`, updateRequest(() => {}, "&rollback=previous"))),
-    (error) => showError(`Roll back ${name}`, error));
+  const restart = () => confirmPlan(`Restart ${name}`, async () => ((await hasSafeDefaults(service.Stack))
+    ? planStackOperation(service.Stack ?? "", "deploy", { Restart: [name] })
+    : planChange(await updateRequest((spec) => (spec.TaskTemplate.ForceUpdate = (spec.TaskTemplate.ForceUpdate ?? 0) + 1)))));
+  const start = () => previewChange(`Start ${name}`, { method: "POST", path: `/swarmlite/services/${service.ID}/start` });
+  const rollBack = () => rollBackService(service.Stack, `Roll back ${name}`, () => updateRequest(() => {}, "&rollback=previous"));
   const remove = () => previewChange(`Remove ${name}`, { method: "DELETE", path: `/services/${service.ID}` }, { done: () => (location.hash = "#/services") });
   return [
     service.Mode === "replicated" && element("button", { click: () => (isAutoscaled() ? editBounds(service.ID, name) : scale()) }, "Scale"),
     element("button", { click: updateImage }, "Update"),
     element("button", { click: () => editService(service) }, "Edit"),
-    element("button", { click: restart }, "Restart"),
+    service.Stopped ? element("button", { click: start }, "Start") : element("button", { click: restart }, "Restart"),
     element("button", { click: rollBack }, "Roll back"),
     element("button.danger", { click: remove }, "Remove"),
   ];

@@ -49,9 +49,9 @@ function stackStatus(services) {
   if (isInactive) return { label: [...new Set(services.map((service) => service.Reason ?? "inactive"))].join(", "), tone: "quiet" };
   const unhealthy = swarm.unhealthyCounts(services);
   const { running, desired } = swarm.taskCounts(services);
-  const label = `${running} of ${plural(desired, "task")} running${stopped ? `, ${plural(stopped, "service")} stopped` : ""}`;
+  const label = `${swarm.describeCounts({ running, desired })}${stopped ? `, ${plural(stopped, "service")} stopped` : ""}`;
   if (unhealthy.length) return { label: [...unhealthy.map((count) => count.label), label].join(", "), tone: unhealthy[0].tone };
-  return { label, tone: running < desired && !services[0].Health ? "bad" : "good" };
+  return { label, tone: swarm.lacksQuorum() ? "busy" : running < desired && !services[0].Health ? "bad" : "good" };
 }
 
 /**
@@ -242,7 +242,7 @@ export function stack(main, name) {
     stats = found;
     draw();
   });
-  const stopCopies = api.poll("/swarmlite/stack-copies", COPY_INTERVAL_MS, (/** @type {StackCopy[]} */ copies) => {
+  const stopCopies = api.poll("/swarmlite/stack-copies?stale=1", COPY_INTERVAL_MS, (/** @type {StackCopy[]} */ copies) => {
     const copy = copies.find(({ Name }) => Name === name);
     copyNote.textContent = copy ? describeCopy(copy) : "";
     copyNote.hidden = !copy;
@@ -252,7 +252,7 @@ export function stack(main, name) {
     const filter = api.filterQuery({ label });
     const inSwarm = api.filterQuery({ label, scope: ["swarm"] });
     const [networks, secrets, configs] = await Promise.all([
-      api.get(`/networks?${inSwarm}`), api.get(`/secrets?${filter}`), may("readConfigs") ? api.get(`/configs?${filter}`) : [],
+      api.get(`/networks?stale=1&${inSwarm}`), api.get(`/secrets?stale=1&${filter}`), may("readConfigs") ? api.get(`/configs?stale=1&${filter}`) : [],
     ]);
     /** @type {[string, string, any[]][]} */
     const kinds = [["Networks", "networks", networks], ["Secrets", "secrets", secrets], ["Configs", "secrets", configs]];

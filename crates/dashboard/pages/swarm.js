@@ -4,7 +4,7 @@
 import * as api from "./api.js";
 import { plural } from "./words.js";
 
-/** @typedef {{ID: string, Name: string, Role: string, State: string, Availability: string, Message?: string, NanoCPUs: number, MemoryBytes: number, FreeNanoCPUs: number, FreeMemoryBytes: number, CertificateEnds?: number, CertificateIsOld?: number}} SwarmNode */
+/** @typedef {{ID: string, Name: string, Role: string, State: string, Availability: string, Message?: string, NanoCPUs: number, MemoryBytes: number, FreeNanoCPUs: number, FreeMemoryBytes: number, CertificateEnds?: number, CertificateIsOld?: number, DownSince?: number}} SwarmNode */
 /** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string, Stopped?: boolean, Health?: string, Inactivity?: string, Reason?: string, Serving?: number, Desired?: number, Problem?: string}} Service */
 /** @typedef {{ID: string, Service: string, Slot?: number, Node?: string, State: string, Desired: string, Since: number, Error?: string, Failures?: number, Image?: string}} Task */
 
@@ -36,6 +36,9 @@ export const status = {
 
 /** Whether the displayed state may be out of date. */
 export const isStale = () => Date.now() - status.lastUpdate > STALE_AFTER_MS;
+
+/** Whether the swarm has no quorum. No node can then confirm its tasks. */
+export const lacksQuorum = () => status.managersMayFail === null;
 
 /** @type {Set<(kinds: string[]) => void>} */
 const listeners = new Set();
@@ -73,6 +76,7 @@ export function tasksBy(key) {
 export function serviceStatus(service) {
   const { Health: health = "", Reason: reason, Serving: running = 0, Desired: desired = 0 } = service;
   const isJob = service.Completions !== undefined;
+  if (lacksQuorum() && running) return { running: 0, desired: isJob ? 0 : desired, label: "unknown: no quorum", tone: "busy" };
   const tone = HEALTH_TONES[health] ?? "quiet";
   let detail = desired ? `${running} of ${desired} running` : health === "completed" ? health : "no eligible nodes";
   if (service.Completions && (health !== "completed" || service.Completed)) detail = jobProgress(service);
@@ -120,11 +124,15 @@ export const isDown = (id) => services.get(id)?.Health === "down";
 export const isInactive = (id) => isStopped(id) || services.get(id)?.Health === "inactive";
 
 /**
- * Returns `stopped` for the waiting tasks of a stopped service, and otherwise `state`.
+ * Returns `stopped` for the waiting tasks of a stopped service, `unknown` for a running one without a quorum, and
+ * otherwise `state`.
  * @param {string} id the service's ID
  * @param {string} state the state of one of its tasks
  */
-export const stateInService = (id, state) => (isStopped(id) && !["running", "complete"].includes(state) ? "stopped" : state);
+export function stateInService(id, state) {
+  if (state === "running" && lacksQuorum()) return "unknown";
+  return isStopped(id) && !["running", "complete"].includes(state) ? "stopped" : state;
+}
 
 /**
  * Returns a task's state. If its node is down, returns `lost`, because the last reported state is unreliable.
@@ -191,6 +199,13 @@ async function watchUntil(stopped) {
   }
 }
 
+/**
+ * Describes the counts of `taskCounts`.
+ * @param {{running: number, desired: number}} counts
+ */
+export const describeCounts = ({ running, desired }) =>
+  (lacksQuorum() ? `${plural(desired, "task")} in an unknown state` : `${running} of ${plural(desired, "task")} running`);
+
 /** @param {any} line */
 function applyUpdate(line) {
   if (line.All) for (const collection of [nodes, services, tasks]) collection.clear();
@@ -198,6 +213,7 @@ function applyUpdate(line) {
   for (const service of line.Services ?? []) services.set(service.ID, service);
   for (const task of line.Tasks ?? []) tasks.set(task.ID, task);
   for (const id of line.Gone ?? []) for (const collection of [nodes, services, tasks]) collection.delete(id);
+  const lackedQuorum = lacksQuorum();
   Object.assign(status, {
     leader: line.Leader,
     managersMayFail: line.ManagersMayFail,
@@ -205,6 +221,6 @@ function applyUpdate(line) {
     lastUpdate: Date.now(),
   });
   const kinds = [...(line.Kinds ?? [])];
-  for (const kind of ["Nodes", "Services", "Tasks", "Gone"]) if (line[kind]?.length) kinds.push(kind);
+  for (const kind of ["Nodes", "Services", "Tasks", "Gone"]) if (line[kind]?.length || lackedQuorum !== lacksQuorum()) kinds.push(kind);
   for (const listener of listeners) listener(kinds);
 }

@@ -5,7 +5,7 @@ import { may } from "./access.js";
 import * as api from "./api.js";
 import { hasSafeDefaults, planStackOperation } from "./deploy.js";
 import { element, fill, list, patch, withCode } from "./dom.js";
-import { confirmPlan, showCustomForm } from "./plan.js";
+import { confirmPlan, previewChange, showCustomForm, showError } from "./plan.js";
 import { formatTime, plural } from "./words.js";
 
 /** @typedef {{Version: number, CreatedAt: string | null, User: string, Summary: string, Previous: number | null, Changes: string[], Outcome?: string, Cause?: string, Commit?: string}} StackVersion */
@@ -38,14 +38,29 @@ export const shortCommit = (commit) => commit.replace(/^([0-9a-f]{12})[0-9a-f]+/
 export function rollBackStack(stack, version, done, target = version === null ? "its previous good version" : `version ${version}`) {
   const title = `Roll back ${stack} to ${target}`;
   const force = /** @type {HTMLInputElement} */ (element("input", { name: "force", type: "checkbox" }));
+  const secrets = /** @type {HTMLInputElement} */ (element("input", { name: "secrets", type: "checkbox" }));
   const fields = [
-    element("p", {}, "Configs return to their data of that version. Secrets and volumes keep their current data."),
-    element("label.check", {}, force, "Discard changes that were made after the last deployment (--force)"),
+    element("p", {}, "This rolls back all services of the stack. Configs return to their data of that version, and volumes keep their current data."),
+    element("label.check", {}, secrets, "Give secrets their values of that version (--with-secrets)"),
+    element("label.check", {}, force, "Discard changes made after the last deployment, and give databases their earlier images (--force)"),
   ];
   showCustomForm(title, fields, (back) => {
-    const prepare = () => planStackOperation(stack, "rollback", { Version: version, Force: force.checked });
+    const prepare = () => planStackOperation(stack, "rollback", { Version: version, Force: force.checked, WithSecrets: secrets.checked });
     confirmPlan(title, prepare, { back, done });
   });
+}
+
+/**
+ * Rolls a service back with `request`, or else with its stack if `swarmlite deploy` manages that. Alone, a migration
+ * would run again, and the leader would roll back the rest of a deployment in progress without a preview.
+ * @param {string | undefined} stack
+ * @param {string} title
+ * @param {() => Promise<import("./plan.js").Change>} request
+ */
+export function rollBackService(stack, title, request) {
+  hasSafeDefaults(stack).then(
+    (isManaged) => (isManaged ? rollBackStack(stack ?? "", null, () => {}) : previewChange(title, request())),
+    (error) => showError(title, error));
 }
 
 /** @param {string} stack */

@@ -27,7 +27,7 @@ const SIZE_INTERVAL_MS = 60_000;
  * @param {(volumes: Volume[]) => void} onVolumes
  * @param {(error: Error) => void} [onError] without it, errors are ignored
  */
-const poll = (query, intervalMs, onVolumes, onError) => api.poll(`/swarmlite/volumes${query}`, intervalMs, onVolumes, onError);
+const poll = (query, intervalMs, onVolumes, onError) => api.poll(`/swarmlite/volumes${query}${query ? "&" : "?"}stale=1`, intervalMs, onVolumes, onError);
 
 /** @param {VolumeNode} node */
 const nodeLink = (node) => [

@@ -5,7 +5,7 @@ use docker_api::{Mount, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
 
 /// Returns whether two specs are equal once defaults are applied.
-pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bool {
+pub fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bool {
     let [mut existing, mut desired] = [existing, desired].map(|spec| with_defaults(spec.clone()));
     if desired.mode.replicated_job.is_some() || desired.mode.global_job.is_some() {
         // Ignore the `depends_on` label of a job. `docker stack deploy` does not set it, and a difference in this label

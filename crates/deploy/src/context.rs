@@ -37,6 +37,14 @@ pub trait Context {
         Box::pin(async { Ok(String::new()) })
     }
 
+    /// Receives the identity of the changes just before they are planned or made: the stack's revision and its images.
+    ///
+    /// # Errors
+    /// Fails if the user has confirmed the plan of other changes.
+    fn check_preview(&self, _identity: &str) -> Result<(), CommandError> {
+        Ok(())
+    }
+
     /// Returns the stack's state, if it was read in one request. Lookups then need no requests of their own.
     fn state(&self) -> Option<Rc<StackState>> {
         None

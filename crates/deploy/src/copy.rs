@@ -43,6 +43,8 @@ pub struct CopyFlags {
     pub shared: Vec<String>,
     /// Whether scheduled jobs run.
     pub cron: bool,
+    /// Whether its tasks may connect to hosts outside their networks.
+    pub outside: bool,
 }
 
 /// The deployment of a copy.
@@ -162,10 +164,10 @@ impl CopyDeployment {
         let creates = flags.creates();
         let existing = if ctx.lookup().may_be_copy() { find_live_copy(ctx, name, creates).await? } else { None };
         if existing.is_none() && !creates {
-            if flags.fresh || flags.cron || !flags.shared.is_empty() {
+            if flags.fresh || flags.cron || flags.outside || !flags.shared.is_empty() {
                 return Err(CommandError::text(format!(
-                    "--fresh, --share and --cron apply only to a copy, but stack {name} is not one: add --data-from \
-                     or --ttl"
+                    "--fresh, --share, --cron and --allow-outside apply only to a copy, but stack {name} is not one: add \
+                     --data-from or --ttl"
                 )));
             }
             return Ok(None);
@@ -188,6 +190,7 @@ impl CopyDeployment {
             ttl: flags.ttl,
             shared,
             cron: before.cron || flags.cron,
+            allows_outside: flags.outside,
             fresh: flags.fresh,
             ..StackCopyRequest::default()
         };
@@ -205,6 +208,9 @@ impl CopyDeployment {
 
     /// Changes the stack so that it cannot affect another one, and reports the changes.
     pub(crate) async fn adapt(&mut self, ctx: &dyn Context, stack: &mut Stack) -> Result<(), CommandError> {
+        if !self.request.allows_outside && self.existing.is_none() {
+            ctx.warn("Note: the copy cannot connect to hosts outside its networks, unless you add --allow-outside");
+        }
         let (shared, cron) = (self.request.shared.as_slice(), self.request.cron);
         let settings = rewrite::Settings { name: &self.name, domain: &self.domain, shared, cron };
         let done = rewrite::rewrite(stack, settings).map_err(|errors| rejection_for(&self.name, &errors))?;
@@ -289,6 +295,11 @@ impl CopyDeployment {
         }
     }
 
+    /// Returns true if this deployment lets a confined copy reach the outside.
+    pub(crate) fn ends_confinement(&self) -> bool {
+        self.request.allows_outside && self.existing.as_ref().is_some_and(|old| old.is_confined)
+    }
+
     fn newly_shared<'a>(&'a self, old: &'a StackCopy) -> impl Iterator<Item = &'a String> {
         self.request.shared.iter().filter(move |name| !old.shared.contains(*name))
     }
@@ -301,6 +312,7 @@ impl CopyDeployment {
         if old.cron != self.request.cron {
             changes.push("runs scheduled jobs".to_owned());
         }
+        changes.extend(self.ends_confinement().then(|| "reaches the outside".to_owned()));
         match (old.ttl, self.request.ttl) {
             (Some(before), Some(ttl)) if before != ttl => changes.push(format!("time limit {before} -> {ttl}")),
             // A copy that release 0.3.0 stored has only the time of its expiry.

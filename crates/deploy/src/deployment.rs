@@ -62,7 +62,7 @@ pub struct Options {
     pub resolve_image: ResolveImage,
     /// Whether to send the user's registry logins. `None` sends those that an image needs.
     pub sends_logins: Option<bool>,
-    /// Whether a rollback discards the changes that other clients made after the last deployment.
+    /// Whether a rollback discards the changes that other clients made after the last deployment, and downgrades databases.
     pub force: bool,
     /// The decisions of the command.
     pub policy: DeploymentPolicy,
@@ -86,6 +86,8 @@ pub struct Options {
     pub backup: Option<std::rc::Rc<dyn backup::StackBackup>>,
     /// Whether the caller of a rollback has stopped the stack, and restores the data of that version.
     pub restores_data: bool,
+    /// Whether a rollback gives secrets the values that they had in its version.
+    pub restores_secrets: bool,
 }
 
 impl Default for Options {
@@ -108,6 +110,7 @@ impl Default for Options {
             allowed_empty: Vec::new(),
             backup: None,
             restores_data: false,
+            restores_secrets: false,
         }
     }
 }
@@ -348,6 +351,9 @@ impl<'a> Deployment<'a> {
         compat::check_daemon(self.ctx, &stack).await?;
         self.choose_images(&mut stack).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
+        if self.is_rollback() && !self.options.force {
+            self.keep_databases(&mut stack).await?;
+        }
         if self.options.plan {
             return Ok(Outcome::Planned(Box::new(self.plan(&stack).await?)));
         }
@@ -406,6 +412,7 @@ impl<'a> Deployment<'a> {
         let (mut ends_at, mut earlier_files) = (None, Vec::new());
         let committed = loop {
             let steps = self.prepare(stack).await?;
+            self.session.check_changes(&steps.deployed.services)?;
             let (backend, set) = (self.session.backend(), self.change_set(stack, &steps).await?);
             if !self.has_begun {
                 // A commit validates the changes itself, but questions, backups, images and a copy's record come first.
@@ -664,8 +671,10 @@ impl<'a> Deployment<'a> {
         let warning = self.pin(&mut spec, &image, &auth);
         if let Some(existing) = existing {
             let is_rebuilt = self.is_rebuilt_locally(existing, &spec).await.unwrap_or(false);
+            // A task stays confined for as long as it runs.
+            let is_replaced = is_rebuilt || self.copy.as_ref().is_some_and(CopyDeployment::ends_confinement);
             spec.task_template.force_update =
-                existing.spec.task_template.force_update.saturating_add(is_rebuilt.into());
+                existing.spec.task_template.force_update.saturating_add(is_replaced.into());
         }
         Ok(ResolvedService { spec, auth, warning })
     }

@@ -4,7 +4,7 @@
 use crate::context::{Context, print_notes};
 use crate::copy::{CopyFlags, load_project};
 use crate::deployment::guards::Consent;
-use crate::deployment::partial::update_service;
+use crate::deployment::partial::{restart, restart_changes, update_service};
 use crate::deployment::rollback::rollback;
 use crate::deployment::{Options, Outcome, deploy};
 use crate::error::CommandError;
@@ -12,12 +12,15 @@ use crate::report::format_plan;
 use crate::secrets::reject_commands;
 use crate::session::StackSession;
 use crate::validate::stack_name;
+use crate::variables::ProjectVariables;
 use docker_api::client::Transport;
-use docker_api::{DryRunReport, GoDuration, StackDeployRequest, StackDeployResponse, StackRollbackRequest};
+use docker_api::{DryRunReport, GoDuration, Secret, StackDeployRequest, StackDeployResponse, StackRollbackRequest};
 use seams::Clock;
-use stack::{Dialect, FileSource, ProjectDirectory, Source, Stack};
+use stack::{BuildMode, Dialect, FileSource, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The file name that diagnostics show for the Compose text.
@@ -28,12 +31,14 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const JOB_TIMEOUT_SECONDS: i64 = 10;
 
 /// A `FileSource` that takes environment variables from the request and rejects every file read.
-struct RequestVariables<'a>(&'a StackDeployRequest);
+struct RequestVariables(BTreeMap<String, Secret>);
 
 /// Collects the output of a deployment in the response.
 struct Captured<'a> {
     client: &'a dyn Transport,
     clock: &'a dyn Clock,
+    /// The preview that the user has confirmed, or empty.
+    confirmed: &'a str,
     response: RefCell<StackDeployResponse>,
 }
 
@@ -44,7 +49,7 @@ pub async fn deploy_inline(
     name: &str,
     request: &StackDeployRequest,
 ) -> StackDeployResponse {
-    let ctx = Captured { client, clock, response: RefCell::default() };
+    let ctx = Captured { client, clock, confirmed: &request.preview, response: RefCell::default() };
     respond(&ctx, name, Box::pin(run(&ctx, name, request))).await
 }
 
@@ -55,11 +60,16 @@ pub async fn rollback_inline(
     name: &str,
     request: &StackRollbackRequest,
 ) -> StackDeployResponse {
-    let ctx = Captured { client, clock, response: RefCell::default() };
+    let ctx = Captured { client, clock, confirmed: &request.preview, response: RefCell::default() };
     let work = async {
         stack_name(name).map_err(CommandError::Text)?;
-        let options =
-            Options { plan: request.plan, force: request.force, policy: request.policy, ..Options::default() };
+        let options = Options {
+            plan: request.plan,
+            force: request.force,
+            restores_secrets: request.restores_secrets,
+            policy: request.policy,
+            ..Options::default()
+        };
         rollback(&StackSession::open(&ctx, name).await?, request.version, options).await.map(plan_of)
     };
     respond(&ctx, name, Box::pin(work)).await
@@ -100,33 +110,66 @@ async fn run(
     request: &StackDeployRequest,
 ) -> Result<Option<DryRunReport>, CommandError> {
     stack_name(name).map_err(CommandError::Text)?;
+    if [!request.compose.0.is_empty(), request.service.is_some(), !request.restart.is_empty()]
+        .iter()
+        .filter(|has| **has)
+        .count()
+        > 1
+    {
+        return Err(CommandError::text(
+            "the request has several of Compose, Service and Restart: send only one of them",
+        ));
+    }
     if let Some(spec) = &request.service {
-        if !request.compose.0.is_empty() {
-            return Err(CommandError::text("the request has both Compose and Service: send only one of them"));
-        }
         return update_service(&StackSession::open(ctx, name).await?, spec, request.service_version, request.plan)
             .await;
     }
+    if !request.restart.is_empty() {
+        return restart_or_plan(&StackSession::open(ctx, name).await?, request).await;
+    }
+    let (stack, variables) = convert(ctx, name, request).await?;
     let options = Options {
         plan: request.plan,
         prune: request.prune,
         policy: request.policy,
         job_timeout: Some(GoDuration::from_secs(JOB_TIMEOUT_SECONDS)),
-        // The dashboard shows the plan, and the user confirms it.
-        consent: Consent::Given,
+        consent: if request.is_confirmed { Consent::Given } else { Consent::Unattended },
+        variables: Some(variables),
+        allowed_empty: request.allowed_empty.clone(),
         ..Options::default()
     };
-    let stack = convert(ctx, name, request).await?;
     deploy(&StackSession::open(ctx, name).await?, stack, options, &CopyFlags::default(), None).await.map(plan_of)
 }
 
-async fn convert(ctx: &dyn Context, name: &str, request: &StackDeployRequest) -> Result<Stack, CommandError> {
+async fn restart_or_plan(
+    session: &StackSession<'_>,
+    request: &StackDeployRequest,
+) -> Result<Option<DryRunReport>, CommandError> {
+    let unmanaged = || {
+        CommandError::text(format!(
+            "`swarmlite deploy` does not manage stack {}: update its services with a higher ForceUpdate",
+            session.stack
+        ))
+    };
+    if request.plan {
+        let changes = restart_changes(session, &request.restart).await?.ok_or_else(unmanaged)?;
+        return Ok(Some(crate::plan::request_joint(session, &changes).await?));
+    }
+    restart(session, &request.restart).await?.ok_or_else(unmanaged).map(|_| None)
+}
+
+async fn convert(
+    ctx: &dyn Context,
+    name: &str,
+    request: &StackDeployRequest,
+) -> Result<(Stack, ProjectVariables), CommandError> {
     let sources = [Source { name: FILE_NAME.to_owned(), text: request.compose.0.clone().into_bytes() }];
-    let variables = RequestVariables(request);
+    let variables = Rc::new(RequestVariables(request.env.clone()));
     let dialect = if request.policy.follows_compose { Dialect::Compose } else { Dialect::Swarm };
-    let loaded = load_project(ctx, name, &CopyFlags::default(), &sources, &[], &variables, dialect).await?;
+    let loaded = load_project(ctx, name, &CopyFlags::default(), &sources, &[], &*variables, dialect).await?;
     print_notes(ctx, &loaded.notes);
-    let (stack, notes) = stack::convert(name, &loaded, &ProjectDirectory::NONE, &variables)?;
+    let (stack, notes) =
+        stack::convert_with(name, &loaded, &ProjectDirectory::NONE, &*variables, BuildMode::Never, dialect)?;
     print_notes(ctx, &notes);
     reject_commands(&stack)?;
     for service in &stack.services {
@@ -138,10 +181,10 @@ async fn convert(ctx: &dyn Context, name: &str, request: &StackDeployRequest) ->
             )));
         }
     }
-    Ok(stack)
+    Ok((stack, ProjectVariables::new(name, dialect, loaded, &sources, &[], variables)))
 }
 
-impl FileSource for RequestVariables<'_> {
+impl FileSource for RequestVariables {
     fn read(&self, _path: &str) -> io::Result<Vec<u8>> {
         let text = "pasted YAML cannot refer to files: put the content into the YAML (under `content:` for a secret \
                     or config), or use `swarmlite stack deploy`";
@@ -149,7 +192,7 @@ impl FileSource for RequestVariables<'_> {
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        self.0.env.get(name).map(|value| value.0.clone())
+        self.0.get(name).map(|value| value.0.clone())
     }
 }
 
@@ -169,6 +212,16 @@ impl Context for Captured<'_> {
 
     fn warn(&self, text: &str) {
         self.response.borrow_mut().notes.push(text.to_owned());
+    }
+
+    fn check_preview(&self, identity: &str) -> Result<(), CommandError> {
+        identity.clone_into(&mut self.response.borrow_mut().preview);
+        if self.confirmed.is_empty() || self.confirmed == identity {
+            return Ok(());
+        }
+        Err(CommandError::text(
+            "the stack or one of its images has changed since the preview, so this change was not applied: preview it again",
+        ))
     }
 }
 

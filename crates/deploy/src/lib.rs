@@ -46,6 +46,7 @@ pub mod verdict;
 mod version;
 mod volume_order;
 
+pub use compare::is_equivalent;
 pub use context::{Context, list_in_stack, print_notes};
 pub use copy::{CopyFlags, copy_urls, find_copy, list_copies, load_project};
 pub use deployment::backup::StackBackup;

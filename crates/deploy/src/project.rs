@@ -3,7 +3,7 @@
 use crate::context::{Context, print_notes};
 use crate::copy::{CopyFlags, load_project};
 use crate::error::CommandError;
-use crate::record::Inputs;
+
 use crate::session::StackSession;
 use crate::validate::validate_offline;
 use crate::variables::ProjectVariables;
@@ -62,13 +62,6 @@ pub fn find_service<'a>(stack: &str, services: &[&'a str], name: &str) -> Result
     })
 }
 
-/// Returns [`Inputs::files`]. A pipe has no name that a later command could repeat.
-fn files_to_record(mut files: Vec<String>) -> Vec<String> {
-    files.retain(|file| file != "-" && !Path::new(file).starts_with("/dev") && !Path::new(file).starts_with("/proc"));
-    let is_default = |file: &str| stack::DEFAULT_FILES.iter().any(|name| Path::new(file).ends_with(name));
-    if matches!(&files[..], [only] if is_default(only)) { Vec::new() } else { files }
-}
-
 // === impl Project ===
 
 impl Project {
@@ -119,15 +112,7 @@ impl Project {
         }
         print_notes(ctx, &notes);
         let defaults = loaded.default_variables().clone();
-        let variables = ProjectVariables {
-            inputs: Inputs { variables: loaded.set_variables, files: files_to_record(loaded.files) },
-            empty: loaded.empty_variables,
-            stack: name.to_owned(),
-            dialect,
-            sources: self.sources.clone(),
-            profiles: self.profiles.clone(),
-            files: self.files.clone(),
-        };
+        let variables = ProjectVariables::new(name, dialect, loaded, &self.sources, &self.profiles, self.files.clone());
         Ok(ConvertedProject { stack, directory: directory.path.into(), defaults, variables })
     }
 

@@ -54,6 +54,14 @@ impl<'a> StackSession<'a> {
         StackSession::without_state(self, self.stack)
     }
 
+    /// Calls [`Context::check_preview`] for a change that gives the stack these services.
+    pub(crate) fn check_changes(&self, services: &[docker_api::ServiceSpec]) -> Result<(), CommandError> {
+        let revision = self.state().map(|state| state.revision.clone()).unwrap_or_default();
+        let containers = services.iter().filter_map(|spec| spec.task_template.container_spec.as_ref());
+        let images = Vec::from_iter(containers.map(|container| container.image.as_str()));
+        self.check_preview(&format!("{revision} {}", images.join(" ")))
+    }
+
     /// Returns true if the stack is known to have services.
     pub(crate) fn is_deployed(&self) -> bool {
         self.state.borrow().as_ref().is_some_and(|state| !state.services.is_empty())
@@ -85,6 +93,10 @@ impl Context for StackSession<'_> {
 
     fn ask<'a>(&'a self, question: &'a str) -> LocalBoxFuture<'a, Result<String, CommandError>> {
         self.inner.ask(question)
+    }
+
+    fn check_preview(&self, identity: &str) -> Result<(), CommandError> {
+        self.inner.check_preview(identity)
     }
 
     fn state(&self) -> Option<Rc<StackState>> {

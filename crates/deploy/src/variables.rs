@@ -11,6 +11,7 @@ use compact::Collect;
 use docker_api::{Hazard, ServiceSpec};
 use stack::{Dialect, Entry, FileSource, LoadOptions, Node, Source, Value};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::rc::Rc;
 
 /// The value that stands for the one that a variable had. As the path of a file, it names an empty one.
@@ -44,6 +45,13 @@ struct Trial<'a> {
     variable: &'a str,
 }
 
+/// Returns [`Inputs::files`]. A pipe has no name that a later command could repeat.
+pub(crate) fn files_to_record(mut files: Vec<String>) -> Vec<String> {
+    files.retain(|file| file != "-" && !Path::new(file).starts_with("/dev") && !Path::new(file).starts_with("/proc"));
+    let is_default = |file: &str| stack::DEFAULT_FILES.iter().any(|name| Path::new(file).ends_with(name));
+    if matches!(&files[..], [only] if is_default(only)) { Vec::new() } else { files }
+}
+
 impl FileSource for Trial<'_> {
     fn read(&self, path: &str) -> std::io::Result<Vec<u8>> {
         if path.contains(TRIAL_VALUE) { Ok(Vec::new()) } else { self.files.read(path) }
@@ -59,6 +67,28 @@ impl FileSource for Trial<'_> {
 }
 
 impl ProjectVariables {
+    /// Takes the variables from a project that was `loaded` from these sources.
+    pub(crate) fn new(
+        stack: &str,
+        dialect: Dialect,
+        loaded: stack::LoadedProject,
+        sources: &[Source],
+        profiles: &[String],
+        files: Rc<dyn FileSource>,
+    ) -> ProjectVariables {
+        let inputs = Inputs { variables: loaded.set_variables, files: files_to_record(loaded.files) };
+        let (sources, profiles) = (sources.to_vec(), profiles.to_vec());
+        ProjectVariables {
+            inputs,
+            empty: loaded.empty_variables,
+            stack: stack.to_owned(),
+            dialect,
+            sources,
+            profiles,
+            files,
+        }
+    }
+
     /// Returns the `losses` that happen because one of the variables `had` is now unset, each with that variable.
     pub(crate) fn omissions<'a>(&self, had: &BTreeSet<String>, losses: &[Loss<'a>]) -> Vec<(&'a Hazard, String)> {
         let unset = had - &self.inputs.variables;

@@ -29,7 +29,7 @@ const RULES: [fn(&RouteEvidence<'_>) -> Option<RouteState>; 4] =
 pub enum RouteState {
     /// Nothing indicates a fault.
     Works,
-    /// Its probe has this result, which may be normal for the application.
+    /// Its probe has this result, and has never got an answer.
     Unproven(RouteAnswer),
     /// This share of the latest requests failed, but others work.
     Degraded(f64),

@@ -168,6 +168,7 @@ pub(crate) fn service_record(snapshot: &Snapshot, service: &Service, network: &N
             false => Vec::new(),
         },
         prefer_local: network.spec.ingress && spec.prefer_local,
+        local_ports: if network.spec.ingress { service.local_ports() } else { Default::default() },
         shutdown_delay: spec.shutdown_delay,
         has_routes: network.spec.ingress && spec.has_routes(),
         stack: service.spec.labels.get(STACK_LABEL).filter(|_| !network.spec.ingress).cloned(),
@@ -207,6 +208,7 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
         is_yet_to_start: task.status.state < TaskState::Starting,
         is_starting,
         awaits_health_check: task.awaits_health_check(),
+        is_confined: network.spec.ingress && task.is_confined(),
         network_order: task.spec.swarm_networks().position(|id| *id == network.id).unwrap_or_default(),
     })
 }
@@ -233,6 +235,7 @@ pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &N
         is_yet_to_start: at.container.is_none(),
         is_starting: false,
         awaits_health_check: false,
+        is_confined: false,
         network_order: 0,
     })
     .filter(|_| attachment.network == network.id)

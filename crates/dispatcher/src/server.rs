@@ -637,6 +637,7 @@ fn decode_description(bytes: &[u8], node: &NodeId, snapshot: &Snapshot) -> Resul
     }
     let mut description: NodeDescription = model::persisted::decode(bytes)
         .map_err(|e| Status::invalid_argument(format!("protocol error: cannot decode the node description: {e}")))?;
+    description.is_disk_exhausted &= snapshot.is_upgraded();
     // Strip control characters, which an operator's terminal could interpret as commands.
     description.hostname.retain(|c| !c.is_control());
     for error in description.proxy_error.iter_mut().chain(&mut description.last_fault) {

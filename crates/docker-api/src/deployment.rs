@@ -87,6 +87,8 @@ bodies! {
         "Backups" backups: Vec<String>, "omit";
         /// Whether the rollback comes with the data of its version. Nothing then returns to the newer services.
         "RestoresData" restores_data: bool, "omit";
+        /// Whether the rollback gives secrets the values that they had in its version.
+        "RestoresSecrets" restores_secrets: bool, "omit";
     }
 
     /// A consequence of a deployment that its user may not expect. Only `swarmlite deploy` has any.
@@ -117,7 +119,7 @@ bodies! {
         "ForbidPull" forbids_pull: bool, "omit";
     }
 
-    /// The update options that a service's Compose file sets, and that no default may override.
+    /// The options that a service's Compose file sets, and that no default may override.
     pub struct ExplicitOptions {
         /// `update_config.order`
         "Order" order: bool, "omit";
@@ -125,6 +127,8 @@ bodies! {
         "RollbackOrder" rollback_order: bool, "omit";
         /// `update_config.failure_action`
         "FailureAction" failure_action: bool, "omit";
+        /// The ports with `mode: ingress`, each by its published number, or else by its target.
+        "IngressPorts" ingress_ports: Vec<u16>, "omit";
     }
 
     /// The response to `POST /swarmlite/commit`. Nothing was changed if one of the first four fields is set.
@@ -233,6 +237,10 @@ impl Hazard {
     pub const UNRESTORED_VOLUME: &str = "unrestored-volume";
     /// A new stack starts without data, although a node has a Compose project of another name.
     pub const UNUSED_PROJECT: &str = "unused-project";
+    /// A task with data would be stopped before it has been ready.
+    pub const STARTING_TASK: &str = "starting-task";
+    /// A rollback would give a database an earlier image.
+    pub const DOWNGRADED_DATABASE: &str = "downgraded-database";
 
     /// Returns the fields that identify the hazard.
     pub fn key(&self) -> [&str; 3] {

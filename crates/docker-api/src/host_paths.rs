@@ -58,6 +58,8 @@ bodies! {
         "IsRemoved" is_removed: bool, "omit";
         /// Whether it has anonymous volumes.
         "HasAnonymousVolumes" has_anonymous_volumes: bool, "omit";
+        /// The Compose files from which it was created, relative to the project's directory if they are in it.
+        "Files" files: Vec<String>, "omit";
         /// Its image. Absent if the node cannot tell, or if a task has continued with another one.
         "Image" image: Option<ProjectImage>, "omit";
     }

@@ -29,6 +29,8 @@ bodies! {
         "Spec" spec: SecretOrConfigSpec;
         /// Not in Docker: the IDs of the services whose routes use the certificate in this secret.
         "CertificateFor" certificate_for: Vec<String>, "omit";
+        /// Not in Docker: the flag of `swarm update` whose setting uses this secret, or empty.
+        "SwarmSetting" swarm_setting: String, "omit";
         /// Not in Docker, and only for the config with a stack's history: the number of versions that its data has had.
         "DataVersion" data_version: u64, "omit";
     }

@@ -26,6 +26,8 @@ bodies! {
         "Shared" shared: Vec<String>, "omit";
         /// Whether scheduled jobs run.
         "Cron" cron: bool, "omit";
+        /// Whether the tasks may connect to hosts outside their networks, from now on.
+        "AllowOutside" allows_outside: bool, "omit";
         /// The names of the images that the client is about to push for the copy.
         "Images" images: Vec<String>, "omit";
         /// Whether [`StackCopyStart`] will ask for a new backup. It is only checked against the user's grant.
@@ -60,6 +62,8 @@ bodies! {
         "Shared" shared: Vec<String>, "omit";
         /// Whether scheduled jobs run.
         "Cron" cron: bool, "omit";
+        /// Whether the tasks reach only the containers on their networks.
+        "Confined" is_confined: bool, "omit";
         /// The reason why filling the volumes or removing the copy is blocked, or empty.
         "Waiting" waiting: String, "omit";
     }

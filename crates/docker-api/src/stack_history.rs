@@ -31,6 +31,8 @@ bodies! {
         "Commit" commit: String, "omit";
         /// The backup that `deploy --backup` took before this version.
         "Backup" backup: Option<VersionBackup>, "omit";
+        /// The names of the variables that had a value in its deployment.
+        "Variables" variables: Vec<String>, "omit";
     }
 
     /// The data of a stack just before a deployment.
@@ -49,6 +51,10 @@ bodies! {
         "Version" version: Option<u64>;
         /// Whether to discard the changes that other clients made after the last deployment.
         "Force" force: bool;
+        /// Whether to give secrets the values that they had in that version.
+        "WithSecrets" restores_secrets: bool, "omit";
+        /// The `Preview` of the plan that the user has seen. The request fails if that plan no longer holds.
+        "Preview" preview: String, "omit";
         /// Whether to return a plan instead of changing anything.
         "Plan" plan: bool;
         /// Whether the defaults of `swarmlite deploy` and `swarmlite rollback` apply.

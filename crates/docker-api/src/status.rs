@@ -71,7 +71,7 @@ bodies! {
     pub struct ServiceReport {
         /// The service's name.
         "Name" name: String;
-        /// `healthy`, `degraded`, `starting`, `down`, `inactive`, `completed` or `failed`.
+        /// `healthy`, `degraded`, `starting`, `down`, `inactive`, `completed`, `failed`, or `unknown` without a quorum.
         "Health" health: String;
         /// Whether nothing serves although something should.
         "Down" is_down: bool;
@@ -89,6 +89,8 @@ bodies! {
         "URLs" urls: Vec<String>;
         /// Its published ports, each with an address that has it, such as `10.0.0.1:8080`.
         "Ports" ports: Vec<String>;
+        /// For each of `Ports`, where it is open, such as `on every node`. Empty if the address says it all.
+        "PortScopes" port_scopes: Vec<String>, "omit";
     }
 
     /// The backups of a volume.

@@ -56,6 +56,8 @@ bodies! {
         "CertificateEnds" certificate_ends: u64, "omit";
         /// The time by which the certificate should have been renewed.
         "CertificateIsOld" certificate_is_old: u64, "omit";
+        /// When the node went down, in milliseconds since 1970. 0 unless it is down.
+        "DownSince" down_since: u64, "omit";
     }
 
     /// The summary of a service.

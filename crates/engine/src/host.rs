@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 pub(crate) const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
+const FILES_LABEL: &str = "com.docker.compose.project.config_files";
 pub(crate) const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const VERSION_LABEL: &str = "com.docker.compose.version";
 /// A container with one of these labels belongs to Swarmlite or to Docker Swarm.
@@ -145,10 +146,17 @@ impl ForeignSummary {
         if SWARM_LABELS.into_iter().any(has) && !is_from_commit {
             return None;
         }
+        let directory = text(DIRECTORY_LABEL).unwrap_or_default();
         let compose = text(ComposeMember::PROJECT_LABEL).filter(|_| !is_from_build).map(|project| ComposeMember {
             project,
             service: text(ComposeMember::SERVICE_LABEL).unwrap_or_default(),
-            directory: text(DIRECTORY_LABEL).unwrap_or_default(),
+            files: text(FILES_LABEL)
+                .iter()
+                .flat_map(|list| list.split(','))
+                .filter(|file| !file.is_empty())
+                .map(|file| file.strip_prefix(&format!("{directory}/")).unwrap_or(file).to_owned())
+                .collect(),
+            directory,
         });
         let is_one_off = text(ONE_OFF_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let is_running = phase == ContainerPhase::Running;

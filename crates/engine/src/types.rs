@@ -29,6 +29,8 @@ pub struct NewContainer {
     pub rotates_logs: bool,
     /// Whether standard input ends with the input of the first attached client.
     pub stdin_once: bool,
+    /// The pause between health checks until the first one passes, unless the check has its own, or the engine is too old.
+    pub start_interval: Option<Duration>,
     /// Ports to publish on the node.
     pub ports: Vec<PortConfig>,
     /// The networks to join; the engine's default if empty. Creation attaches only the first. The caller must connect

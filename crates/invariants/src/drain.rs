@@ -1,7 +1,7 @@
 //! Checks invariant S54: a drain keeps a service without local data running, if its tasks can run elsewhere.
 
 use crate::Violation;
-use model::{Availability, NodeState, OnNodeLoss, RestartCondition, ServiceId, Task, TaskState, UpdateOrder, limits};
+use model::{Availability, NodeState, RestartCondition, ServiceId, Task, TaskState, UpdateOrder, limits};
 use std::collections::BTreeMap;
 use store::{Commit, Object, Snapshot};
 
@@ -20,7 +20,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
         let Some(service) = before.service(id) else { continue };
         let Some(replicas) = service.spec.replicas() else { continue };
         let starts_first = service.progress.canary.is_none()
-            && !OnNodeLoss::is_explicit_wait(&service.spec)
+            && !service.never_runs_twice()
             && service.spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StartFirst);
         if starts_first || replicas > 1 && stopped == replicas {
             let message = format!("a drain stopped {stopped} tasks of service {id} before their replacements ran");

@@ -3,7 +3,7 @@
 
 use crate::Violation;
 use crate::slots::may_run;
-use model::{NodeState, OnNodeLoss, Task, TaskState};
+use model::{NodeState, Task, TaskState};
 use store::{Commit, Object, Snapshot};
 
 // Promise: S60
@@ -41,6 +41,6 @@ pub(crate) fn is_awaited(snapshot: &Snapshot, task: &Task) -> bool {
         && !task.status.state.is_terminal()
         && !task.failover.was_held_back
         && node.is_some_and(|node| node.status.state == NodeState::Down)
-        && OnNodeLoss::is_explicit_wait(&service.spec)
+        && service.never_runs_twice()
         && !task.local_mounts().any(|mount| mount.is_pinned_in(service))
 }

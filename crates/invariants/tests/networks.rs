@@ -112,6 +112,7 @@ fn stale_network_view_is_a_violation() {
         is_yet_to_start: false,
         is_starting: false,
         awaits_health_check: false,
+        is_confined: false,
         network_order: 0,
     };
     let violations = |fixture: &Fixture, networks: &[&NetworkId], endpoints: &[&EndpointRecord]| {

@@ -30,6 +30,13 @@ declare! {
             description: "The maximum size of a request body, such as `10m`",
             default: "No limit",
         }
+        ROUTE_PROBE = "swarmlite.route.probe" {
+            objects: &[Service], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: Kept, in_bundle: Hidden,
+            description: "The path that a deployment's [route checks](deployments.md#route-checks) request, such as \
+                `/health`",
+            default: "The route's own path",
+        }
         MESH_PREFER_LOCAL = "swarmlite.mesh.prefer-local" {
             objects: &[Service], value: Choice(&["true", "false"]), flag: Flag::None,
             set_by: Writer, in_copy: Kept, in_bundle: Shown,

@@ -61,6 +61,13 @@ impl AuditEntry {
     /// The status of a request whose outcome is unknown, because its client disconnected or its commit timed out.
     pub const UNKNOWN: u16 = 499;
 
+    /// Returns the entry for accepted work that the swarm has failed to complete. `action` names the user's request.
+    pub fn failure(at: Timestamp, action: &str, object: &str, stack: &str, detail: String) -> PackedAuditEntry {
+        let (action, object, stack) = (action.to_owned(), object.to_owned(), stack.to_owned());
+        let (user, section) = ("swarm".to_owned(), AuditSection::Rejections);
+        AuditEntry { at, section, user, action, object, stack, detail, status: 500, ..AuditEntry::default() }.pack()
+    }
+
     /// Returns the stored form. It shortens the texts to their limits, and replaces control characters, which could forge
     /// output in a terminal.
     pub fn pack(&self) -> PackedAuditEntry {

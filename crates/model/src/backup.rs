@@ -104,6 +104,9 @@ pub struct RepositoryProbe {
 pub struct BackupStatus {
     /// The last successful backup.
     pub last_success: Option<BackupInfo>,
+    /// The times of the recent backups that a user has asked for, oldest first. Retention spares them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub manual: Vec<Timestamp>,
     /// The location of the repository that has `last_success`.
     pub repository: String,
     /// The time and the error of the last backup, if it failed.

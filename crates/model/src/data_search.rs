@@ -124,6 +124,9 @@ pub struct ComposeMember {
     pub service: String,
     /// The project's directory on the node, or empty if it is unknown.
     pub directory: String,
+    /// The Compose files, relative to that directory if they are in it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
 }
 
 /// A mount of a foreign container.

@@ -198,7 +198,7 @@ pub use rollout::{
     VersionOutcome,
 };
 pub use route_dns::{AddressClaim, DnsNode, DnsPhase, PublishedName, RouteDnsPolicy, RouteDnsState};
-pub use route_probe::{RouteAnswer, RouteId, RouteProbe, RouteProbeRequest, RouteRecord};
+pub use route_probe::{RedirectScope, RouteAnswer, RouteId, RouteProbe, RouteProbeRequest, RouteRecord};
 pub use route_settings::{RouteLimits, RouteSettings};
 pub use runtime::{PluginPrivilege, PluginSpec, Runtime};
 pub use sample::{

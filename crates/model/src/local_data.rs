@@ -2,7 +2,7 @@
 
 use crate::{
     Mount, MountKind, NodeId, OnNodeLoss, PathPresence, Placement, PublishMode, Service, ServiceName, ServiceSpec,
-    Task, TaskSpec, VolumeName,
+    Task, TaskSpec, UpdateOrder, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -194,6 +194,23 @@ impl Service {
     /// Returns true if all replicas use one copy of their local volumes, as they do under Compose.
     pub fn pins_replicas(&self) -> bool {
         self.progress.data.has_one_copy && !self.spec.asks_for_separate_copies()
+    }
+
+    /// Returns true if no replica is replaced while its old task may still run. A user asks for that with a label.
+    /// Without one, it holds for the only replica of a Compose service on shared storage, unless its spec shows that
+    /// two tasks may overlap.
+    pub fn never_runs_twice(&self) -> bool {
+        let (spec, data) = (&self.spec, &self.progress.data);
+        if OnNodeLoss::is_requested(spec) {
+            return OnNodeLoss::is_explicit_wait(spec);
+        }
+        let is_shared_path = |path: &str| data.paths.get(path).is_some_and(|at| at.is_shared);
+        data.is_compose
+            && spec.replicas().is_some_and(|replicas| replicas <= 1)
+            && spec.update.as_ref().is_none_or(|update| update.order == UpdateOrder::StopFirst)
+            && !spec.labels.contains_key(labels::AUTOSCALE)
+            && (spec.task.mounts().iter().any(Mount::writes_shared_storage)
+                || spec.task.data_binds().any(is_shared_path))
     }
 
     /// Returns true if all tasks of the service run on one node.

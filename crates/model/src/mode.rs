@@ -97,6 +97,9 @@ pub struct ServiceProgress {
     /// Whether the last deployment made start-first the default order of tasks that serve requests. Drains follow it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub starts_first: bool,
+    /// The [numbers](crate::PortConfig::number) of the ports that are open only on the node of the single replica.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
+    pub local_ports: std::collections::BTreeSet<u16>,
     /// The facts about the service's data.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub data: crate::ServiceData,

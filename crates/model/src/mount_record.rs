@@ -19,6 +19,10 @@ pub struct MountRecord {
     pub stack: String,
     /// The mounts.
     pub mounts: RecordedMounts,
+    /// The [numbers](crate::PortConfig::number) of the ports that the service has had on every node. Its clients may
+    /// use any node's address, so the next service of this name opens them there too.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
+    pub mesh_ports: std::collections::BTreeSet<u16>,
 }
 
 /// The data at one path of a container.

@@ -6,6 +6,7 @@ use crate::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -179,6 +180,9 @@ pub struct ServiceRecord {
     /// The service's [`ServiceSpec::prefer_local`](crate::ServiceSpec::prefer_local).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_local: bool,
+    /// The published numbers of the ports that are open only on the node of the service's task.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub local_ports: BTreeSet<u16>,
     /// The service's [`ServiceSpec::shutdown_delay`](crate::ServiceSpec::shutdown_delay).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_delay: Option<Duration>,
@@ -232,6 +236,9 @@ pub struct EndpointRecord {
     /// Whether the task is in the `starting` state with a running container that is not healthy yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_health_check: bool,
+    /// Whether the container may open no connection through this network. Set only for the ingress network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_confined: bool,
     /// The position of the network in the task's spec. DNS lookups search the container's networks in this order.
     #[serde(default, skip_serializing_if = "is_first")]
     pub network_order: usize,

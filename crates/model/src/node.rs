@@ -98,6 +98,9 @@ pub struct NodeDescription {
     /// description is a write to the Raft log.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub is_disk_full: bool,
+    /// Whether that disk has so little space that writes fail.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_disk_exhausted: bool,
     /// Set while containers fail to start for a reason that may be the node's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_failures: Option<StartFailures>,

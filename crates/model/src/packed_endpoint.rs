@@ -69,6 +69,8 @@ pub struct EndpointGroup {
     pub is_starting: bool,
     /// See [`EndpointRecord::awaits_health_check`].
     pub awaits_health_check: bool,
+    /// See [`EndpointRecord::is_confined`].
+    pub is_confined: bool,
     /// See [`EndpointRecord::network_order`].
     pub network_order: usize,
     /// For [`Own::Replica`], the aliases before the short ID (each followed by [`SEPARATOR`]), and the service's name.
@@ -169,6 +171,7 @@ impl PackedEndpoint {
             is_yet_to_start: self.is_yet_to_start,
             is_starting: self.is_starting,
             awaits_health_check: self.awaits_health_check,
+            is_confined: self.is_confined,
             network_order: self.network_order,
         }
     }
@@ -235,6 +238,7 @@ impl From<EndpointRecord> for PackedEndpoint {
             is_yet_to_start: record.is_yet_to_start,
             is_starting: record.is_starting,
             awaits_health_check: record.awaits_health_check,
+            is_confined: record.is_confined,
             network_order: record.network_order,
             shared_names,
         };
@@ -311,7 +315,7 @@ mod tests {
                 is_ready: flags[1],
                 is_yet_to_start: flags[2],
                 is_starting: flags[3],
-                awaits_health_check: flags[4],
+                awaits_health_check: flags[4], is_confined: flags[4] && flags[3],
                 name,
                 aliases,
                 addresses,
@@ -339,6 +343,7 @@ mod tests {
             is_yet_to_start: false,
             is_starting: false,
             awaits_health_check: false,
+            is_confined: false,
             name: format!("shop_web.17.{task}"),
             aliases: vec!["web".into(), "00ab34cd56ef".into()],
             addresses: vec![IpAddr::from([10, 0, 1, 5])],

@@ -1,8 +1,29 @@
 //! Matching of a service's requested ports with the ports allocated to it.
 
-use crate::{PortConfig, ServiceSpec};
+use crate::{PortConfig, Service, ServiceSpec};
 use compact::Collect;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+impl PortConfig {
+    /// Returns the number by which the spec knows the port: the published one, or the target if the swarm chooses.
+    pub fn number(&self) -> u16 {
+        if self.published_port == 0 { self.target_port } else { self.published_port }
+    }
+}
+
+impl Service {
+    /// Returns the published numbers of the ingress-mode ports that are open only on the node of the service's task.
+    pub fn local_ports(&self) -> BTreeSet<u16> {
+        let spec = self.effective_spec();
+        if self.progress.local_ports.is_empty() || !spec.mode.has_single_slot() {
+            return BTreeSet::new();
+        }
+        let local = spec
+            .match_mesh_ports(&self.endpoint.ports)
+            .filter(|(asked, _)| self.progress.local_ports.contains(&asked.number()));
+        local.map(|(asked, allocated)| allocated.unwrap_or(asked).published_port).collect_set()
+    }
+}
 
 impl ServiceSpec {
     /// Returns the ports that only some source addresses may use.

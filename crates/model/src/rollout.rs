@@ -1,6 +1,6 @@
 //! The stored progress and outcomes of a stack's deployments. The crate `rollouts` describes the design.
 
-use crate::{DependencyKind, LastLines, PayloadId, PortCheck, ServiceName, ServiceSpec, TaskId, Timestamp};
+use crate::{LastLines, PayloadId, PortCheck, ServiceName, ServiceSpec, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -129,6 +129,9 @@ pub struct Rollout {
     /// The routes that answered before the deployment, and so must answer after it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub answered: BTreeSet<crate::RouteId>,
+    /// Those of `answered` that served a page, until the deployment succeeds.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub pages: BTreeSet<crate::RouteId>,
     /// The renamed services, which keep serving until the deployment succeeds, with their IDs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<ServiceName, crate::ServiceId>,
@@ -212,8 +215,7 @@ impl StackRollouts {
     /// Returns true if a rollback may need this data. A secret's old data is kept only until its replacement works.
     pub fn retains(&self, id: &PayloadId) -> bool {
         let is_recorded = || self.versions.values().any(|version| version.data.contains(id));
-        self.latest.restore.iter().flat_map(|restore| &restore.data).any(|(good, _)| good == id)
-            || id.of.kind() == DependencyKind::Config && is_recorded()
+        self.latest.restore.iter().flat_map(|restore| &restore.data).any(|(good, _)| good == id) || is_recorded()
     }
 }
 

@@ -34,6 +34,9 @@ pub struct StackCopy {
     pub shared: BTreeSet<String>,
     /// Whether scheduled jobs run.
     pub runs_cron: bool,
+    /// Whether its tasks reach only the containers on their networks (`control::confinement`).
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_confined: bool,
     /// The time at which the last deployment began or ended.
     pub renewed_at: Timestamp,
     /// The backup or restore that each volume is waiting for.

@@ -131,6 +131,12 @@ pub struct Inherited {
     /// Whether the task fails if its node would have to pull the image from a registry.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub forbids_pull: bool,
+    /// Whether a Traefik container routes to the task, which it does only once the engine has found it healthy.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_behind_traefik: bool,
+    /// Whether the task belongs to a [confined](crate::StackCopy::is_confined) stack copy.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub is_confined: bool,
     /// Present if the task is a one-off command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<crate::OneOffTask>,
@@ -430,6 +436,23 @@ impl Task {
     pub fn awaits_health_check(&self) -> bool {
         let has_process = self.status.container.as_ref().is_some_and(|container| container.pid != 0);
         self.status.state == TaskState::Starting && self.should_run() && has_process
+    }
+
+    /// Returns true if the task may be loading, recovering or migrating its data: it belongs to a Compose service with
+    /// data, and has never been ready. Neither a failing health check nor the next deployment stops it.
+    pub fn may_prepare_data(&self) -> bool {
+        let is_server = self.data().is_compose && self.job_iteration.is_none();
+        self.status.state == TaskState::Starting && is_server && self.writes_data()
+    }
+
+    /// Returns [`Inherited::is_behind_traefik`].
+    pub fn is_behind_traefik(&self) -> bool {
+        self.inherited.as_ref().is_some_and(|inherited| inherited.is_behind_traefik)
+    }
+
+    /// Returns [`Inherited::is_confined`].
+    pub fn is_confined(&self) -> bool {
+        self.inherited.as_ref().is_some_and(|inherited| inherited.is_confined)
     }
 
     /// Returns true if the task keeps running on a drained node until other tasks can take its traffic.

@@ -313,7 +313,7 @@ impl OnNodeLoss {
     }
 
     /// Returns true if the service's own label is `wait`. Unlike the swarm's default, which concerns only local data,
-    /// it asks that no replica is replaced while it may still be running.
+    /// it asks that [no replica runs twice](Service::never_runs_twice).
     pub fn is_explicit_wait(service: &ServiceSpec) -> bool {
         OnNodeLoss::from_labels(Some(service), None) == Some(OnNodeLoss::Wait)
     }
@@ -341,6 +341,13 @@ impl Mount {
         self.kind == MountKind::Volume
             && !self.source.is_empty()
             && Mount::is_on_local_disk(&self.volume_driver, &self.volume_driver_opts)
+    }
+
+    /// Returns true for a writable volume whose data other nodes can mount too.
+    pub fn writes_shared_storage(&self) -> bool {
+        let (driver, options) = (&self.volume_driver, &self.volume_driver_opts);
+        let is_in_memory = options.get("type").is_some_and(|kind| kind == "tmpfs");
+        self.kind == MountKind::Volume && !self.read_only && !is_in_memory && !Mount::is_on_local_disk(driver, options)
     }
 
     /// Returns true if a volume with this driver and these options keeps its data on the node's disk.

@@ -275,7 +275,7 @@ impl DataPath {
             if affects_only_state(&request, &before) {
                 return self.record(request).await?.0;
             }
-            if joins.is_some() && self.desired.borrow().as_ref().is_some_and(|desired| desired.has_internal_ingress()) {
+            if joins.is_some() && self.desired.borrow().as_ref().is_some_and(|desired| desired.isolates_containers()) {
                 // A container must not start without the rules that isolate it.
                 self.publish().await?;
             }

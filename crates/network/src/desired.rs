@@ -149,6 +149,13 @@ impl DesiredNetworks {
         self.networks.values().any(|network| network.spec.ingress && network.spec.internal)
     }
 
+    /// Returns true if a container of this node must be kept from the outside.
+    pub(crate) fn isolates_containers(&self) -> bool {
+        let ingress = self.networks.values().filter(|network| network.spec.ingress);
+        let mut endpoints = ingress.flat_map(|network| self.endpoints_on(&network.id));
+        self.has_internal_ingress() || endpoints.any(|own| own.is_confined && own.data_path() == self.data_path)
+    }
+
     /// Returns a network that lacks the keys that `encryption` needs.
     pub(crate) fn network_without_keys(&self) -> Option<&NetworkId> {
         let lacks_keys = |network: &&NetworkId| self.keys.get(*network).is_none_or(|of| of.keys.is_empty());

@@ -87,6 +87,7 @@ pub fn put_service(desired: &mut DesiredNetworks, network: &NetworkId, number: u
         addresses,
         ports: Vec::new(),
         prefer_local: false,
+        local_ports: Default::default(),
         shutdown_delay: None,
         has_routes: false,
         stack: None,
@@ -155,6 +156,7 @@ pub fn put_container_on(
         is_yet_to_start: false,
         is_starting: false,
         awaits_health_check: false,
+        is_confined: false,
         network_order: 0,
     };
     desired.endpoints.insert(record.into());

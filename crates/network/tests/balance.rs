@@ -6,7 +6,8 @@ use std::sync::Arc;
 use swarmlite_network::DesiredNetworks;
 use swarmlite_network::balance::{DnsRedirect, Flow, Mesh, Rules as _, VipRules, mesh_rules, vip_rules};
 use swarmlite_network::testing::{
-    NODE, address, id, no_networks, publish, put_container, put_container_on, put_network, put_nodes, put_service,
+    NODE, address, edit_container, id, no_networks, publish, put_container, put_container_on, put_network, put_nodes,
+    put_service,
 };
 
 fn rules_of(desired: &DesiredNetworks) -> VipRules {
@@ -275,4 +276,22 @@ fn rules_for_many_ports_have_linear_cost() {
     }
     let [one, two] = [1, 2].map(|services| mesh_rules(&with_many_ports(services, 10_000, 1), []));
     assert!(!two.changes_from(&one).unwrap().as_str().contains("tcp_10000"), "the first service is not rewritten");
+}
+
+#[test]
+fn local_port_is_open_only_beside_its_task_and_only_own_containers_are_confined() {
+    for (node, is_here) in [(NODE, true), ("192.0.2.2", false)] {
+        let mut desired = no_networks();
+        let ingress = put_network(&mut desired, 1, "ingress", "10.0.0.0/16");
+        put_nodes(&mut desired, &ingress, [NODE, "192.0.2.2"]);
+        put_service(&mut desired, &ingress, 1, "db", "10.0.0.2");
+        publish(&mut desired, &ingress, 1, 5432);
+        desired.services.values_mut().for_each(|service| Arc::make_mut(service).local_ports = [5432].into());
+        put_container_on(&mut desired, &ingress, node, (1, 1), "db.1", "10.0.0.5", true);
+        edit_container(&mut desired, &ingress, 1, |record| record.is_confined = true);
+        let script = mesh_rules(&desired, []).full_script();
+        for rule in ["tcp_5432", "ip saddr { 10.0.0.5 } jump only_replies"] {
+            assert_eq!(script.as_str().contains(rule), is_here, "{rule}: {}", script.as_str());
+        }
+    }
 }

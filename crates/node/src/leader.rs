@@ -1,6 +1,7 @@
 //! The work that a manager does only as the leader: the control loops, failure detection, Raft membership, volume
 //! operations, and the background jobs in [`leader_tasks`].
 
+mod default_encryption;
 mod dns_handover;
 pub(crate) mod leader_tasks;
 mod proxy_probes;
@@ -155,6 +156,7 @@ async fn lead(leader: &LeaderParts, term: u64) {
             restart_on_panic("protection of data", || leader.control.run(protection())),
             restart_on_panic("deployments", || leader.control.run(rollouts())),
             restart_on_panic("leader tasks", duties),
+            restart_on_panic("default encryption", || default_encryption::run(&*store, &leader.calls, env)),
             manage_host_names,
         )
     };

@@ -102,6 +102,8 @@ struct Job<'a> {
     creates_swarm: bool,
     /// Whether the machine creates a swarm with the policy `encryption=all`.
     enables_encryption: bool,
+    /// Whether the machine creates a swarm that never turns that policy on by itself.
+    declines_encryption: bool,
     is_manager: bool,
 }
 
@@ -145,6 +147,7 @@ fn plan_jobs<'a>(options: &Options<'_>, survey: &'a Survey) -> Result<Vec<Job<'a
                 address: None,
                 creates_swarm,
                 enables_encryption: false,
+                declines_encryption: false,
                 is_manager,
             }),
             Err(problems) => errors.extend(problems.iter().map(|problem| machine.error(problem).to_string())),
@@ -203,7 +206,7 @@ fn choose_encryption(ctx: &dyn Context, choice: Encryption, jobs: &mut [Job<'_>]
         }
         return;
     };
-    first.enables_encryption = is_wanted;
+    (first.enables_encryption, first.declines_encryption) = (is_wanted, choice == Encryption::PerNetwork);
     if is_wanted && choice == Encryption::Auto {
         ctx.warn(
             "The nodes advertise public addresses, so the new swarm encrypts all traffic between them. To opt out, \
@@ -273,6 +276,8 @@ async fn set_up_all(
             script.push_str(r#"; swarmlite swarm update --route-nodes "$2""#);
             if first.enables_encryption {
                 script.push_str("; swarmlite swarm update --policy encryption=all --skip-port-check");
+            } else if first.declines_encryption {
+                script.push_str("; swarmlite swarm update --policy encryption=per-network --skip-port-check");
             }
             let (flag, pool) = (first.address_flag(), address_pool(jobs));
             first.machine.run("create the swarm", &script, &[flag.as_str(), route_nodes, pool.as_str()], b"").await?;

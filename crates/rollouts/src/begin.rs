@@ -8,7 +8,7 @@ use crate::newer::replaced_specs;
 use crate::phase::Phase;
 use crate::probes::{ProbeRound, routes_of};
 use crate::reruns::{Reruns, with_new_run};
-use crate::route_check::answered_before;
+use crate::route_check::routes_that_passed;
 use crate::verdict::judge;
 use compact::Collect;
 use control::change::service;
@@ -67,6 +67,13 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     let stack = request.stack;
     let record = stack_record(after, stack)?;
     let mut all = record.rollouts.as_deref().cloned().unwrap_or_default();
+    let passed_before = |test| {
+        let mut passed = routes_that_passed(after, stack, request.answers, &request.retired, test);
+        // A node that has missed one call must not switch the check off.
+        let unreached = all.routes.iter().filter(|route| request.answers.unreached.contains(&route.id));
+        passed.extend(unreached.filter(|route| route.answer.is_some_and(test)).map(|route| route.id.clone()));
+        passed
+    };
     let mut rollout = Rollout {
         version: request.version,
         record_version: record.data_version,
@@ -84,14 +91,11 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
             at: now,
             ..RestorePoint::default()
         }),
-        answered: answered_before(after, stack, request.answers, &request.retired),
+        answered: passed_before(RouteAnswer::is_answer),
+        pages: if before.is_upgraded() { passed_before(RouteAnswer::is_page) } else { BTreeSet::new() },
         retired: request.retired.clone(),
         ..Rollout::default()
     };
-    // A node that has missed one call must not switch the check off.
-    let unreached = all.routes.iter().filter(|route| request.answers.unreached.contains(&route.id));
-    let known = unreached.filter(|route| route.answer.is_some_and(RouteAnswer::is_answer));
-    rollout.answered.extend(known.map(|route| route.id.clone()));
     let assessor = Assessor::new(before, &rollout, now);
     let failing = services_of(before, stack).filter(|old| assessor.is_failing(old)).map(|old| old.spec.name.clone());
     let failing = failing.collect_set();
@@ -120,11 +124,13 @@ pub fn begin(before: &Snapshot, after: &Snapshot, request: &RolloutRequest<'_>, 
     }
     let judged = mark_services(before, after, request, (&rollout, &all.removed), skips_jobs, &mut tx);
     let was_proven = all.versions.get(&request.version).is_some_and(|v| v.state == Some(RolloutState::Succeeded));
-    if judged.is_empty() && is_same_version && was_proven && !is_changed {
+    // Even a deployment that changes nothing succeeds only if no route fails.
+    let has_errors = request.answers.routes_with(RouteAnswer::is_server_error).next().is_some();
+    if judged.is_empty() && is_same_version && was_proven && !is_changed && !has_errors {
         return Some(tx);
     }
     // A deployment that only removes services has none to judge, but can break a route.
-    let is_judged = !judged.is_empty() || is_changed && !rollout.answered.is_empty();
+    let is_judged = !judged.is_empty() || has_errors || is_changed && !rollout.answered.is_empty();
     rollout.is_unproven = is_judged && (rollout.is_unproven || is_changed);
     rollout.restore = rollout.restore.filter(|_| rollout.is_unproven);
     let data = |state: &Snapshot| data_of(state, stack).map(|data| data.payload_id()).collect();
@@ -185,7 +191,7 @@ fn take_over(
         (active.is_some() || outcome.state == Some(RolloutState::Succeeded)) && first_run::is_untried(before, previous);
     let works = is_unproven
         && !is_untried
-        && !request.answers.faults().any(|(id, _)| previous.answered.contains(id))
+        && !request.answers.has_regressed(previous)
         && changed().filter_map(|(name, _)| before.service_named(name)).all(|s| assessor.assess(s).phase.works());
     match active {
         Some(RolloutState::RollingBack) => outcome.state = Some(RolloutState::RolledBack),
@@ -224,7 +230,10 @@ fn take_over(
     rollout.services =
         changed().filter(|(name, _)| is_untouched(name)).map(|(name, change)| (name.clone(), *change)).collect_map();
     let own = std::mem::replace(&mut rollout.restore, previous.restore.clone());
-    rollout.answered.extend(previous.answered.iter().filter(|_| active.is_some()).cloned());
+    if active.is_some() {
+        rollout.answered.extend(previous.answered.iter().cloned());
+        rollout.pages.extend(previous.pages.iter().cloned());
+    }
     if let Some(restore) = &mut rollout.restore {
         restore.services.retain(|name, _| is_untouched(name));
         // Services that an ended deployment left broken count as already failing. Those of an active one do not,
@@ -324,7 +333,7 @@ fn mark_services(
             }
             mark(before, &mut service, request.policy, unset.unwrap_or_default(), dependencies.contains(name), tx.at);
             if let Some((_, routes)) = routes.iter().find(|(own, _)| own.id == service.id) {
-                require_answers(&mut service, routes, |id| rollout.answered.contains(id));
+                require_answers(&mut service, routes, &rollout.pages, |id| rollout.answered.contains(id));
             }
             judged.insert(name.clone(), change);
         }

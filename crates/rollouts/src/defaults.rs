@@ -1,12 +1,13 @@
 //! Gives a service the settings that apply while its deployment is judged.
 
-use crate::probes::ServiceRoutes;
+use crate::probes::{ServiceRoutes, with_pages};
 use control::planning::effective_config;
 use control::traffic_ports::{Entrance, entrances, is_exposed, moved_ports, port_check, serving_tasks};
 use model::{
     DeploymentPolicy, FIRST_DYNAMIC_PORT, FailureAction, Listeners, PortCheck, RouteId, Service, ServiceRollout, Task,
     TaskSpec, TaskState, Timestamp, UpdateOrder,
 };
+use std::collections::BTreeSet;
 use store::Snapshot;
 
 /// The update options for which a Compose file has no value. A stored spec has Docker's defaults in their place.
@@ -102,10 +103,17 @@ pub(crate) fn require_ports(before: &Snapshot, service: &mut Service, policy: De
     rollout.port_check = Some(check).filter(|check: &PortCheck| check.needs_any_port || !check.ports.is_empty());
 }
 
-/// Requires the new tasks of a marked service to answer those of its `routes` that `must_answer` selects.
-pub(crate) fn require_answers(service: &mut Service, routes: &ServiceRoutes, must_answer: impl Fn(&RouteId) -> bool) {
+/// Requires the new tasks of a marked service to answer those of its `routes` that `must_answer` selects, and to serve
+/// a page for those in `pages`.
+pub(crate) fn require_answers(
+    service: &mut Service,
+    routes: &ServiceRoutes,
+    pages: &BTreeSet<RouteId>,
+    must_answer: impl Fn(&RouteId) -> bool,
+) {
     if let Some(check) = service.progress.rollout.as_mut().and_then(|rollout| rollout.port_check.as_mut()) {
-        check.routes = routes.iter().filter(|(id, _)| must_answer(id)).map(|(_, probe)| probe.clone()).collect();
+        check.routes =
+            with_pages(routes.clone(), pages).filter(|(id, _)| must_answer(id)).map(|(_, probe)| probe).collect();
         check.routes.dedup();
     }
 }

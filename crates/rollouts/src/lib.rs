@@ -34,7 +34,7 @@ pub use begin::{RolloutRequest, begin};
 pub use cause::failure;
 pub use data_change::{DataPlan, DataRound};
 pub use defaults::UnsetOptions;
-pub use newer::rollback_warnings;
+pub use newer::{downgrades_database, rollback_warnings};
 pub use phase::{Assessment, Phase};
 pub use probes::{ProbePlan, ProbeRound};
 pub use route_watch::WATCH_INTERVAL;

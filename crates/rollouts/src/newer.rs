@@ -3,12 +3,13 @@
 //! Nothing tells beforehand whether an image can read the files of its successor, so a rollback tries it.
 
 use crate::assess::Assessor;
-use crate::data_change::{has_data, is_other_image};
+use crate::data_change::{has_data, is_other_image, possible_converters};
+
 use crate::kept::Return;
 use crate::phase::Phase;
 use compact::Collect;
 use control::change::stop::services_of;
-use model::{KeptReason, RolloutFailure, ServiceName, ServiceSpec, Task, TaskState};
+use model::{KeptReason, RolloutFailure, STACK_LABEL, Service, ServiceName, ServiceSpec, Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -46,6 +47,25 @@ pub(crate) fn returning<'a>(
     // An image that has failed is the last resort, because its service may only lack another one's data.
     let lacks_database = || assessor.broken_services().any(|other| other.spec.task.writes_data());
     if !proven.is_empty() || lacks_database() { proven } else { failed }
+}
+
+/// Returns true if a user's rollback of a Compose service to `earlier` would give a database an image that may be unable
+/// to read its data, although the newer image works. The earlier one may even start, and find no data.
+///
+/// An application goes back, although it may have data too: its image serves a route of the stack.
+/// It is what the user wants back, and the route checks notice if it no longer works.
+pub fn downgrades_database(state: &Snapshot, service: &Service, earlier: &ServiceSpec) -> bool {
+    let serves_route =
+        |other: &Service| other.spec.has_routes() && !is_other_image(&other.spec.task, &service.spec.task);
+    let stack = service.spec.labels.get(STACK_LABEL).map_or("", String::as_str);
+    let newer = possible_converters(state, service, earlier, 0);
+
+    let has_worked =
+        |task: &Task| task.status.running_at.is_some() && task.status.state != TaskState::Failed && task.failures == 0;
+    service.progress.data.is_compose
+        && service.progress.canary.is_none()
+        && newer.into_iter().any(has_worked)
+        && !services_of(state, stack).any(serves_route)
 }
 
 /// Returns the warnings about a manual rollback from `before` to `after`: the reasons for which an automatic one would

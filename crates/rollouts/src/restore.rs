@@ -129,7 +129,7 @@ impl<'a> Restoration<'a> {
         for (service, routes) in routes_of(&state, stack) {
             if self.restored.contains_key(&service.spec.name) {
                 let mut service = service.clone();
-                require_answers(&mut service, &routes, |id| answering.contains(id));
+                require_answers(&mut service, &routes, &BTreeSet::new(), |id| answering.contains(id));
                 step.update(service);
             }
         }

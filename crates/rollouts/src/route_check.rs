@@ -1,7 +1,7 @@
-//! Requires each route of a stack to answer no worse than before the deployment.
+//! Requires each route of a stack to answer no worse than before the deployment, and without a server error.
 //!
 //! The routes are probed once all changed services have started. The first rule that applies decides about a route that
-//! answered before. No other route can fail a deployment.
+//! answered before. Any other route fails a deployment only with a lasting server error, and causes no rollback.
 //!
 //! | Rule | Observation | Result |
 //! |---|---|---|
@@ -18,7 +18,9 @@ use compact::Collect;
 use control::change::stop::services_of;
 use control::traffic_ports::serving_tasks;
 use diagnostics::route_state::{RouteEvidence, RouteState};
-use model::{RolloutFailure, RouteAnswer, RouteId, RouteRecord, ServiceId, ServiceName, Task, TaskState, Timestamp};
+use model::{
+    RolloutFailure, RouteAnswer, RouteId, RouteRecord, Service, ServiceId, ServiceName, Task, TaskState, Timestamp,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
@@ -62,15 +64,16 @@ struct RouteFault<'a, 's> {
     lasted: Duration,
 }
 
-/// Returns the routes that answered in the round before the deployment that leads to `after`. That includes a route
-/// that has only moved to another service, or has another name.
-pub(crate) fn answered_before(
+/// Returns the routes whose results passed the `test` in the round before the deployment that leads to `after`. That
+/// includes a route that has only moved to another service, or has another name.
+pub(crate) fn routes_that_passed(
     after: &Snapshot,
     stack: &str,
     round: &ProbeRound,
     retired: &BTreeMap<ServiceName, ServiceId>,
+    test: fn(RouteAnswer) -> bool,
 ) -> BTreeSet<RouteId> {
-    let mut answered = round.answered().cloned().collect_set();
+    let mut answered = round.routes_with(test).cloned().collect_set();
     if answered.is_empty() {
         return answered;
     }
@@ -158,20 +161,70 @@ impl<'a, 's> RouteCheck<'a, 's> {
                 continue;
             };
             is_pending = true;
-            let changes = self.new_tasks().map(|task| task.meta.updated_at);
-            let since =
-                changes.fold(record.since.max(loading_until(self.assessor, service, self.changed)), Timestamp::max);
-            let fault =
-                RouteFault { check: self, service: &record.id.service, answer, lasted: round.began_at.since(since) };
+            let fault = RouteFault {
+                check: self,
+                service: &record.id.service,
+                answer,
+                lasted: self.lasted(record, service, round),
+            };
             let Some(details) = RULES.iter().find_map(|rule| rule(&fault)) else { continue };
-            let RouteId { service: name, url, .. } = &record.id;
-            failures.extend(failures.iter().all(|known| known.service != *name).then(|| RolloutFailure {
-                service: name.clone(),
-                cause: format!("service {name} failed: GET {url} {answer}, but it answered before{details}"),
-                task: probed_task(snapshot, service).map(|task| task.id.clone()),
-                last_lines: model::LastLines::default(),
-            }));
+            self.add_failure(&mut failures, record, service, &format!("{answer}, but it answered before{details}"));
         }
+        RouteVerdict::of(failures, is_pending)
+    }
+
+    /// Judges the routes that are new, or did not answer before.
+    pub(crate) fn server_errors(&self, latest: Option<&ProbeRound>, records: &[RouteRecord]) -> RouteVerdict {
+        let Some(round) = latest.filter(|round| self.is_current(round, ROUND_VALIDITY)) else {
+            return RouteVerdict::Pending;
+        };
+        let (snapshot, rollout) = (self.assessor.snapshot, self.assessor.rollout);
+        let may_wait = !self.assessor.has_elapsed(self.started_at(), EVIDENCE_TIMEOUT);
+        let (mut failures, mut is_pending) = (Vec::new(), may_wait && !round.unreached.is_empty());
+        let is_open = |id: &RouteId| !rollout.answered.contains(id) && !rollout.retired.contains_key(&id.service);
+        for record in records.iter().filter(|own| is_open(&own.id)) {
+            let error = record.answer.filter(|answer| answer.is_server_error());
+            let Some((answer, service)) = error.zip(snapshot.service_named(&record.id.service)) else { continue };
+            is_pending = true;
+            let patience = answer.patience().unwrap_or(rollout.timeout).max(self.loading_patience(&record.id.service));
+            if self.lasted(record, service, round) >= patience.min(rollout.timeout) {
+                let label = labels::ROUTE_PROBE;
+                let fault = format!("{answer}; if that is normal for this path, name another one in the label {label}");
+                self.add_failure(&mut failures, record, service, &fault);
+            }
+        }
+        RouteVerdict::of(failures, is_pending)
+    }
+
+    /// Returns how long a route has had its result while no changed service was starting or loading.
+    fn lasted(&self, record: &RouteRecord, service: &Service, round: &ProbeRound) -> Duration {
+        let changes = self.new_tasks().map(|task| task.meta.updated_at);
+        round
+            .began_at
+            .since(changes.fold(record.since.max(loading_until(self.assessor, service, self.changed)), Timestamp::max))
+    }
+
+    /// Returns how long errors of `service` may only show that a changed database is loading. It listens meanwhile, and
+    /// its clients must then connect again.
+    fn loading_patience(&self, service: &ServiceName) -> Duration {
+        let may_load = |own: &&Judged<'_>| own.service.spec.name != *service && own.service.spec.task.writes_data();
+        if self.changed.iter().any(may_load) { PATIENCE } else { Duration::ZERO }
+    }
+
+    /// Adds the first failure of a service. `fault` completes a sentence that starts with the route.
+    fn add_failure(&self, failures: &mut Vec<RolloutFailure>, record: &RouteRecord, service: &Service, fault: &str) {
+        let RouteId { service: name, url, .. } = &record.id;
+        failures.extend(failures.iter().all(|known| known.service != *name).then(|| RolloutFailure {
+            service: name.clone(),
+            cause: format!("service {name} failed: GET {url} {fault}"),
+            task: probed_task(self.assessor.snapshot, service).map(|task| task.id.clone()),
+            last_lines: model::LastLines::default(),
+        }));
+    }
+}
+
+impl RouteVerdict {
+    fn of(failures: Vec<RolloutFailure>, is_pending: bool) -> RouteVerdict {
         match (failures.is_empty(), is_pending) {
             (false, _) => RouteVerdict::Failed(failures),
             (true, true) => RouteVerdict::Pending,
@@ -197,9 +250,7 @@ fn server_is_gone(fault: &RouteFault<'_, '_>) -> Option<String> {
 }
 
 fn error_persists(fault: &RouteFault<'_, '_>) -> Option<String> {
-    // A database listens while it still loads its data, and its clients must then connect again.
-    let may_load = |own: &&Judged<'_>| own.service.spec.name != *fault.service && own.service.spec.task.writes_data();
-    let least = if fault.check.changed.iter().any(may_load) { PATIENCE } else { Duration::ZERO };
+    let least = fault.check.loading_patience(fault.service);
     (fault.lasted >= fault.answer.patience()?.max(least)).then(|| fault.check.suspects(fault.service))
 }
 

@@ -14,7 +14,7 @@ use control::change::stop::services_of;
 use control::load::SharedLoad;
 use control::{STACK_RECORD_PREFIX, stack_record};
 use model::{
-    Config, DependencyKind, DeploymentPolicy, KeptReason, PayloadId, Rollout, RolloutFailure, RolloutState,
+    AuditEntry, Config, DependencyKind, DeploymentPolicy, KeptReason, PayloadId, Rollout, RolloutFailure, RolloutState,
     RouteAnswer, STACK_LABEL, Service, ServiceChange, ServiceId, ServiceName, ServiceSpec, StackRollouts, Timestamp,
 };
 use std::collections::BTreeSet;
@@ -99,8 +99,7 @@ pub fn next_step(
         return Some(Step::Commit(update_record(&record, all, Vec::new(), now), None));
     }
     let probe_if = |is_due: bool| {
-        (is_due && !observed.is_pending)
-            .then(|| Step::ProbeRoutes(ProbePlan::new(state, stack, &rollout.answered, now)))
+        (is_due && !observed.is_pending).then(|| Step::ProbeRoutes(ProbePlan::new(state, stack, rollout, now)))
     };
     if rollout.record_version == record.data_version
         && let Some(proven) = first_run::prove(state, stored, now)
@@ -127,7 +126,9 @@ pub fn next_step(
     let earlier = stored.versions.get(&rollout.version).map_or(&[][..], |outcome| &outcome.failures);
     let needs_newer = returning(&Assessor::new(state, rollout, now), &verdict.failures, earlier);
     // The other services may only have lacked these, so they are judged again before anything else is undone.
-    if let Some(step) = return_to_newer(state, &record, &needs_newer, &verdict.failures, now) {
+    if !verdict.were_routes_broken
+        && let Some(step) = return_to_newer(state, &record, &needs_newer, &verdict.failures, now)
+    {
         return Some(commit(step));
     }
     let may_roll_back = verdict.may_roll_back && rollout.policy.rolls_back_stack;
@@ -208,12 +209,20 @@ fn conclude(
         if !broken.is_empty() {
             return Some((update_record(record, all, broken, now), RolloutState::InProgress));
         }
+        // The application may take a page away later, which is no outage.
+        all.latest.pages.clear();
     }
     if is_untried {
         first_run::watch(state, &mut all.latest);
     }
     outcome.state = Some(ended);
     outcome.failures.extend(verdict.into_iter().flat_map(|verdict| verdict.failures));
+    let failure = outcome.failures.first().filter(|_| matches!(ended, RolloutState::Failed | RolloutState::RolledBack));
+    let audit_entry = failure.map(|failure| {
+        let result = if ended == RolloutState::RolledBack { "was rolled back" } else { "failed" };
+        let detail = format!("version {} {result}, because of service {}", stored.latest.version, failure.service);
+        AuditEntry::failure(now, "stack deploy", stack, stack, detail)
+    });
     // A version that no leader has judged counts as good only until a rollback to it fails.
     let unjudged = outcome.restored.filter(|_| ended == RolloutState::Failed);
     if let Some(target) = unjudged.and_then(|number| all.versions.get_mut(&number)) {
@@ -230,6 +239,7 @@ fn conclude(
     addresses::remember(&mut all.removed, retired.iter().map(|service| service.as_ref()));
     let marked = marked.filter(|service| retired.iter().all(|gone| gone.id != service.id));
     let mut tx = update_record(record, all, marked.map(unmarked).collect(), now);
+    tx.audit.extend(audit_entry);
     for service in retired {
         tx.remove(&service.id, service.meta.version);
     }

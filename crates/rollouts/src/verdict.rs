@@ -29,6 +29,8 @@ pub(crate) struct Verdict {
     pub(crate) changes_work: bool,
     /// Whether the failed services allow a rollback.
     pub(crate) may_roll_back: bool,
+    /// Whether the only failures are routes that are new or did not answer before. No other version repairs those.
+    pub(crate) were_routes_broken: bool,
 }
 
 /// The judgment of a deployment at one moment.
@@ -54,7 +56,12 @@ pub(crate) fn judge(
                 "service {name} was removed before it converged, by another command or because its stack copy expired"
             );
             let removed = RolloutFailure { service: name.clone(), cause, task: None, last_lines: Default::default() };
-            let verdict = Verdict { failures: vec![removed], changes_work: false, may_roll_back: false };
+            let verdict = Verdict {
+                failures: vec![removed],
+                changes_work: false,
+                may_roll_back: false,
+                were_routes_broken: false,
+            };
             return Judgment { verdict: Some(verdict), ..Judgment::default() };
         };
         all.push(Judged { service, change: *change, assessment: assessor.assess(service) });
@@ -67,6 +74,17 @@ pub(crate) fn judge(
         RouteVerdict::Failed(failures) => Some(of_routes(failures, &changed)),
         RouteVerdict::Pending if changed.iter().all(|own| own.assessment.phase.works()) => None,
         RouteVerdict::Pending | RouteVerdict::Passed => of_services(assessor, &all, &changed, &unchanged),
+    };
+    let verdict = match (verdict, &routes) {
+        (Some(verdict), Some(check)) if verdict.failures.is_empty() => match check.server_errors(latest, records) {
+            RouteVerdict::Passed => Some(verdict),
+            RouteVerdict::Pending => None,
+            RouteVerdict::Failed(mut failures) => {
+                failures.truncate(FAILURES_MAX);
+                Some(Verdict { failures, may_roll_back: false, were_routes_broken: true, ..verdict })
+            }
+        },
+        (verdict, _) => verdict,
     };
     Judgment { verdict, needs_probes: routes.is_some_and(|check| check.needs_probes(latest)) }
 }
@@ -82,7 +100,7 @@ fn of_routes(mut failures: Vec<RolloutFailure>, changed: &[&Judged<'_>]) -> Verd
     let is_located = changed.iter().any(|own| has_failed(own));
     let may_roll_back = changed.iter().filter(|own| !is_located || has_failed(own)).all(|own| own.allows_rollback());
     failures.truncate(FAILURES_MAX);
-    Verdict { failures, changes_work: false, may_roll_back }
+    Verdict { failures, changes_work: false, may_roll_back, were_routes_broken: false }
 }
 
 /// Returns the verdict on the services, or `None` if it is not certain yet.
@@ -124,7 +142,12 @@ fn of_services<'a>(
     let is_new_failure = failed.iter().any(|(own, _)| !was_failing(assessor, own));
     let may_roll_back = !is_parked && is_new_failure && failed.iter().all(|(own, _)| own.allows_rollback());
     let failures = failed.iter().map(|(own, summary)| failure(own.service, summary, own.assessment.failed.as_deref()));
-    Some(Verdict { failures: failures.take(FAILURES_MAX).collect(), changes_work, may_roll_back })
+    Some(Verdict {
+        failures: failures.take(FAILURES_MAX).collect(),
+        changes_work,
+        may_roll_back,
+        were_routes_broken: false,
+    })
 }
 
 /// Assesses the services that are not judged. A crashing task may lack one of them, such as a database during its backup.

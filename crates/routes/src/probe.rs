@@ -1,20 +1,21 @@
 //! Derives from a route the request that tells whether its tasks serve it.
 
 use crate::{MiddlewareStep, PathChange, Protocol, Route, Rule};
-use model::RouteProbe;
+use model::{RedirectScope, RouteProbe};
 
 /// The host of a probe whose route names none, and the label that replaces a wildcard.
 const PLACEHOLDER_HOST: &str = "localhost";
 
 impl Route {
     /// Returns a host and path that the route matches, and the request that a task would get for them. Returns `None`
-    /// if no task gets the route's requests.
-    pub fn probe(&self) -> Option<(String, RouteProbe)> {
+    /// if no task gets the route's requests. The request is for the `chosen` path, if that is one of the route's.
+    pub fn probe(&self, chosen: Option<&str>) -> Option<(String, RouteProbe)> {
         if self.is_blocked() || self.is_noop || self.is_https_redirect() {
             return None;
         }
         let host = self.rule.hosts().first().map(|host| host.to_string().replace('*', PLACEHOLDER_HOST));
-        let (host, path) = (host.unwrap_or_else(|| PLACEHOLDER_HOST.into()), first_path(&self.rule).unwrap_or("/"));
+        let (host, prefix) = (host.unwrap_or_else(|| PLACEHOLDER_HOST.into()), first_path(&self.rule).unwrap_or("/"));
+        let path = chosen.filter(|path| path.starts_with(prefix)).unwrap_or(prefix);
         let changes = self.middlewares.steps.iter().filter_map(|step| match step {
             MiddlewareStep::Path(change) => Some(change),
             _ => None,
@@ -22,7 +23,13 @@ impl Route {
         let url = format!("{host}{path}");
         let probe = RouteProbe {
             host,
-            path: changes.fold(path.to_owned(), changed),
+            path: changes.clone().fold(path.to_owned(), changed),
+            redirects: Some(RedirectScope {
+                prefix: prefix.to_owned(),
+                task_prefix: changes.fold(prefix.to_owned(), changed),
+                excluded: Vec::new(),
+            }),
+            needs_page: false,
             port: self.port,
             is_http2: self.protocol == Protocol::H2c,
             has_tls: self.protocol == Protocol::Https,
@@ -67,9 +74,11 @@ mod tests {
         ] {
             let middlewares = MiddlewareChain { steps, ..MiddlewareChain::default() };
             let route = Route::new("web", Rule::parse(rule).unwrap(), rule, middlewares);
-            let (url, probe) = route.probe().unwrap();
-            assert_eq!([url, probe.path], expected, "{rule}");
-            assert_eq!(Route { is_noop: true, ..route }.probe(), None);
+            let (url, probe) = route.probe(None).unwrap();
+            assert_eq!([&url, &probe.path], expected, "{rule}");
+            let scope = probe.redirects.unwrap();
+            assert_eq!(scope.task_path(&scope.prefix), Some(probe.path), "{rule}");
+            assert_eq!(Route { is_noop: true, ..route }.probe(None), None);
         }
     }
 }

@@ -30,6 +30,7 @@ fn endpoint(n: u64, network: &Network) -> EndpointRecord {
         is_yet_to_start: false,
         is_starting: false,
         awaits_health_check: false,
+        is_confined: false,
         network_order: 0,
     }
 }
@@ -44,6 +45,7 @@ fn service(network: &Network) -> ServiceRecord {
         addresses: vec!["10.0.1.2".parse().unwrap()],
         ports: Vec::new(),
         prefer_local: false,
+        local_ports: Default::default(),
         shutdown_delay: None,
         has_routes: false,
         stack: None,

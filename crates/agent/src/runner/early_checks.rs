@@ -1,16 +1,18 @@
-//! Runs the health check of a starting Compose service ahead of the engine, which first waits for a whole interval.
+//! Runs the health check of a starting Compose service ahead of the engine, which first waits for a whole interval, and
+//! spares a task that [may be preparing its data](model::Task::may_prepare_data) if the engine finds it unhealthy.
 //!
-//! The engine's own checks continue unchanged, and they alone can make a container unhealthy. A start period would also
-//! hide their failures, and Docker Engine 24 and earlier have no start interval.
+//! The engine's own checks continue unchanged, and they alone can make a container unhealthy. Traefik reads only their
+//! result, so a task behind it gets no early checks. Its container has a start interval instead, if the engine has those.
 //!
 //! Unless the user has set a start interval, the early checks begin once the container listens on its network. Before
 //! that, a check can pass on the temporary server with which a database initializes its files, or create a file that the
 //! program was about to write, such as RabbitMQ's cookie.
 
 use super::{Runner, TaskDirective};
-use crate::step::ObservedContainer;
+use crate::step::{ObservedContainer, cannot_run};
 use engine::{ContainerPhase, ContainerState, Engine, EngineError, ExecStart, Health, HealthCheck, NewExec};
 use futures::StreamExt as _;
+use model::Task;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,6 +28,8 @@ pub(crate) struct EarlyChecks {
     /// When the runner first saw the container wait for its health check.
     since: Option<Instant>,
     has_passed: bool,
+    /// Whether the engine has found the container unhealthy. Only its own next result can then end the start.
+    was_spared: bool,
 }
 
 /// Returns the pause before the next early check of a container of this age, or `None` if the engine's suffice.
@@ -83,7 +87,9 @@ impl Runner {
         let is_due = directive.goal.is_live()
             && container.phase == ContainerPhase::Running
             && container.health == Health::Starting;
-        let Some(check) = container.health_check.as_ref().filter(|_| is_due && directive.task.data().is_compose) else {
+        let task = &directive.task;
+        let counts = task.data().is_compose && !task.is_behind_traefik() && !self.early_checks.was_spared;
+        let Some(check) = container.health_check.as_ref().filter(|_| is_due && counts) else {
             return self.wait().await;
         };
         let (context, since) = (Arc::clone(&self.context), *self.early_checks.since.get_or_insert_with(Instant::now));
@@ -93,6 +99,21 @@ impl Runner {
             () = check_until_passed(&*context.engine, &container, check, since) => {
                 (self.early_checks.has_passed, self.observed) = (true, ObservedContainer::Unknown);
             }
+        }
+    }
+
+    /// Lets an unhealthy container count as starting while it may be preparing its data. That ends once it listens, if
+    /// its check cannot run at all.
+    pub(super) async fn spare_start(&mut self, task: &Task) {
+        let ObservedContainer::Present(container) = &mut self.observed else { return };
+        if container.phase != ContainerPhase::Running || container.health != Health::Unhealthy {
+            return;
+        }
+        let is_broken = container.failed_check.as_ref().is_some_and(|(code, output)| cannot_run(*code, output));
+        let listeners = if is_broken { self.context.engine.listeners(container).await } else { None };
+        let task = Task { status: self.status.clone(), ..task.clone() };
+        if task.may_prepare_data() && listeners.is_none_or(|found| found.ports.is_empty()) {
+            (container.health, self.early_checks.was_spared) = (Health::Starting, true);
         }
     }
 

@@ -5,6 +5,7 @@ use crate::attach;
 use crate::names::TaskEndpoint;
 use engine::EngineError;
 use model::{Attachment, Network, NetworkRequest, NetworkTarget, Task};
+use network::DesiredNetworks;
 use std::sync::Arc;
 
 // === impl Runner ===
@@ -61,6 +62,12 @@ impl Runner {
         let mut desired = self.context.networks.node.desired.subscribe();
         loop {
             let known = desired.borrow_and_update().clone();
+            // The rules that confine a task come from its endpoint.
+            let is_listed = |all: &Arc<DesiredNetworks>| {
+                let mut endpoints = task.attachments.iter().flat_map(|at| all.endpoints_on(&at.network));
+                endpoints.any(|endpoint| endpoint.is_confined && endpoint.task() == task.id)
+            };
+            let known = known.filter(|all| !task.is_confined() || is_listed(all));
             let known = |at: &Attachment| Some(attach::narrow(known.as_ref()?.networks.get(&at.network)?, at));
             if let Some(all) = task.attachments.iter().map(known).collect() {
                 return Some(all);

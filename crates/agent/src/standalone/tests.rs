@@ -34,6 +34,7 @@ fn add_endpoint(desired: &mut DesiredNetworks, n: u8, at: &str, node: &str, is_s
         is_yet_to_start: false,
         is_starting: false,
         awaits_health_check: false,
+        is_confined: false,
         network_order: 0,
     };
     desired.endpoints.insert(record.into());

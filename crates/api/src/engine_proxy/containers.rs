@@ -22,6 +22,7 @@ pub(crate) async fn list(api: &Api, request: Request) -> Result<Reply, Failure> 
         let view = api.local_view(Purpose::Listing).await?;
         let task = |container: &Value| view.task(&container["Labels"][TASK_LABEL].as_str()?.parse().ok()?);
         reply = rewrite_list(reply, |containers| containers.retain(|container| task(container).is_some())).await?;
+        reply = super::secret_variables::mask(api, reply).await?;
     }
     api.with_swarm_ids(reply).await
 }

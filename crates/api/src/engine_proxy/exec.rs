@@ -39,7 +39,10 @@ const EXEC_BYTES_MAX: usize = 256 << 10;
 /// `GET /containers/{id}/json`: tries the local engine, then the node that runs the container.
 pub(crate) async fn inspect(api: &Api, request: Request, target: &str) -> Result<Reply, Failure> {
     let reply = inspect_anywhere(api, request, target).await?;
-    if api.is_admin() { Ok(reply) } else { super::secret_variables::redact(reply).await }
+    if api.is_admin() {
+        return Ok(reply);
+    }
+    super::secret_variables::mask(api, super::secret_variables::redact(reply).await?).await
 }
 
 async fn inspect_anywhere(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {

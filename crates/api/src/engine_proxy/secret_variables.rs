@@ -23,6 +23,17 @@ pub(crate) async fn redact(reply: Reply) -> Result<Reply, Failure> {
     rewrite_json::<Value>(reply, hide_values).await
 }
 
+/// Hides all variables and commands in a description of containers, if the client's role does not include them.
+pub(crate) async fn mask(api: &Api, reply: Reply) -> Result<Reply, Failure> {
+    if api.grant().is_none() {
+        return Ok(reply);
+    }
+    match api.mask(&api.store()?.local()) {
+        Some(mask) => rewrite_json::<Value>(reply, move |json| mask.hide_json(json)).await,
+        None => Ok(reply),
+    }
+}
+
 fn hide_values(object: &mut Value) {
     // Engines before version 26 repeat the variables of a committed image in `ContainerConfig`.
     for section in ["Config", "ContainerConfig"] {

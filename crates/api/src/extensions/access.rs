@@ -43,8 +43,8 @@ pub(super) fn own_grant(api: &Api) -> AccessGrant {
 /// `POST /swarmlite/access/{user}/grant`
 pub(crate) async fn grant(api: &Api, mut request: Request, user: &str) -> Result<Reply, Failure> {
     let (role, added) = parse_grant(request.json().await?, false)?;
-    let grant = set(api, user, |state| grants::grant(state, user, role, &added).map(Some)).await?;
-    Ok(json(&convert::access::grant(user, &grant.unwrap_or_default())))
+    let grant = set(api, user, |state| grants::grant(state, user, role, &added)).await?;
+    Ok(json(&convert::access::grant(user, &grant)))
 }
 
 /// `POST /swarmlite/access/{user}/revoke`
@@ -53,13 +53,14 @@ pub(crate) async fn revoke(api: &Api, mut request: Request, user: &str) -> Resul
     if role.is_some() {
         return Err(Failure::bad_request("a role cannot be revoked alone: grant a lower role, or revoke all access"));
     }
-    let grant = set(api, user, |state| grants::revoke(state, user, &removed).map(Some)).await?;
-    Ok(json(&convert::access::grant(user, &grant.unwrap_or_default())))
+    let is_forced = request.query.is_on("force");
+    let grant = set(api, user, |state| grants::revoke(state, user, &removed, is_forced)).await?;
+    Ok(json(&convert::access::grant(user, &grant)))
 }
 
 /// `DELETE /swarmlite/access/{user}`
 pub(crate) async fn remove(api: &Api, user: &str) -> Result<Reply, Failure> {
-    set(api, user, |_| Ok(None)).await?;
+    set(api, user, |state| grants::revoke(state, user, &Grant::default(), false)).await?;
     Ok(json_bytes(StatusCode::NO_CONTENT, ""))
 }
 
@@ -67,13 +68,13 @@ pub(crate) async fn remove(api: &Api, user: &str) -> Result<Reply, Failure> {
 async fn set(
     api: &Api,
     user: &str,
-    build: impl Fn(&Snapshot) -> Result<Option<Grant>, GrantError> + Sync,
-) -> Result<Option<Grant>, Failure> {
-    let mut stored = None;
+    build: impl Fn(&Snapshot) -> Result<Grant, GrantError> + Sync,
+) -> Result<Grant, Failure> {
+    let mut stored = Grant::default();
     api.change(|state, now| {
         stored = build(state).map_err(failure)?;
         let caller = api.caller();
-        let stays_admin = stored.as_ref().is_some_and(|grant| grant.role == AccessRole::Admin);
+        let stays_admin = stored.role == AccessRole::Admin;
         if caller.can_have_grant() && caller.name == user && !stays_admin {
             let advice = "ask another administrator, or run the command as root on a manager";
             return Err(Failure::new(409, format_args!("user {user} cannot reduce their own access: {advice}")).into());
@@ -86,7 +87,7 @@ async fn set(
 
 fn failure(error: GrantError) -> Failure {
     let status = match error {
-        GrantError::NotFound(_) => 404,
+        GrantError::NotFound(_) | GrantError::Unknown(_) => 404,
         GrantError::Invalid(..) => 400,
     };
     Failure::new(status, error)

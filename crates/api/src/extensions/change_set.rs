@@ -10,6 +10,7 @@ use compact::{Collect, Sort};
 use control::change::image;
 use control::change::stack_copy::is_in_stack;
 use convert::lookup;
+use convert::mask::Mask;
 use convert::validate::{AppliedChanges, Author};
 use docker_api::{DeploymentRequest, Failure, Hazard, StackChanges, ValidateResponse, ValidationError};
 use features::access::{Denial, Purpose, Scope};
@@ -37,7 +38,7 @@ pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, F
 pub(super) async fn apply(
     api: &Api,
     mut state: Snapshot,
-    changes: StackChanges,
+    mut changes: StackChanges,
     role: AccessRole,
     last_search: &mut LastSearch,
 ) -> Result<Result<AppliedChanges, Vec<ValidationError>>, Failure> {
@@ -47,6 +48,9 @@ pub(super) async fn apply(
     changes.deployment.iter().try_for_each(|deployment| require_stack(api, &state, &deployment.stack))?;
     // The request was authorized against this manager's own state, which may have been behind.
     let view = api.view(state.clone(), Purpose::Listing).await?;
+    if let Some(mask) = api.mask(&view) {
+        reveal(&mask, &view, &mut changes);
+    }
     let (now, ids, caller, is_limited) =
         (api.now(), new_ids(api, &changes), api.caller().clone(), api.grant().is_some());
     let stacks = stacks_by_object(&changes);
@@ -97,6 +101,24 @@ pub(super) async fn apply(
     match result {
         Ok(applied) => adopt_data(api, applied, deployment.as_ref(), last_search).await,
         Err(errors) => Ok(Err(errors)),
+    }
+}
+
+/// Turns the changes that a client has computed from placeholders into those that it would have computed from the values.
+fn reveal(mask: &Mask, view: &Snapshot, changes: &mut StackChanges) {
+    changes.services.iter_mut().for_each(|spec| mask.reveal(view, spec));
+    let is_unchanged = |spec: &docker_api::ServiceSpec| {
+        lookup::service_exact(view, &spec.name)
+            .is_some_and(|old| deploy::is_equivalent(&convert::service(old).spec, spec))
+    };
+    changes.services.retain(|spec| !is_unchanged(spec));
+    // A plan needs no new version in the record.
+    if let Some(request) = &mut changes.deployment
+        && let Some(stored) =
+            control::stack_record(view, &request.stack).and_then(|own| view.payload(&own.payload_id()))
+    {
+        request.amended_record = None;
+        request.record.iter_mut().for_each(|record| record.data.0 = stored.data.expose().to_vec());
     }
 }
 

@@ -29,9 +29,21 @@ use tokio::sync::Semaphore;
 /// The maximum size of the Compose text and its variables.
 const INPUT_BYTES_MAX: usize = 512 << 10;
 /// The fields of a request to deploy.
-const DEPLOY_FIELDS: [&str; 7] = ["Compose", "Env", "Prune", "Plan", "SafeDefaults", "Service", "ServiceVersion"];
+const DEPLOY_FIELDS: [&str; 11] = [
+    "Compose",
+    "Env",
+    "Prune",
+    "Plan",
+    "SafeDefaults",
+    "Service",
+    "ServiceVersion",
+    "Restart",
+    "AllowEmpty",
+    "Yes",
+    "Preview",
+];
 /// The fields of a request to roll back.
-const ROLLBACK_FIELDS: [&str; 4] = ["Version", "Force", "Plan", "SafeDefaults"];
+const ROLLBACK_FIELDS: [&str; 6] = ["Version", "Force", "Plan", "SafeDefaults", "WithSecrets", "Preview"];
 /// The buffer size of an in-memory connection.
 const PIPE_BYTES: usize = 64 << 10;
 /// How errors name the other end of an in-memory connection.

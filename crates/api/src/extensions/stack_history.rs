@@ -134,6 +134,7 @@ fn describe(
             .unwrap_or_default(),
         commit: printable(&stamp.commit),
         backup: outcome.and_then(backup),
+        variables: stamp.inputs.variables.iter().map(|name| printable(name)).collect(),
     }
 }
 

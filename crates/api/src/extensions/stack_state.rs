@@ -84,9 +84,10 @@ pub(crate) async fn status(api: &Api, request: &Request) -> Result<Reply, Failur
     let only = Some(request.query.get("stack").to_owned()).filter(|stack| !stack.is_empty());
     let (managers, load) =
         (api.deps().swarm.raft().unwrap_or_default().group(), api.deps().swarm.load().unwrap_or_default());
+    let is_stale = request.wants_stale();
     let report = move || {
         let inputs = AlertInputs { managers, load, parse_certificate: certificate_scope };
-        let mut report = convert::status::report(&state, only.as_deref(), &inputs, now);
+        let mut report = convert::status::report(&state, only.as_deref(), &inputs, is_stale, now);
         for stack in &mut report.stacks {
             report.problems.extend(add_version(&state, stack));
         }

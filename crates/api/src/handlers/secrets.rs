@@ -64,7 +64,8 @@ fn to_response<'a>(
     if data.is_some() && object.spec.name.as_str().starts_with(control::STACK_RECORD_PREFIX) {
         return record_response(object, snapshot);
     }
-    SecretOrConfig { certificate_for: users.into_iter().collect(), ..convert::dependency(object, data) }
+    let swarm_setting = control::change::secret::swarm_setting(snapshot, object).unwrap_or_default().to_owned();
+    SecretOrConfig { certificate_for: users.into_iter().collect(), swarm_setting, ..convert::dependency(object, data) }
 }
 
 /// Converts the config that is the record of a stack. Clients take its time for that of the last deployment, so the

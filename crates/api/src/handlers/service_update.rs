@@ -64,6 +64,7 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
                 }
             };
             let mut reconciled = sent.clone();
+            api.mask(state).iter().for_each(|mask| mask.reveal(state, &mut reconciled));
             convert::reconcile_update(&mut reconciled, service, rollback);
             let mut spec = convert::service_spec(state, reconciled, auth)?;
             let applied = if rollback { service.previous_spec.as_ref() } else { Some(&spec) };
@@ -75,6 +76,14 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
                 displacement::check(state, &spec)?;
             } else if let Some(previous) = &service.previous_spec {
                 displacement::check_rollback(state, previous)?;
+                if rollouts::downgrades_database(state, service, previous) {
+                    return Err(Failure::new(409, format_args!(
+                        "cannot roll back service {0}, because its newer image may have converted its data: if the earlier \
+                         image can read the data, run `swarmlite service update --image {1} {0}`",
+                        service.spec.name,
+                        previous.task.image_reference()
+                    )).into());
+                }
             }
             let update = ServiceUpdate { version, spec, rollback };
             autoscaling_warning = service::autoscaling_warning(service, &update, replicas);

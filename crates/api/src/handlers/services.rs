@@ -127,7 +127,7 @@ pub(crate) fn warnings_about(state: &Snapshot, routes: &RouteWarnings<'_>, id: &
     found.extend(stopped.map(|name| {
         format!("service {name} is stopped, so this version runs only after `swarmlite stack start` or `service start`")
     }));
-    found.extend(state.service(id).and_then(|s| change::service::port_warning(&s.spec, s.previous_spec.as_ref())));
+    found.extend(state.service(id).and_then(|s| change::service::port_warning(s, s.previous_spec.as_ref())));
     let newlines = |s: &model::Service| change::secret_env::newline_warnings(state, &s.spec, s.previous_spec.as_ref());
     found.extend(state.service(id).into_iter().flat_map(|s| newlines(s)));
     found.extend(state.service(id).into_iter().flat_map(|s| control::volumes::service_warnings(state, s)));

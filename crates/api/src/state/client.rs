@@ -5,6 +5,7 @@ use crate::access::audit::{self, RequestAudit};
 use crate::access::rights::{Rights, denied};
 use crate::state::compute::{LONG_LIST_THRESHOLD, run_bounded};
 use crate::transport::caller::Caller;
+use convert::mask::Mask;
 use docker_api::Failure;
 use features::access::{Denial, Purpose, Scope};
 use features::audit::Subject;
@@ -70,10 +71,24 @@ impl Api {
         if is_large { run_bounded(self.0.long_lists.clone(), view).await } else { Ok(view()) }
     }
 
-    /// Returns the part of this manager's own state that the client sees.
+    /// Returns the mask for the client, if its role does not include the values of variables.
+    pub(crate) fn mask(&self, state: &Snapshot) -> Option<Mask> {
+        self.grant().filter(|grant| grant.role < model::AccessRole::Deploy).map(|_| Mask::new(state))
+    }
+
+    /// Like [`Api::view`], for a response that shows the objects themselves. Explanations and plans show no values.
+    pub(crate) async fn readable_view(&self, state: Snapshot, purpose: Purpose) -> Result<Snapshot, Failure> {
+        let view = self.view(state, purpose).await?;
+        match self.mask(&view).filter(|_| purpose == Purpose::Listing) {
+            Some(mask) => run_bounded(self.0.long_lists.clone(), move || mask.apply(&view)).await,
+            None => Ok(view),
+        }
+    }
+
+    /// Returns the part of this manager's own state that the client may read.
     pub(crate) async fn local_view(&self, purpose: Purpose) -> Result<Snapshot, Failure> {
         let state = self.store()?.local();
-        self.view(state, purpose).await
+        self.readable_view(state, purpose).await
     }
 
     /// Names the request in the audit log, if its body says more than its route.

@@ -30,7 +30,7 @@ impl Api {
     pub(crate) async fn read_for(&self, request: &Request, purpose: Purpose) -> Result<Snapshot, Failure> {
         let store = self.store()?;
         let state = if request.wants_stale() { store.local() } else { store.current().await.map_err(read_failure)? };
-        self.view(state, purpose).await
+        self.readable_view(state, purpose).await
     }
 
     /// Like [`Api::read`], but fails fast if there is no leader. Use it for requests that the container engine can also
@@ -48,7 +48,7 @@ impl Api {
             Err(_) if self.seems_leaderless() => Err(ReadError::NoLeader { waited: LEADER_TIMEOUT }),
             Err(_) => pending.await,
         };
-        self.view(read.map_err(read_failure)?, Purpose::Listing).await
+        self.readable_view(read.map_err(read_failure)?, Purpose::Listing).await
     }
 
     /// Returns `true` if no leader is known or too few managers are reachable to elect a leader.

@@ -49,9 +49,9 @@ async fn grant_replaces_the_rights_of_every_credential_but_root() {
         assert_eq!(team.revoke("ann", json!({})).await, json!({"User": "ann", "Role": "revoked"}));
         ann.get("/services").await.ok(403);
         team.root().delete("/swarmlite/access/ann").await.ok(204);
-        assert_eq!(role(&ann).await, "admin");
+        ann.get("/services").await.ok(403);
     }
-    team.world.post("/swarmlite/access/root/revoke", &json!({})).await;
+    team.world.post("/swarmlite/access/root/revoke?force=1", &json!({})).await;
     assert_eq!(role(&team.root()).await, "admin");
 }
 
@@ -61,12 +61,12 @@ async fn administrators_cannot_lock_themselves_out() {
     team.grant("ada", json!({"Role": "admin"})).await;
     for user in [team.user("ada"), team.client("bob", AccessLevel::Admin, Credential::Certificate)] {
         let path = format!("/swarmlite/access/{}", user.caller.name);
-        user.post(&format!("{path}/revoke"), &json!({})).await.ok(409);
+        user.post(&format!("{path}/revoke?force=1"), &json!({})).await.ok(409);
         user.post(&format!("{path}/grant"), &json!({"Role": "view", "Stacks": ["shop"]})).await.ok(409);
         assert!(user.delete(&path).await.status.is_client_error());
         assert_eq!(role(&user).await, "admin");
     }
-    team.user("ada").post("/swarmlite/access/bob/revoke", &json!({})).await.ok(200);
+    team.user("ada").post("/swarmlite/access/bob/revoke?force=1", &json!({})).await.ok(200);
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ pub(crate) enum AccessCommand {
     Ls(ShowArgs),
     /// Take away the rights that the flags name, or all access if there are no flags
     Revoke(Box<RevokeArgs>),
-    /// Forget grants, so that the users' certificates, logins and Unix accounts have their own rights again
+    /// Take away all access of users, including that of their certificates, logins and Unix accounts
     #[command(visible_alias = "remove")]
     Rm(RmArgs),
     /// Show your user name and your rights
@@ -71,6 +71,9 @@ pub(crate) struct RevokeArgs {
     /// Fingerprint of an SSH key (SHA256:...), a file with public keys, or - for standard input
     #[arg(long, value_name = "key")]
     ssh_key: Vec<String>,
+    /// Block a certificate or Unix user whose name has no grant and no dashboard login
+    #[arg(long)]
+    force: bool,
     /// Name of the user
     #[arg(value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
     user: String,
@@ -207,7 +210,7 @@ async fn grant(ctx: &Context, args: GrantArgs) -> Result<(), CliError> {
     for file in &args.ssh_key {
         request.ssh_keys.extend(read_keys(ctx, file).await?);
     }
-    change(ctx, &args.user, "grant", &request).await?;
+    change(ctx, &args.user, "grant", false, &request).await?;
     if request.ssh_keys.is_empty() {
         return Ok(());
     }
@@ -226,23 +229,14 @@ async fn revoke(ctx: &Context, args: RevokeArgs) -> Result<(), CliError> {
             request.ssh_keys.extend(read_keys(ctx, &key).await?);
         }
     }
-    // The daemon accepts any name, because it does not know which certificates exist.
-    let grants = ctx.client.get::<Vec<AccessGrant>>(PATH, &[]).await;
-    change(ctx, &args.user, "revoke", &request).await?;
-    if grants.is_ok_and(|grants| grants.iter().all(|grant| grant.user != args.user)) {
-        ctx.note(format!(
-            "Note: user {} had no grant. A certificate, login or Unix user of that name is now blocked. If the name is \
-             wrong, run `swarmlite access ls` to find the right one, and remove this entry with `swarmlite access rm`.",
-            args.user
-        ));
-    }
-    Ok(())
+    change(ctx, &args.user, "revoke", args.force, &request).await
 }
 
 /// Sends a change, and prints the resulting grant.
-async fn change(ctx: &Context, user: &str, verb: &str, request: &AccessGrant) -> Result<(), CliError> {
+async fn change(ctx: &Context, user: &str, verb: &str, is_forced: bool, request: &AccessGrant) -> Result<(), CliError> {
     let path = format!("{PATH}/{}/{verb}", escape(user));
-    let response = ctx.client.post(&path, &[], request).await.map_err(unsupported)?;
+    let query = Vec::from_iter(is_forced.then(|| ("force", "1".to_owned())));
+    let response = ctx.client.post(&path, &query, request).await.map_err(unsupported)?;
     let grant: AccessGrant = decode(&format!("POST {path}"), &response)?;
     ctx.out(&VIEW.render(&[to_row(&grant)], None, false)?)
 }

@@ -15,7 +15,6 @@ use compact::Collect;
 use deploy::project::{Definitions, Project, find_service, short_name};
 use deploy::{ServiceUpdate, StackSession};
 use docker_api::{Service, Task};
-use model::RolloutState;
 
 /// The arguments of a command for some or all services of the project.
 #[derive(Args, Debug)]
@@ -172,15 +171,8 @@ pub(crate) async fn restart(ctx: &Context, args: &ServicesArgs<RestartFlags>) ->
     let (project, quiet) = (DeployedProject::read(ctx).await?, args.flags.quiet);
     let (stack, mut services) = (&project.stack, project.select(&args.services)?);
     check_grant(ctx, stack, true).await?;
-    let report = status::request(ctx, Some(stack)).await?;
-    // The restart would supersede that deployment, and get the blame for its failure.
-    if report.stacks.iter().any(|own| RolloutState::parse(&own.outcome).is_some_and(RolloutState::is_active)) {
-        return Err(CliError::text(format!(
-            "cannot restart services of stack {stack}, because a deployment is in progress: wait until `swarmlite status` \
-             shows its outcome"
-        )));
-    }
     if args.services.is_empty() {
+        let report = status::request(ctx, Some(stack)).await?;
         let reports = Vec::from_iter(report.stacks.iter().flat_map(|stack| &stack.services));
         let is_idle =
             |name: &str| reports.iter().any(|s| s.name == name && ["completed", "inactive"].contains(&&*s.health));
@@ -192,10 +184,6 @@ pub(crate) async fn restart(ctx: &Context, args: &ServicesArgs<RestartFlags>) ->
                 "no service of stack {stack} runs: use `swarmlite start` or `swarmlite up`"
             )));
         }
-    }
-    if let Some(stopped) = services.iter().find(|service| service.is_stopped) {
-        let name = short_name(stack, &stopped.spec.name);
-        return Err(CliError::text(format!("service {name} is stopped: run `swarmlite start {name}`")));
     }
     let names = Vec::from_iter(services.iter().map(|service| service.spec.name.clone()));
     let committed = deploy::restart(&StackSession::open(ctx, stack).await?, &names).await?;

@@ -103,7 +103,9 @@ fn networks<'a>(
     snapshot: &'a Snapshot,
     service: &'a Service,
 ) -> impl Iterator<Item = Result<&'a Arc<Network>, AllocationError>> {
-    let needs_ingress = service.needs_ingress() || rehearsal::needs_ingress(snapshot, service);
+    let needs_ingress = service.needs_ingress()
+        || rehearsal::needs_ingress(snapshot, service)
+        || crate::confinement::applies(snapshot, service);
     let ingress = needs_ingress.then(|| ingress(snapshot).ok_or(AllocationError::NoIngress));
     let named = service.spec.task.swarm_networks();
     ingress

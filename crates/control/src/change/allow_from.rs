@@ -1,4 +1,5 @@
-//! The warnings about changes that lift the restriction of a published port to source addresses.
+//! The warnings about changes that lift the restriction of a published port to source addresses. A Compose service
+//! keeps it instead (`port_restrictions`).
 
 use compact::Collect;
 use model::{FailureAction, PortConfig, ServiceSpec};

@@ -115,8 +115,8 @@ pub enum Rejection {
     PortReserved(u16),
     /// A new published port would take the connections of an SSH server or a route. Has the problem and its remedy.
     PortDisplaces(String),
-    /// A native route would lack the protection of a Traefik router. Has the problem and its remedy.
-    RouteUnprotected(String),
+    /// A route or a port would lose a protection. Has the problem and its remedy.
+    Unprotected(String),
     /// The network is in use.
     NetworkInUse {
         /// The network.

@@ -9,11 +9,12 @@ use std::collections::BTreeSet;
 
 /// Checks a spec that replaces `old`. A route that runs already stays, so that its service can still be changed.
 pub(super) fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, policy: &RoutePolicy) -> Result<(), Rejection> {
-    let known = old.map(|old| bypassed_routers(old, policy)).unwrap_or_default();
-    let Some((route, router)) = bypassed_routers(spec, policy).into_iter().find(|pair| !known.contains(pair)) else {
+    let bypassed = bypassed_routers(spec, policy);
+    let known = old.filter(|_| !bypassed.is_empty()).map(|old| bypassed_routers(old, policy)).unwrap_or_default();
+    let Some((route, router)) = bypassed.difference(&known).next() else {
         return Ok(());
     };
-    Err(Rejection::RouteUnprotected(format!(
+    Err(Rejection::Unprotected(format!(
         "the label {} would serve {route} without the password, allow list or other middleware of the Traefik router \
          {router}: remove that label and serve the router, or remove the router's labels to serve the host to everyone",
         labels::ROUTE

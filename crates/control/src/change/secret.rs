@@ -97,10 +97,9 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
         }));
     }
     let (kind, name) = kind_and_name(old);
-    let is_backup_secret = SwarmBackup::of(state).is_some_and(|settings| settings.secret == name);
-    let acme_flag = AcmeSettings::of(state).secrets().find(|(secret, _)| *secret == name).map(|(_, flag)| flag);
-    let swarm_flag = acme_flag.or_else(|| alert_settings::flag_naming(&state.cluster()?.spec, &name));
-    if kind == Kind::Secret && (is_backup_secret || swarm_flag.is_some()) {
+    if let Some(flag) = swarm_setting(state, old) {
+        let is_backup_secret = flag == BACKUP_FLAG;
+        let swarm_flag = Some(flag).filter(|_| !is_backup_secret);
         return Err(Rejection::InUse(InUse {
             kind,
             name,
@@ -114,6 +113,16 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     tx.check(Check::Unreferenced { id: id.clone() });
     tx.remove(id, old.meta.version);
     Ok(tx)
+}
+
+const BACKUP_FLAG: &str = "--policy backup-secret";
+
+/// Returns the flag of `swarm update` whose setting uses this secret.
+pub fn swarm_setting(state: &Snapshot, secret: &Dependency) -> Option<&'static str> {
+    let (_, name) = Some(kind_and_name(secret)).filter(|(kind, _)| *kind == Kind::Secret)?;
+    let backup_flag = SwarmBackup::of(state).filter(|settings| settings.secret == name).map(|_| BACKUP_FLAG);
+    let acme_flag = || AcmeSettings::of(state).secrets().find(|(secret, _)| *secret == name).map(|(_, flag)| flag);
+    backup_flag.or_else(acme_flag).or_else(|| alert_settings::flag_naming(&state.cluster()?.spec, &name))
 }
 
 /// Verifies that removing or updating a secret leaves every routed host with a TLS certificate. Also makes `tx` check

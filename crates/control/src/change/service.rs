@@ -189,6 +189,17 @@ fn build_update(
     spec.keep_data_versions(&service.spec);
     let asks_for_zero = !rollback && spec.replicas() == Some(0) && is_deliberate_count(service, version, 0);
     let mut new = with_spec(service, spec);
+    if let Some(port) =
+        crate::port_restrictions::opened(&service.spec, &new.spec).filter(|_| service.progress.data.is_compose)
+    {
+        return Err(Rejection::Unprotected(format!(
+            "port {0} of service {1} would lose its list of source addresses, which needs ingress mode and a fixed \
+             number: keep those, or first open the port with the label {2}={0}=0.0.0.0/0",
+            port.number(),
+            service.spec.name,
+            PortConfig::ALLOW_FROM_LABEL
+        )));
+    }
     // A deployment of new tasks is no request to stop the service, whatever its count.
     if asks_for_zero && new.spec.replicas() != Some(0) && has_same_tasks(&new.spec, &service.spec) {
         scale_to_zero(service, &mut new.spec)?;
@@ -303,7 +314,8 @@ fn release_unused_ports(service: &mut Service) {
 
 /// Returns a warning if a service newly publishes a port that the nodes themselves may need, or if an automatic
 /// rollback would lift a new restriction of a port.
-pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
+pub fn port_warning(service: &Service, before: Option<&ServiceSpec>) -> Option<String> {
+    let spec = &service.spec;
     let has = |spec: &ServiceSpec, port: (Protocol, u16)| {
         let is_on_every_node =
             |p: &&PortConfig| p.host_ips.is_empty() || p.host_ips.iter().any(|ip| ip.is_unspecified());
@@ -316,12 +328,15 @@ pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<
     ];
     let warnings = needed.into_iter().filter(|(port, _)| is_new(*port)).map(|((_, number), traffic)| {
         let name = &spec.name;
+        let nodes = if service.progress.local_ports.contains(&number) { "the task's node" } else { "every node" };
         format!(
-            "port {number} of every node now goes to service {name}, including {traffic}; to avoid this, publish \
+            "port {number} of {nodes} now goes to service {name}, including {traffic}; to avoid this, publish \
              another port, or use mode=host on nodes where the port is free"
         )
     });
-    let rollback = before.and_then(|before| allow_from::rollback_warning(spec, before));
+    let rollback = before
+        .filter(|_| !service.progress.data.is_compose)
+        .and_then(|before| allow_from::rollback_warning(spec, before));
     let warnings: Vec<String> = warnings.chain(rollback).collect();
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }

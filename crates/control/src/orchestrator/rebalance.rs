@@ -5,7 +5,7 @@
 //! is complete.
 //!
 //! A move starts a replacement on the node that the scheduler would choose now, and stops the old task once the
-//! replacement runs. A move uses this order regardless of the service's update order, so no capacity is lost. The
+//! replacement runs, so no capacity is lost. Only a Compose service follows its update order, as in a drain. The
 //! replacement is monitored as in an update, and the next move waits for the monitoring period and the update delay. A
 //! failed move ends the rebalance.
 //!
@@ -23,16 +23,16 @@
 
 use crate::orchestrator::placement::assign;
 use crate::planning::context::ServiceContext;
-use crate::planning::order::is_exclusive;
+use crate::planning::order::{drain_order, is_exclusive};
 use crate::planning::plan::Planner;
-use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots};
+use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots, StopMode};
 use crate::planning::slot_history::{is_disposable, unmanaged_data};
 use crate::planning::ties::Ties;
 use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
 use crate::volume_location::{follows_project, is_tmpfs_volume, needs_neighbors, operation_in_progress};
 use compact::{Collect, Sort};
 use model::{
-    Mode, NodeId, OnNodeLoss, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState,
+    Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, UpdateOrder,
     limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,7 +189,7 @@ struct CandidateMove {
 
 /// Returns the first move that improves the balance, trying the fullest nodes first.
 fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<CandidateMove> {
-    if OnNodeLoss::is_explicit_wait(&context.stored_service().spec) {
+    if context.stored_service().never_runs_twice() {
         return None;
     }
     let tasks = active_tasks(slots);
@@ -239,7 +239,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     None
 }
 
-/// Starts the replacement, while the old task keeps running. Does nothing if there are not enough addresses for both.
+/// Creates the replacement, and starts it unless the old task must stop first. Does nothing if there are not enough addresses for both.
 fn start_move(
     context: &ServiceContext<'_>,
     slots: &mut Slots,
@@ -248,15 +248,22 @@ fn start_move(
 ) -> Option<TaskMove> {
     let attachments = planner.attach(context.service).ok()?;
     let old = slots.get(&candidate.slot).and_then(|s| s.newest()).map(|i| i.task.clone());
+    let is_with_project = candidate.ties.home().is_some() && may_move_unasked(context.service, slots);
+    let stops_first = context.service.progress.data.is_compose
+        && !is_with_project
+        && old.as_ref().is_some_and(|old| drain_order(context.service, old) == UpdateOrder::StopFirst);
     let assignment = old.and_then(|task| best_node(context, slots, planner.view_after_moves(), &task, &candidate.ties));
     let slot = slot::get_or_insert(slots, candidate.slot);
+    slot.items.iter_mut().filter(|item| stops_first && item.is_wanted()).for_each(|item| item.stop(StopMode::Shutdown));
     slot.add(context, RestartState::default());
     let new = slot.items.last_mut().expect("a task was just added");
     if let Some(assignment) = assignment {
         assign(new, assignment, attachments, &candidate.ties, context);
         planner.volumes.record_placement(&new.task, context.service);
     }
-    new.edit().desired = TaskState::Running;
+    if !stops_first {
+        new.edit().desired = TaskState::Running;
+    }
     Some(TaskMove { task: new.task.id.clone(), from: candidate.from })
 }
 

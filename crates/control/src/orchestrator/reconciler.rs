@@ -82,9 +82,13 @@ fn reconcile_present(planner: &mut Planner<'_>, service: &Service, slots: &mut S
         DependencyStatus::NotWaiting | DependencyStatus::Blocked(_) => changed,
     };
     let kept_ports = crate::traffic_ports::needed_kept_ports(planner.snapshot, service);
-    let changed = changed.or_else(|| (kept_ports != service.progress.kept_ports).then(|| service.clone()));
+    // The ports of several replicas are open on every node, and stay so after a scale-down.
+    let opens_ports = !service.progress.local_ports.is_empty() && !service.spec.mode.has_single_slot();
+    let changed =
+        changed.or_else(|| (kept_ports != service.progress.kept_ports || opens_ports).then(|| service.clone()));
     if let Some(mut service) = changed {
         service.progress.kept_ports = kept_ports;
+        service.progress.local_ports.retain(|_| !opens_ports);
         data_versions::check_still_exist(planner, &service);
         planner.update(service);
     }

@@ -7,7 +7,7 @@ use crate::planning::slot::{self, RestartState, Slot, SlotTask, Slots, StopMode}
 use crate::volume_location::VolumeLocator;
 use crate::volumes::local_data;
 use compact::Sort;
-use model::{OnNodeLoss, SlotId, SlotKey, TaskState};
+use model::{SlotId, SlotKey, TaskState};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -49,7 +49,7 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
 /// Returns the removed slots whose task may still be running, if the service waits for such tasks (see `lost_tasks`).
 /// A new slot with another number would start beside that task.
 fn awaited_slots(context: &ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey> {
-    let waits = OnNodeLoss::is_explicit_wait(&context.stored_service().spec);
+    let waits = context.stored_service().never_runs_twice();
     let may_run = |item: &SlotTask| shutdown_state(context.snapshot, &item.task) != ShutdownState::Ended;
     let awaited = slots.values().filter(|slot| waits && !slot.is_occupied() && slot.present().any(may_run));
     awaited.map(|slot| slot.key.clone()).collect()

@@ -2,7 +2,7 @@
 
 use super::order::replacement_order;
 use crate::traffic_ports::{self, Entrance};
-use model::{ContainerSpec, Inherited, LogDriver, PortCheck, Service, ServiceSpec, Task, UpdateOrder};
+use model::{ContainerSpec, Inherited, LogDriver, Mount, PortCheck, Service, ServiceSpec, Task, UpdateOrder};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
@@ -24,10 +24,23 @@ pub(crate) fn inherited(snapshot: &Snapshot, service: &Service) -> Option<Arc<In
         rotates_logs,
         prefers_local_image: rules.is_some_and(|rules| rules.prefers_local_image),
         forbids_pull: rules.is_some_and(|rules| rules.forbids_pull),
+        is_behind_traefik: is_behind_traefik(snapshot, service),
+        is_confined: crate::confinement::applies(snapshot, service),
         one_off,
         port_check: None,
     };
     (inherited != Inherited::default()).then(|| Arc::new(inherited))
+}
+
+/// Returns true if the containers of a Compose service have labels for a Traefik that may watch their engine: the
+/// built-in proxy does not serve them, or a service mounts the Docker socket.
+fn is_behind_traefik(snapshot: &Snapshot, service: &Service) -> bool {
+    let mut labels = service.spec.task.container().into_iter().flat_map(|container| container.labels.keys());
+    let has_socket = || snapshot.services().any(|other| other.spec.task.mounts().iter().any(Mount::is_docker_socket));
+    service.progress.data.is_compose
+        && labels.any(|label| label.starts_with("traefik."))
+        && (!service.spec.has_traefik_routes || has_socket())
+        && snapshot.is_upgraded()
 }
 
 /// Returns the ports that a new task must open: those that its deployment requires, or else those of the routes that

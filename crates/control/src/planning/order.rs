@@ -1,7 +1,7 @@
 //! The settings and the order with which a service's tasks are replaced.
 
 use crate::traffic_ports::is_exposed;
-use model::{OnNodeLoss, Service, Task, TaskSpec, UpdateConfig, UpdateOrder, UpdateState};
+use model::{Service, Task, TaskSpec, UpdateConfig, UpdateOrder, UpdateState};
 use std::path::Path;
 
 /// Returns the update or rollback configuration in effect.
@@ -18,7 +18,7 @@ pub fn effective_config(service: &Service) -> UpdateConfig {
 
 /// A service that waits for its lost tasks always stops the old task first (see `lost_tasks`).
 fn allowed_order(service: &Service, order: UpdateOrder) -> UpdateOrder {
-    if OnNodeLoss::is_explicit_wait(&service.spec) { UpdateOrder::StopFirst } else { order }
+    if service.never_runs_twice() { UpdateOrder::StopFirst } else { order }
 }
 
 fn is_rolled_back(service: &Service) -> bool {

@@ -25,6 +25,7 @@ pub(crate) use compose_data::{record_compose_data, record_copy_count};
 pub(crate) use drain::awaits_move;
 pub use drain::{current_on, stays_behind};
 pub(crate) use mounts::record_mounts;
+pub(crate) use mounts::recorded_mesh_ports;
 pub use mounts::{has_had_data, recorded_mounts};
 pub(crate) use record::{prune, record_locations};
 pub use report::{drain_warnings, dry_run_notes, pending_warnings};

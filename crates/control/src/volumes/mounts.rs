@@ -33,9 +33,19 @@ pub fn has_had_data(snapshot: &Snapshot, spec: &ServiceSpec) -> bool {
     stored_mounts(snapshot, spec).is_some()
 }
 
+/// Returns [`MountRecord::mesh_ports`] for the service of this name.
+pub(crate) fn recorded_mesh_ports(snapshot: &Snapshot, spec: &ServiceSpec) -> BTreeSet<u16> {
+    stored(snapshot, spec).map(|record| record.mesh_ports.clone()).unwrap_or_default()
+}
+
+fn stored<'a>(snapshot: &'a Snapshot, spec: &ServiceSpec) -> Option<&'a Arc<MountRecord>> {
+    snapshot.mount_record(&spec.name).filter(|record| Some(&record.stack) == spec.labels.get(STACK_LABEL))
+}
+
 fn stored_mounts<'a>(snapshot: &'a Snapshot, spec: &ServiceSpec) -> Option<&'a RecordedMounts> {
-    let record = snapshot.mount_record(&spec.name)?;
-    (Some(&record.stack) == spec.labels.get(STACK_LABEL)).then_some(&record.mounts)
+    // A record that has ports need never have had a mount.
+    let record = stored(snapshot, spec).filter(|record| !record.mounts.is_empty() || record.mesh_ports.is_empty())?;
+    Some(&record.mounts)
 }
 
 /// A step or a command only borrows the data of its service, and a stack copy has none that is worth keeping.
@@ -164,14 +174,17 @@ pub(crate) fn record_mounts(planner: &mut Planner<'_>, service: &Service) {
     let snapshot = planner.snapshot;
     let Some(stack) = service.spec.labels.get(STACK_LABEL).filter(|_| owns_data(snapshot, service)) else { return };
     let (mounts, stored) = (of_service(snapshot, service), stored_mounts(snapshot, &service.spec));
-    let is_outdated = stored.map_or(!mounts.is_empty(), |stored| *stored != mounts);
+    let mut mesh_ports = recorded_mesh_ports(snapshot, &service.spec);
+    let known_ports = mesh_ports.len();
+    mesh_ports.extend(crate::local_ports::on_every_node(service));
+    let is_outdated = stored.map_or(!mounts.is_empty(), |stored| *stored != mounts) || mesh_ports.len() > known_ports;
     let copies = new_separate_copies(snapshot, service);
     if !is_outdated && copies.is_empty() || !snapshot.is_upgraded() {
         return;
     }
     if is_outdated {
         let id = service.spec.name.clone();
-        planner.put_mount_record(MountRecord { id, meta: Meta::default(), stack: stack.clone(), mounts });
+        planner.put_mount_record(MountRecord { id, meta: Meta::default(), stack: stack.clone(), mounts, mesh_ports });
     }
     for (name, nodes) in copies {
         // The commit of the other write leads to another pass.

@@ -176,8 +176,12 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         ));
     }
     if let Some(LocalMount { name: volume, .. }) = writable().next() {
+        let orders = |spec: &ServiceSpec| (starts_first(&spec.update), starts_first(&spec.rollback));
+        // A web server with uploads needs that order, and a user who has been told once has chosen it.
+        let is_news = !spec.has_routes()
+            && service.previous_spec.as_ref().is_none_or(|old| orders(old) != orders(spec) || !old.task.writes_data());
         for (operation, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
-            if starts_first(config) && !stops_first && !spec.mode.is_job() {
+            if is_news && starts_first(config) && !stops_first && !spec.mode.is_job() {
                 warnings.push(format!(
                     "service {name} has the {operation} order start-first, so its old and new tasks write to volume {volume} \
                      concurrently, which can corrupt a database; use stop-first unless the application supports this"

@@ -55,8 +55,15 @@ fn listeners(task: &Task, now: Timestamp) -> Listeners {
     Listeners { ports: port.map(|port| port.parse().unwrap()).into_iter().collect(), ..Listeners::default() }
 }
 
-/// Returns the response of a task to a probe.
-pub(super) fn answer(state: &Snapshot, task: &Task, now: Timestamp) -> RouteAnswer {
+/// Returns the result of a probe, as the task's node reports it.
+pub(super) fn judged(state: &Snapshot, task: &Task, probe: &RouteProbe, now: Timestamp) -> RouteAnswer {
+    match answer(state, task, now) {
+        RouteAnswer::Status(status) => probe.judge(status),
+        other => other,
+    }
+}
+
+fn answer(state: &Snapshot, task: &Task, now: Timestamp) -> RouteAnswer {
     let own = variable(task, "ANSWER").filter(|_| variable(task, "UNTIL").is_none() || !has_passed(task, "UNTIL", now));
     match (own, variable(task, "UPSTREAM").and_then(|upstream| upstream.split_once(':'))) {
         (Some(status), _) => status.parse().map_or(RouteAnswer::Silent, RouteAnswer::Status),
@@ -81,8 +88,8 @@ fn port_check(task: &Task) -> Option<&PortCheck> {
 
 /// Returns the response of a starting task that has opened its ports, if it must answer and does not.
 fn route_fault(state: &Snapshot, task: &Task, now: Timestamp) -> Option<RouteAnswer> {
-    port_check(task).filter(|check| check.fault(&listeners(task, now)).is_none() && !check.routes.is_empty())?;
-    Some(answer(state, task, now)).filter(|answer| !answer.is_answer())
+    let probe = port_check(task).filter(|check| check.fault(&listeners(task, now)).is_none())?.routes.first()?;
+    Some(judged(state, task, probe, now)).filter(|answer| !answer.is_answer())
 }
 
 /// Returns true if the task's node would not report it as running yet.

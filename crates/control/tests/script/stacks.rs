@@ -279,7 +279,8 @@ impl Script {
         let (state, now) = (self.world.snapshot(), self.world.now);
         let responses = plan.calls.iter().map(|(node, request)| {
             let task = state.task(&request.container.parse().unwrap()).unwrap();
-            let answers = vec![applications::answer(&state, task, now); request.probes.len()];
+            let answers =
+                Vec::from_iter(request.probes.iter().map(|probe| applications::judged(&state, task, probe, now)));
             Some(answers).filter(|_| !self.world.offline.contains(node))
         });
         let responses = responses.collect();

@@ -14,8 +14,8 @@ use store::{Change, Object, Snapshot, Transaction};
 
 impl DryRun<'_> {
     /// Gives the stack's configs the data that they had in the version that a rollback restores. A secret keeps its
-    /// data, which may have replaced a leaked value, and so does a config that a user has updated by hand. Returns the
-    /// kinds and names of those.
+    /// data unless the request asks for it, because that may have replaced a leaked value. So does a config that a user
+    /// has updated by hand. Returns the kinds and names of those.
     pub(super) fn restore_configs(&mut self, request: &DeploymentRequest) -> Vec<(&'static str, String)> {
         let (state, mut kept) = (self.store.snapshot(), Vec::new());
         let all = stack_record(&state, &request.stack).and_then(|record| record.rollouts.clone()).unwrap_or_default();
@@ -26,9 +26,10 @@ impl DryRun<'_> {
             };
             let (kind, name, data) = (id.of.kind(), current.spec.name.to_string(), state.payload(id).map(|p| &p.data));
             let is_deployed = all.versions.values().any(|version| version.data.contains(&current.payload_id()));
+            let is_wanted = if kind == DependencyKind::Config { is_deployed } else { request.restores_secrets };
             match data {
                 _ if data == state.payload(&current.payload_id()).map(|payload| &payload.data) => {}
-                Some(data) if kind == DependencyKind::Config && is_deployed => {
+                Some(data) if is_wanted => {
                     let (labels, data) = (current.spec.labels, Data(data.expose().to_vec()));
                     let sent = SecretOrConfigSpec { name: name.clone(), labels, data, ..SecretOrConfigSpec::default() };
                     self.check(kind.as_str(), name, |run| run.put_dependency(kind, sent));
@@ -45,22 +46,22 @@ impl DryRun<'_> {
         let restores_nothing =
             request.policy.returns_to_good_version && !request.restores_data && !self.changes_stack(stack);
         for (kind, name) in kept {
+            let flag = if kind == "secret" && !request.restores_secrets { "add --with-secrets, or " } else { "" };
+            let remedy = format!("{flag}run `swarmlite {kind} update {name} FILE`");
             if !restores_nothing {
                 self.notes.push(format!(
-                    "{kind} {name} has changed since version {number}, and keeps its current data: to change it, run \
-                     `swarmlite {kind} update`"
+                    "{kind} {name} has changed since version {number}, and keeps its current data: to change it, {remedy}"
                 ));
                 continue;
             }
-            let why = if kind == "secret" {
-                "the old value may have leaked"
-            } else {
-                "it was not a deployment that changed it"
+            let why = match kind {
+                "secret" if request.restores_secrets => "the swarm no longer has the old value",
+                "secret" => "the old value may have leaked",
+                _ => "it was not a deployment that changed it",
             };
             let message = format!(
                 "cannot roll back to version {number}: only this {kind} was updated since, and a rollback does not restore \
-                 it, because {why}. Deploy the old value again, run `swarmlite {kind} update {name} FILE`, or choose \
-                 an earlier version with --to"
+                 it, because {why}. Choose an earlier version with --to, or to get the old value back, {remedy}"
             );
             self.check(kind, name, |_| Err(Failure::bad_request(message).into()));
         }
@@ -129,6 +130,24 @@ impl DryRun<'_> {
             self.check("stack", request.stack.clone(), |run| {
                 Ok(run.store.apply(step).map_err(|conflict| propose_failure(conflict.into()))?)
             });
+        }
+    }
+
+    /// Keeps the new ports of Compose services on the nodes of their tasks.
+    pub(super) fn choose_local_ports(&mut self, request: &DeploymentRequest) {
+        let (state, mut step) = (self.store.snapshot(), Transaction::new(self.now));
+        for service in services_of(&state, &request.stack) {
+            let Some(options) = request.services.get(service.spec.name.as_str()) else { continue };
+            let local = control::local_ports::choose(self.store.base(), service, &options.ingress_ports);
+            if local != service.progress.local_ports && self.authorize_spec(service.spec.clone()).is_ok() {
+                let mut service = service.clone();
+                service.progress.local_ports = local;
+                step.update(service);
+            }
+        }
+        if !step.is_empty() {
+            // The step was built from the state to which it applies, so it cannot conflict.
+            _ = self.store.apply(step);
         }
     }
 

@@ -20,10 +20,17 @@ use store::{Check, Draft, Kind, Snapshot, Transaction};
 impl AppliedChanges {
     /// Finds the hazards that the request does not accept. They name other stacks only if those are in `visible`.
     pub fn find_hazards(&mut self, request: &DeploymentRequest, visible: &Snapshot) {
-        let Some(accepted) = request.accepted.as_ref().filter(|_| request.restores.is_none()) else { return };
+        let Some(accepted) = &request.accepted else { return };
         let (before, after, stack) = (self.draft.base(), &self.draft.snapshot(), request.stack.as_str());
         let mut found = Vec::new();
-        if request.policy.refuses_hazards {
+        let is_rollback = request.restores.is_some();
+        if is_rollback && !request.restores_data {
+            found.extend(downgraded_databases(before, after, stack));
+        }
+        if !is_rollback {
+            found.extend(interrupted_starts(before, after, stack));
+        }
+        if !is_rollback && request.policy.refuses_hazards {
             found.extend(held_routes(after, stack, visible));
             found.extend(removed_services(before, after, stack));
             found.extend(lost_routes(before, after, stack));
@@ -31,7 +38,7 @@ impl AppliedChanges {
             found.extend(lost_schedules(before, after, stack));
             found.extend(replaced_secrets(before, after));
         }
-        if request.policy.waits_for_jobs {
+        if !is_rollback && request.policy.waits_for_jobs {
             let running = |job: &Service| {
                 hazard(Hazard::RUNNING_JOB, job, "", format!("stop job {}, which is running", job.spec.name))
             };
@@ -54,6 +61,28 @@ impl AppliedChanges {
 
 fn hazard(kind: &str, service: &Service, item: &str, message: String) -> Hazard {
     Hazard { kind: kind.to_owned(), object: service.spec.name.to_string(), item: item.to_owned(), message }
+}
+
+fn downgraded_databases(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<Hazard> {
+    let is_downgraded = |old: &&Service| {
+        after.service(&old.id).is_some_and(|new| rollouts::downgrades_database(before, old, &new.spec))
+    };
+    let describe = |old: &Service| {
+        let message = format!(
+            "give service {} an earlier image, although the newer one may have converted its data",
+            old.spec.name
+        );
+        hazard(Hazard::DOWNGRADED_DATABASE, old, "", message)
+    };
+    services_of(before, stack).filter(is_downgraded).map(describe).collect()
+}
+
+fn interrupted_starts(before: &Snapshot, after: &Snapshot, stack: &str) -> Vec<Hazard> {
+    let describe = |old: &Service| {
+        let message = format!("stop service {}, which is starting and may be preparing its data", old.spec.name);
+        hazard(Hazard::STARTING_TASK, old, "", message)
+    };
+    services_of(before, stack).filter(|old| jobs::interrupts_start(before, stack, old, after)).map(describe).collect()
 }
 
 /// Returns the state once no update of the stack waits for a dependency. Until then, the old routes are in effect.

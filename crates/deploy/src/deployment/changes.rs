@@ -21,6 +21,7 @@ pub(super) fn explicit_options(spec: &ServiceSpec) -> ExplicitOptions {
         order: has_order(&spec.update_config),
         rollback_order: has_order(&spec.rollback_config),
         failure_action: spec.update_config.as_ref().is_some_and(|config| !config.failure_action.is_empty()),
+        ingress_ports: Vec::new(),
     }
 }
 
@@ -132,7 +133,17 @@ impl<'a> Deployment<'a> {
             amended_record,
             backups: self.backups.clone(),
             restores_data: self.options.restores_data,
-            services: stack.services.iter().map(|s| (s.spec.name.clone(), explicit_options(&s.spec))).collect_map(),
+            restores_secrets: self.options.restores_secrets,
+            services: stack
+                .services
+                .iter()
+                .map(|s| {
+                    (
+                        s.spec.name.clone(),
+                        ExplicitOptions { ingress_ports: s.ingress_ports.clone(), ..explicit_options(&s.spec) },
+                    )
+                })
+                .collect_map(),
             start_rules: stack
                 .services
                 .iter()
@@ -149,7 +160,9 @@ impl<'a> Deployment<'a> {
 
     /// Returns the plan of the changes. Fails if they would be rejected or refused.
     pub(super) async fn plan(&self, stack: &Stack) -> Result<DryRunReport, CommandError> {
-        let (backend, set) = (self.session.backend(), self.change_set(stack, &self.prepare(stack).await?).await?);
+        let steps = self.prepare(stack).await?;
+        self.session.check_changes(&steps.deployed.services)?;
+        let (backend, set) = (self.session.backend(), self.change_set(stack, &steps).await?);
         let mut notes = self.predict(stack, backend.validate(self.ctx, &set).await?).await?;
         set.warn_about_images(self.ctx);
         let unread = stack

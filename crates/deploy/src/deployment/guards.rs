@@ -1,6 +1,7 @@
 //! Decides about the hazards that the manager finds in a deployment: refuses them, asks the user, or waits for a job.
 //!
-//! The manager commits a deployment only if the request accepts all its hazards. A running job is never accepted.
+//! The manager commits a deployment only if the request accepts all its hazards. A running job is never accepted, and
+//! neither is a task that may be preparing its data.
 
 use super::{Deployment, DeploymentRecord};
 use crate::error::CommandError;
@@ -45,16 +46,34 @@ fn indented(lines: &[String]) -> String {
     lines.iter().take(LINES_MAX).map(|line| format!("\n  {line}")).chain(more).collect()
 }
 
-fn split_jobs(hazards: Vec<Hazard>) -> (Vec<String>, Vec<Hazard>) {
-    let (jobs, others): (Vec<_>, Vec<_>) = hazards.into_iter().partition(|hazard| hazard.kind == Hazard::RUNNING_JOB);
-    (jobs.into_iter().map(|job| job.object).collect(), others)
+/// Separates the hazards for which a deployment waits from the others.
+fn split_waits(hazards: Vec<Hazard>) -> (Vec<Hazard>, Vec<Hazard>) {
+    hazards.into_iter().partition(is_awaited)
+}
+
+pub(super) fn is_awaited(hazard: &Hazard) -> bool {
+    [Hazard::RUNNING_JOB, Hazard::STARTING_TASK].contains(&hazard.kind.as_str())
+}
+
+/// Returns the object of a wait, what it is doing, the event that ends the wait, and the command that ends it sooner.
+pub(super) fn describe_wait(Hazard { kind, object, .. }: &Hazard) -> [String; 4] {
+    if kind == Hazard::RUNNING_JOB {
+        [format!("job {object}"), "running".into(), "end".into(), format!("swarmlite service rm {object}")]
+    } else {
+        [
+            format!("service {object}"),
+            "starting".into(),
+            "become ready".into(),
+            format!("swarmlite service scale {object}=0"),
+        ]
+    }
 }
 
 impl Deployment<'_> {
     /// Deals with the hazards of the changes. Returns true if the deployment must start over from the new state.
     pub(super) async fn review(&mut self, stack: &Stack, hazards: Vec<Hazard>) -> Result<bool, CommandError> {
         let starts_over = !hazards.is_empty();
-        let (jobs, others) = split_jobs(hazards);
+        let (jobs, others) = split_waits(hazards);
         let (unrestored, others): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|hazard| hazard.kind == Hazard::UNRESTORED_VOLUME);
         self.refuse_mistakes(stack, &others).await?;
@@ -73,15 +92,26 @@ impl Deployment<'_> {
 
     /// Fails if the deployment would be refused. Returns the notes for its plan.
     pub(super) async fn predict(&self, stack: &Stack, hazards: Vec<Hazard>) -> Result<Vec<String>, CommandError> {
-        let (jobs, others) = split_jobs(hazards);
+        let (jobs, others) = split_waits(hazards);
         self.refuse_mistakes(stack, &others).await?;
         let held = others.iter().filter(|hazard| hazard.kind == Hazard::HELD_ROUTE);
-        let waits = jobs.iter().map(|job| format!("the deployment would first wait for job {job}, which is running"));
+        let waits = jobs
+            .iter()
+            .map(describe_wait)
+            .map(|[object, state, ..]| format!("the deployment would first wait for {object}, which is {state}"));
         Ok(held.map(|route| format!("the deployment would {}", route.message)).chain(waits).collect())
     }
 
     /// Fails if another stack holds a route, or if something goes because a variable is unset.
     async fn refuse_mistakes(&self, stack: &Stack, hazards: &[Hazard]) -> Result<(), CommandError> {
+        if let Some(database) =
+            hazards.iter().find(|own| own.kind == Hazard::DOWNGRADED_DATABASE && !self.options.force)
+        {
+            return Err(CommandError::text(format!(
+                "cannot roll back stack {}, because that would {}\nTo do so anyway, add --force.\nNothing was changed.",
+                self.stack, database.message
+            )));
+        }
         if self.options.consent == Consent::Given || hazards.is_empty() {
             return Ok(());
         }
@@ -141,15 +171,21 @@ impl Deployment<'_> {
     }
 
     /// Pauses before the next attempt, and reads the state for it. Fails once the jobs have had the whole timeout.
-    async fn wait_for_jobs(&mut self, jobs: &[String]) -> Result<(), CommandError> {
+    async fn wait_for_jobs(&mut self, jobs: &[Hazard]) -> Result<(), CommandError> {
         let (since, timeout) = (
             *self.guards.waiting_since.get_or_insert_with(Instant::now),
             self.options.job_timeout.unwrap_or(self.options.timeout),
         );
         while let Some(left) = timeout.to_std().and_then(|timeout| timeout.checked_sub(since.elapsed())) {
             for job in jobs {
+                let [object, _, event, command] = describe_wait(job);
+                let advice = if job.kind == Hazard::STARTING_TASK {
+                    format!(" while it may be loading or migrating its data. If it hangs, run `{command}`")
+                } else {
+                    String::new()
+                };
                 self.ctx.warn(&format!(
-                    "Waiting up to {timeout} for job {job} to end, because this deployment would stop it"
+                    "Waiting up to {timeout} for {object} to {event}, because this deployment would stop it{advice}"
                 ));
             }
             sleep((since.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX).min(left)).await;
@@ -158,10 +194,10 @@ impl Deployment<'_> {
                 result => return Ok(result?),
             }
         }
-        let lines = jobs.iter().map(|job| {
+        let lines = jobs.iter().map(describe_wait).map(|[object, state, _, command]| {
             format!(
-                "cannot deploy stack {}: job {job} is still running after {timeout}, and the deployment would stop it; \
-                 deploy again when it has ended, or stop it with `swarmlite service rm {job}`\n",
+                "cannot deploy stack {}: {object} is still {state} after {timeout}, and the deployment would stop it; \
+                 deploy again when that has ended, or stop it with `{command}`\n",
                 self.stack
             )
         });

@@ -4,6 +4,7 @@
 use super::{Deployment, DeploymentRecord};
 use crate::error::CommandError;
 use crate::record::Inputs;
+use crate::variables::files_to_record;
 use docker_api::SecretOrConfigSpec;
 use text::shell_word;
 
@@ -17,12 +18,17 @@ impl Deployment<'_> {
         let refusal = |reason: String| {
             Err(CommandError::text(format!("cannot deploy stack {}: {reason}\nNothing was changed.", self.stack)))
         };
-        if !had.files.is_empty() && !own.has_chosen_files() {
+        let (origin, files) = match own.has_chosen_files() {
+            true => ("", Vec::new()),
+            false if self.session.is_deployed() || !had.files.is_empty() => ("its last deployment had", had.files),
+            false => ("Docker Compose ran it with", self.files_of_compose().await?),
+        };
+        if !files.is_empty() {
             return refusal(format!(
-                "its last deployment had other files than the default one. Add{}, or put this line into `.env`:\n  \
+                "{origin} other files than the default one. Add{}, or put this line into `.env`:\n  \
                  COMPOSE_FILE={}\nTo deploy only the default file, name it with -c.",
-                String::from_iter(had.files.iter().map(|file| format!(" -c {}", shell_word(file)))),
-                had.files.join(":")
+                String::from_iter(files.iter().map(|file| format!(" -c {}", shell_word(file)))),
+                files.join(":")
             ));
         }
         let lost = had.variables.intersection(&own.empty).filter(|name| !self.options.allowed_empty.contains(name));
@@ -36,6 +42,14 @@ impl Deployment<'_> {
             lost.join(", "),
             String::from_iter(lost.iter().map(|name| format!(" --allow-empty {}", shell_word(name))))
         ))
+    }
+
+    /// Returns the files of the Compose project that a first deployment takes over, unless that had only the default one.
+    async fn files_of_compose(&self) -> Result<Vec<String>, CommandError> {
+        let containers = if self.copy.is_none() { self.project_containers().await? } else { Vec::new() };
+        // Another server can run a project of the same name.
+        let stopped = containers.into_iter().filter(|own| !own.is_running).map(|own| files_to_record(own.files));
+        Ok(stopped.max_by_key(Vec::len).unwrap_or_default())
     }
 
     /// Returns the inputs to record with the new version. Without files, they stay as they were.

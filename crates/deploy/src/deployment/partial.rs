@@ -1,6 +1,7 @@
 //! Makes the change of one secret, config or service a version of its stack, so that the leader judges it.
 
 use super::changes::explicit_options;
+use super::guards::{describe_wait, is_awaited};
 use super::{Deployment, DeploymentRecord, Options};
 use crate::atomic;
 use crate::context::Context;
@@ -8,15 +9,16 @@ use crate::drift::LiveStack;
 use crate::error::{CommandError, MAX_CONFLICT_RETRIES};
 use crate::grant::user_name;
 use crate::plan;
+use crate::project::short_name;
 use crate::session::StackSession;
 use crate::version::names;
 use compact::Collect;
-use docker_api::client::ClientError;
+use docker_api::client::{ClientError, escape};
 use docker_api::{
-    CommitResponse, DeploymentRequest, DryRunReport, Hazard, SecretOrConfig, SecretOrConfigSpec, Service, ServiceSpec,
-    StackChanges,
+    CommitResponse, DeploymentProgress, DeploymentRequest, DryRunReport, SecretOrConfig, SecretOrConfigSpec, Service,
+    ServiceSpec, StackChanges,
 };
-use model::DependencyKind;
+use model::{DependencyKind, RolloutState};
 use stack::STACK_LABEL;
 use std::collections::BTreeMap;
 
@@ -27,8 +29,8 @@ enum VersionCause<'a> {
     Data,
     /// The new spec of a service.
     Service(&'a ServiceSpec),
-    /// New tasks with the same specs.
-    Restart,
+    /// New tasks with the same specs, for the services of these names.
+    Restart(&'a [String]),
 }
 
 /// Replaces the secret or config `current` by `new`, if one stack uses it and `swarmlite deploy` manages that stack.
@@ -90,16 +92,10 @@ pub(crate) async fn update_service(
 /// `None`, and changes nothing, if that command does not manage the stack.
 ///
 /// # Errors
-/// Fails if the swarm rejects the change.
+/// Fails if a service is stopped, if a deployment is in progress, or if the swarm rejects the change.
 pub async fn restart(session: &StackSession<'_>, names: &[String]) -> Result<Option<CommitResponse>, CommandError> {
     for _ in 0..MAX_CONFLICT_RETRIES {
-        let Some(request) = new_version(session, VersionCause::Restart).await? else { return Ok(None) };
-        let mut services = Vec::from_iter(session.lookup().services(session.stack).await?.into_iter().map(|s| s.spec));
-        services.retain(|spec| names.contains(&spec.name));
-        for task in services.iter_mut().map(|spec| &mut spec.task_template) {
-            task.force_update = task.force_update.saturating_add(1);
-        }
-        let changes = StackChanges { services, deployment: Some(request), ..StackChanges::default() };
+        let Some(changes) = restart_changes(session, names).await? else { return Ok(None) };
         let response = atomic::commit(session, &changes).await?;
         if let Some(error) = response.errors.first() {
             return Err(CommandError::text(format!("cannot restart service {}: {}", error.name, error.message)));
@@ -110,6 +106,40 @@ pub async fn restart(session: &StackSession<'_>, names: &[String]) -> Result<Opt
         session.refresh().await?;
     }
     Err(kept_changing(session))
+}
+
+/// Returns the changes of [`restart`].
+pub(crate) async fn restart_changes(
+    session: &StackSession<'_>,
+    names: &[String],
+) -> Result<Option<StackChanges>, CommandError> {
+    let stack = session.stack;
+    // The restart would supersede that deployment, and get the blame for its failure.
+    let latest: Option<DeploymentProgress> =
+        match session.client().get(&format!("/swarmlite/stacks/{}/deployment", escape(stack)), &[]).await {
+            Err(ClientError::Daemon { status: 404, .. }) => None,
+            progress => Some(progress?),
+        };
+    if latest.and_then(|own| RolloutState::parse(&own.state)).is_some_and(RolloutState::is_active) {
+        return Err(CommandError::text(format!(
+            "cannot restart services of stack {stack}, because a deployment is in progress: wait until `swarmlite status` \
+             shows its outcome"
+        )));
+    }
+    let (all, mut services) = (session.lookup().services(stack).await?, Vec::new());
+    for name in names {
+        let service = all.iter().find(|service| service.spec.name == *name);
+        let service = service.ok_or_else(|| CommandError::text(format!("stack {stack} has no service {name}")))?;
+        if service.is_stopped {
+            let name = short_name(stack, name);
+            return Err(CommandError::text(format!("service {name} is stopped: run `swarmlite start {name}`")));
+        }
+        let mut spec = service.spec.clone();
+        spec.task_template.force_update = spec.task_template.force_update.saturating_add(1);
+        services.push(spec);
+    }
+    let request = new_version(session, VersionCause::Restart(names)).await?;
+    Ok(request.map(|request| StackChanges { services, deployment: Some(request), ..StackChanges::default() }))
 }
 
 fn kept_changing(session: &StackSession<'_>) -> CommandError {
@@ -125,11 +155,12 @@ async fn commit(session: &StackSession<'_>, mut changes: StackChanges) -> Result
         let Some(request) = new_version(session, cause).await? else { return Ok(None) };
         changes.deployment = Some(DeploymentRequest { accepted: accepted.clone(), ..request });
         let response = atomic::commit(session, &changes).await?;
-        if let Some(job) = response.hazards.iter().find(|hazard| hazard.kind == Hazard::RUNNING_JOB) {
+        if let Some([object, state, _, command]) =
+            response.hazards.iter().find(|own| is_awaited(own)).map(describe_wait)
+        {
             return Err(CommandError::text(format!(
-                "cannot change job {0}, because that would stop its run: try again when it has ended, or stop it with \
-                 `swarmlite service rm {0}`",
-                job.object
+                "cannot change {object}, because it is {state}, and that would stop it: try again when that has ended, or \
+                 stop it with `{command}`"
             )));
         }
         if !response.is_outdated && response.hazards.is_empty() {
@@ -162,15 +193,28 @@ async fn new_version(
     session: &StackSession<'_>,
     cause: VersionCause<'_>,
 ) -> Result<Option<DeploymentRequest>, CommandError> {
+    session.check_changes(&[])?;
     let stack = session.stack;
     let Some(state) = session.state().filter(|state| state.policy.rolls_back_stack) else {
         return Ok(None);
     };
     let mut record = DeploymentRecord::read(session, stack).await?.unwrap_or_default();
-    let Some(running) = record.effective().next().cloned() else { return Ok(None) };
+    let Some(mut running) = record.effective().next().cloned() else { return Ok(None) };
     let existing: BTreeMap<String, Service> =
         session.lookup().services(stack).await?.into_iter().map(|s| (s.spec.name.clone(), s)).collect_map();
     let live = LiveStack::read(session, &existing).await?;
+    // A deployment keeps the services of other profiles, but its version does not list them.
+    let changed = match cause {
+        VersionCause::Data => &[],
+        VersionCause::Service(edited) => std::slice::from_ref(&edited.name),
+        VersionCause::Restart(names) => names,
+    };
+    let listed = names(&running.specs.services);
+    for old in changed.iter().filter(|name| !listed.contains(*name)).filter_map(|name| existing.get(name)) {
+        let recorded =
+            record.versions.iter().flat_map(|version| &version.specs.services).find(|spec| spec.name == old.spec.name);
+        running.specs.services.push(recorded.cloned().unwrap_or_else(|| live.without_ids(&old.spec)));
+    }
     let mut now = live.replaced_by(running.specs.clone(), &names(&running.specs.services));
     if let VersionCause::Service(edited) = cause
         && let Some(old) = existing.get(&edited.name).map(|service| &service.spec)
@@ -189,11 +233,15 @@ async fn new_version(
     let (policy, timeout) = (options.policy, options.timeout);
     let deployment = Deployment { existing, ..Deployment::new(session, options) };
     // After another client's change, the restart is the first version that has it.
-    let is_same_release = matches!(cause, VersionCause::Restart) && live.changed(&record).is_empty();
+    let is_same_release = matches!(cause, VersionCause::Restart(_)) && live.changed(&record).is_empty();
     let (inputs, restart_of) = (deployment.inputs(&record), record.origin().filter(|_| is_same_release));
     let repeats = deployment.new_version(now).add_to(&mut record, session, &live, &user_name(session).await);
     record.versions[0].stamp.inputs = inputs;
     record.versions[0].stamp.restart_of = restart_of;
+    // A series of restarts takes one place in the history.
+    if restart_of.is_some() && record.versions.get(1).is_some_and(|earlier| earlier.stamp.restart_of == restart_of) {
+        record.versions.remove(1);
+    }
     let Some((config, count)) = record.to_config(session, stack) else { return Ok(None) };
     let as_in_file = running.specs.services.iter().filter(|spec| deployment.existing.contains_key(&spec.name));
     Ok(Some(DeploymentRequest {

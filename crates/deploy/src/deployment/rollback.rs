@@ -10,9 +10,10 @@ use crate::record::{RecordedVersion, VersionKind};
 use crate::session::StackSession;
 use crate::version::{NewVersion, names};
 use compact::Collect;
-use docker_api::Network;
 use docker_api::client::{ClientError, escape};
+use docker_api::{Hazard, Network};
 use futures::future::LocalBoxFuture;
+use stack::Stack;
 use std::collections::BTreeSet;
 
 /// Redeploys a recorded version. The default is the previous one, or with safe defaults the previous good one.
@@ -162,6 +163,39 @@ impl Deployment<'_> {
         let mut to_remove = &added_later(&record.versions[..=at]) - &names(&target.specs.services);
         to_remove.retain(|name| self.existing.contains_key(name));
         Ok(to_remove)
+    }
+
+    /// Leaves the databases as they are that the managers would not give their earlier images. Fails if the rollback then
+    /// restores no service.
+    pub(super) async fn keep_databases(&mut self, target: &mut Stack) -> Result<(), CommandError> {
+        let set = self.change_set(target, &self.prepare(target).await?).await?;
+        let hazards = if set.is_atomic() { self.session.backend().validate(self.ctx, &set).await? } else { Vec::new() };
+        let kept = hazards
+            .into_iter()
+            .filter(|own| own.kind == Hazard::DOWNGRADED_DATABASE)
+            .map(|own| own.object)
+            .collect_set();
+        if kept.is_empty() {
+            return Ok(());
+        }
+        let restores_others =
+            !self.to_remove.is_empty() || set.changes.services.iter().any(|spec| !kept.contains(&spec.name));
+        let names = Vec::from_iter(kept.iter().map(String::as_str)).join(", ");
+        let reason = "the newer image may have converted its data. To go back with the data, add --with-data; if the earlier \
+                      image can read the current data, add --force";
+        if !restores_others {
+            return Err(CommandError::text(format!(
+                "cannot roll back stack {}: only service {names} differs, and {reason}.\nNothing was changed.",
+                self.stack
+            )));
+        }
+        self.ctx.warn(&format!("Note: service {names} stays as it is, because {reason}."));
+        let record = DeploymentRecord::read(self.ctx, self.stack).await?.unwrap_or_default();
+        let current = record.now().map(DeployedSpecs::by_name).unwrap_or_default();
+        for service in target.services.iter_mut().filter(|service| kept.contains(&service.spec.name)) {
+            current.get(service.spec.name.as_str()).into_iter().for_each(|spec| service.spec.clone_from(spec));
+        }
+        self.look_up_images(target).await
     }
 
     /// Returns the version that records these specs.

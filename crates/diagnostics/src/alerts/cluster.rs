@@ -18,17 +18,23 @@ const INCIDENT_DURATION: Duration = Duration::from_hours(1);
 
 /// Returns the problems of the swarm itself.
 pub(super) fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, now: Timestamp) -> Vec<Condition> {
-    let mut all: Vec<Condition> =
-        [root_rotation(snapshot, delay), attestation(snapshot, delay), state_size(snapshot, delay), webhook(snapshot)]
-            .into_iter()
-            .flatten()
-            .collect();
+    let mut all: Vec<Condition> = [
+        root_rotation(snapshot, delay),
+        attestation(snapshot, delay),
+        state_size(snapshot, delay),
+        webhook(snapshot),
+        plain_text(snapshot, delay),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
     let uses_networks = snapshot.services().any(|s| s.needs_ingress() || s.spec.task.swarm_networks().next().is_some());
     for node in snapshot.nodes() {
         all.extend(absent_manager(snapshot, managers, node, delay));
         all.extend(differing_state(snapshot, managers, node, delay));
         all.extend(disk_incident(snapshot, node, now));
         all.extend(overdue_renewal(snapshot, node, now));
+        all.extend(exhausted_disk(snapshot, node));
         all.extend(failing_node(snapshot, node, delay));
         all.extend(internal_error(snapshot, node));
         all.extend(uses_networks.then(|| missing_networks(snapshot, node, delay)).flatten());
@@ -120,6 +126,24 @@ fn failing_node(snapshot: &Snapshot, node: &Node, delay: Duration) -> Option<Con
     let fault = start_fault(snapshot, node).filter(|_| node.is_schedulable())?;
     let name = node_name(snapshot, &node.id);
     Some(Condition::new(AlertKind::NodeFailing.key(name), format!("node {name} {}", fault.message()), delay))
+}
+
+fn exhausted_disk(snapshot: &Snapshot, node: &Node) -> Option<Condition> {
+    node.description.as_ref().filter(|own| own.is_disk_exhausted && node.status.state == NodeState::Ready)?;
+    let name = node_name(snapshot, &node.id);
+    let summary = format!("the disk of node {name} is full, so its containers cannot write; free space there");
+    Some(Condition { is_critical: true, ..Condition::new(AlertKind::DiskExhausted.key(name), summary, Duration::ZERO) })
+}
+
+fn plain_text(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {
+    let cluster = snapshot.cluster().filter(|_| control::encryption::is_due(snapshot))?;
+    let summary = format!(
+        "traffic between nodes with public addresses is not encrypted; the swarm encrypts it once all nodes are ready and \
+         upgraded, and reach each other at {}/udp. To see what is missing, run `swarmlite swarm update --policy \
+         encryption=all`; to keep plain text, set encryption=per-network",
+        model::encrypted_port(cluster.data_path_port)
+    );
+    Some(Condition::new(AlertKind::TrafficUnencrypted.key(""), summary, delay))
 }
 
 fn internal_error(snapshot: &Snapshot, node: &Node) -> Option<Condition> {

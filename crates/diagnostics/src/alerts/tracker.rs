@@ -30,6 +30,9 @@ const NAMED_MAX: usize = 5;
 /// instead if it is shorter.
 const GROUP_WAIT: Duration = Duration::from_secs(10);
 const RETRY_BACKOFF: Backoff = Backoff { initial: Duration::from_secs(5), max: Duration::from_secs(300) };
+/// How often a critical alert is sent while it lasts. The first message may have gone unnoticed.
+const REPEAT_INTERVAL: Duration = Duration::from_hours(4);
+
 /// The longest `Retry-After` that is honored.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
@@ -157,6 +160,11 @@ impl AlertTracker {
             unreported.retain(|c| self.is_due(c, horizon));
             self.fire(snapshot, &unreported, &mut alerts, now);
             self.group_started_at = None;
+        }
+        for alert in alerts.values_mut().filter(|alert| alert.is_critical && !self.cleared_at.contains_key(&alert.key))
+        {
+            let period = |at: Timestamp| at.since(alert.since).as_secs() / REPEAT_INTERVAL.as_secs();
+            alert.is_delivered &= before.delivered_at.is_none_or(|at| period(at) >= period(now));
         }
         let failure = before.failure.clone().filter(|_| alerts.values().any(|alert| !alert.is_delivered));
         let after = AlertState { alerts: alerts.into_values().collect(), delivered_at: before.delivered_at, failure };

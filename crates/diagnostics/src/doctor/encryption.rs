@@ -1,4 +1,4 @@
-//! The checks of the policy `encryption=all`: its progress, and whether a swarm without it needs it.
+//! The checks of the progress of the policy `encryption=all`.
 
 use super::finding::Finding;
 use super::finding::Severity::{self, Advice};
@@ -6,7 +6,7 @@ use super::{Case, NAMED_MAX};
 use crate::why::format::join_list;
 use control::encryption;
 use control::volume_location::node_name;
-use model::{Node, encrypted_port, is_internet_address};
+use model::Node;
 
 pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
     let snapshot = case.snapshot;
@@ -35,15 +35,5 @@ pub(super) fn findings(case: &Case<'_>) -> Vec<Finding> {
         all.push(Advice.finding("encryption-switch", "", &message, remedy));
     }
 
-    let is_public = |node: &&Node| node.data_path().is_some_and(is_internet_address);
-    let public: Vec<&Node> = snapshot.nodes().map(|node| &**node).filter(is_public).collect();
-    if !cluster.spec.policy.encrypts_all && !public.is_empty() && snapshot.nodes().len() > 1 {
-        let message = format!("requests travel unencrypted between nodes with public addresses: {}", names(&public));
-        let remedy = format!(
-            "Open {}/udp between the nodes, and run `swarmlite swarm update --policy encryption=all`.",
-            encrypted_port(cluster.data_path_port)
-        );
-        all.push(Advice.finding("no-encryption", "", &message, &remedy));
-    }
     all
 }

@@ -119,11 +119,13 @@ fn network_near_the_address_of_a_node_is_advice() {
 #[test]
 fn missing_or_incomplete_encryption_is_reported() {
     let found = |fixture: &Fixture| -> Vec<String> {
-        fixture.summary().into_iter().filter(|line| line.contains("encryption")).collect()
+        fixture.summary().into_iter().filter(|line| line.contains("encrypt")).collect()
     };
     let mut fixture = Fixture::new(2);
     fixture.nodes[1].description.as_mut().unwrap().data_path = "5.9.0.1".parse().ok();
-    assert_eq!(found(&fixture), ["advice no-encryption"]);
+    assert_eq!(found(&fixture), ["problem traffic-unencrypted"]);
+    fixture.cluster.spec.labels.insert("swarmlite.policy.encryption".into(), "per-network".into());
+    assert!(found(&fixture).is_empty());
 
     fixture.cluster.spec.policy.encrypts_all = true;
     fixture.cluster.encryption = model::EncryptionStage::Required;

@@ -286,7 +286,7 @@ impl Notes {
     fn ports(&mut self, base: &Snapshot, transactions: &[Transaction]) {
         for change in transactions.iter().flat_map(|t| &t.changes) {
             if let Change::Put(Object::Service(service)) = change {
-                self.0.extend(port_warning(&service.spec, base.service(&service.id).map(|before| &before.spec)));
+                self.0.extend(port_warning(service, base.service(&service.id).map(|before| &before.spec)));
             }
         }
     }

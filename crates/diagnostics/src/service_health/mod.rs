@@ -371,7 +371,7 @@ impl Case<'_> {
         records.iter().for_each(|record| _ = by_route.entry(record.id.name.clone()).or_default());
         let verdicts = by_route.iter().filter_map(|(route, errors)| {
             let evidence = RouteEvidence { probe: records.named(route), errors: *errors };
-            let is_minor = matches!(evidence.state(), RouteState::Unproven(_));
+            let is_minor = matches!(evidence.state(), RouteState::Unproven(answer) if !answer.is_server_error());
             let problem = describe(evidence, &format!(" for route {route}"))?;
             Some((if is_minor { Health::Healthy } else { Health::Degraded }, Some(problem)))
         });

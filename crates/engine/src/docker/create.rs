@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The first API version in which a health check has a start interval, and the engine's default for it.
-const START_INTERVAL_VERSION: ClientVersion = ClientVersion { major_version: 1, minor_version: 44 };
+pub(super) const START_INTERVAL_VERSION: ClientVersion = ClientVersion { major_version: 1, minor_version: 44 };
 const START_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 const START_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
@@ -156,6 +156,19 @@ fn default_start_interval(check: &Healthcheck, version: ClientVersion) -> Option
     let applies = version >= START_INTERVAL_VERSION && !check.test.is_empty() && check.start_period.is_some();
     let interval = check.interval.filter(|interval| applies && !interval.is_zero())?;
     Some((interval / 4).max(START_INTERVAL_MIN)).filter(|quarter| *quarter < START_INTERVAL_DEFAULT)
+}
+
+/// Makes the engine run a health check every `pause` until it passes. That needs a start period, which replaces the wait
+/// for the first check, and so delays no failure. The engine takes each unset field from the image (moby daemon/commit.go).
+pub(super) fn check_early(own: &mut HealthConfig, of_image: &HealthConfig, pause: Duration) {
+    const INTERVAL_DEFAULT: Duration = Duration::from_secs(30);
+    let ns = |duration: Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
+    let set = |own: Option<i64>, of_image: Option<i64>| [own, of_image].into_iter().flatten().find(|value| *value != 0);
+    let interval = set(own.interval, of_image.interval).unwrap_or(ns(INTERVAL_DEFAULT));
+    if set(own.start_interval, of_image.start_interval).is_none() && ns(pause) < interval {
+        own.start_interval = Some(ns(pause));
+        own.start_period = set(own.start_period, of_image.start_period).or(Some(interval));
+    }
 }
 
 fn health_config(check: &Healthcheck, version: ClientVersion) -> HealthConfig {

@@ -36,7 +36,7 @@ impl DockerEngine {
         Ok(image.ok_or_else(|| EngineError::NotFound(format!("No such image: {reference}")))?["Config"].take())
     }
 
-    async fn inspect_image(&self, reference: &str, query: &str) -> Result<Option<Value>, EngineError> {
+    pub(super) async fn inspect_image(&self, reference: &str, query: &str) -> Result<Option<Value>, EngineError> {
         check_reference(reference)?;
         let path = format!("{reference}/json{query}");
         self.image_request(("inspect an image", READ_TIMEOUT), http::Method::GET, &path).await

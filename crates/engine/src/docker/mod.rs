@@ -276,7 +276,14 @@ impl DockerEngine {
 
     async fn create_container(&self, container: &NewContainer) -> Result<String, EngineError> {
         let client = self.client().await?;
-        let body = create::create_body(container, client.client_version())?;
+        let mut body = create::create_body(container, client.client_version())?;
+        if let Some(pause) =
+            container.start_interval.filter(|_| client.client_version() >= create::START_INTERVAL_VERSION)
+        {
+            let image = self.inspect_image(body.image.as_deref().unwrap_or_default(), "").await?.unwrap_or_default();
+            let of_image = serde_json::from_value(image["Config"]["Healthcheck"].clone()).unwrap_or_default();
+            create::check_early(body.healthcheck.get_or_insert_default(), &of_image, pause);
+        }
         let options = query::CreateContainerOptionsBuilder::new().name(&container.name).build();
         let call = client.create_container(Some(options), body);
         let created = match self.call_with_timeout("create a container", CREATE_START_TIMEOUT, call).await {

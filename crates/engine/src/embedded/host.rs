@@ -83,7 +83,7 @@ impl EmbeddedEngine {
             NewContainer { name: container.name.clone(), ports: settings.host_ports, ..NewContainer::default() };
         (new.spec.hostname, new.spec.image) = (container.hostname.clone(), container.image.name.clone());
         let mut volume_labels = BTreeMap::new();
-        if let Some(ComposeMember { project, service, directory }) = container.compose.clone() {
+        if let Some(ComposeMember { project, service, directory, .. }) = container.compose.clone() {
             volume_labels.insert(ComposeMember::PROJECT_LABEL.to_owned(), project);
             new.labels.clone_from(&volume_labels);
             new.labels

@@ -14,6 +14,12 @@ pub enum GrantError {
     /// The user has no grant.
     #[error("user {0} has no grant: run `swarmlite access ls` to list the grants")]
     NotFound(String),
+    /// The swarm has never heard of the user.
+    #[error(
+        "user {0} has no grant and no dashboard login: check the name with `swarmlite access ls`, or to block a \
+         certificate or a Unix user of that name, add --force"
+    )]
+    Unknown(String),
     /// The request is invalid. The second field has the reason and the remedy.
     #[error("cannot change the access of user {0}: {1}")]
     Invalid(String, String),
@@ -55,13 +61,15 @@ pub fn grant(state: &Snapshot, user: &str, role: Option<AccessRole>, added: &Gra
 }
 
 /// Removes the names, ports, permissions and keys of `removed` from a user's grant. If `removed` is empty, revokes all
-/// access, also of a user who has only a certificate or a login.
+/// access. The swarm does not know the certificates and Unix users, so a user who has only those needs `is_forced`.
 ///
 /// # Errors
 /// Fails if the grant lacks one of them, so that a typo does not leave access in place.
-pub fn revoke(state: &Snapshot, user: &str, removed: &Grant) -> Result<Grant, GrantError> {
+pub fn revoke(state: &Snapshot, user: &str, removed: &Grant, is_forced: bool) -> Result<Grant, GrantError> {
     if *removed == Grant::default() {
-        return Ok(Grant::default());
+        let has_login = state.cluster().is_some_and(|cluster| cluster.security.logins.contains_key(user));
+        let is_known = is_forced || has_login || find(state, user).is_some();
+        return if is_known { Ok(Grant::default()) } else { Err(GrantError::Unknown(user.to_owned())) };
     }
     let mut grant = find(state, user).ok_or_else(|| GrantError::NotFound(user.to_owned()))?.clone();
     let mut missing = Vec::new();
@@ -90,23 +98,23 @@ pub fn revoke(state: &Snapshot, user: &str, removed: &Grant) -> Result<Grant, Gr
     }
 }
 
-/// Stores a user's grant, or with `None` removes it.
+/// Stores a user's grant. None is ever removed, because the user's credentials would regain their own rights.
 ///
 /// # Errors
 /// Fails if the name is invalid, or if the grants would be too large.
-pub fn store(cluster: &Cluster, user: &str, grant: Option<Grant>, now: Timestamp) -> Result<Transaction, GrantError> {
+pub fn store(cluster: &Cluster, user: &str, grant: Grant, now: Timestamp) -> Result<Transaction, GrantError> {
     let invalid = |reason: String| Err(GrantError::Invalid(format!("{:.64}", user.escape_debug().to_string()), reason));
     if !(1..=USER_CHARS_MAX).contains(&user.chars().count()) || user.contains(char::is_control) || user.trim() != user {
         return invalid(format!("use 1 to {USER_CHARS_MAX} characters, without control characters or outer spaces"));
     }
     let (mut tx, mut new) = (Transaction::new(now), cluster.clone());
     let old = new.security.access.remove(user);
-    if old == grant {
-        return if old.is_some() { Ok(tx) } else { Err(GrantError::NotFound(user.to_owned())) };
+    if old.as_ref() == Some(&grant) {
+        return Ok(tx);
     }
     // Taking access away always succeeds.
-    let grows = grant.as_ref().is_some_and(|grant| !old.unwrap_or_default().includes(grant));
-    new.security.access.extend(grant.map(|grant| (user.to_owned(), grant)));
+    let grows = !old.unwrap_or_default().includes(&grant);
+    new.security.access.insert(user.to_owned(), grant);
     if grows && grants_bytes(&new) > GRANTS_BYTES_MAX {
         let limit = GRANTS_BYTES_MAX >> 10;
         return invalid(format!("all grants would exceed {limit} KiB; use patterns, or remove unused grants"));

@@ -153,7 +153,13 @@ fn record_of_a_removed_service_counts_until_its_data_is_deleted() {
                 Timestamp(1),
                 [id.clone()].into(),
             );
-            transaction.create(MountRecord { id, meta: Meta::default(), stack: stack.into(), mounts: mounts.into() });
+            transaction.create(MountRecord {
+                id,
+                mesh_ports: Default::default(),
+                meta: Meta::default(),
+                stack: stack.into(),
+                mounts: mounts.into(),
+            });
             if has_volume {
                 transaction.create(Volume { copies: vec![copy], ..Volume::new(name.clone()) });
             }

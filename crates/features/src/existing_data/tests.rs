@@ -34,7 +34,12 @@ fn id(hostname: &str) -> NodeId {
 }
 
 fn container(compose: bool) -> ForeignContainer {
-    let member = ComposeMember { project: "shop".into(), service: "db".into(), directory: "/srv/shop".into() };
+    let member = ComposeMember {
+        project: "shop".into(),
+        service: "db".into(),
+        directory: "/srv/shop".into(),
+        files: Vec::new(),
+    };
     ForeignContainer { name: "shop-db-1".into(), compose: compose.then_some(member), ..ForeignContainer::default() }
 }
 

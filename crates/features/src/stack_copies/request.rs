@@ -37,6 +37,8 @@ pub struct CopyRequest {
     pub shared: BTreeSet<String>,
     /// Whether scheduled jobs run.
     pub runs_cron: bool,
+    /// Whether the copy's tasks may connect to hosts outside their networks, from now on.
+    pub allows_outside: bool,
     /// The names of the images that the client is about to push.
     pub images: BTreeSet<String>,
     /// Whether the client will ask [`start`] for new backups.
@@ -97,6 +99,7 @@ pub fn prepare(
         None => check_creation(state, cluster, stack, source).map(|()| StackCopy {
             source: source.clone(),
             created_at: now,
+            is_confined: true,
             ..StackCopy::default()
         }),
     }
@@ -107,6 +110,10 @@ pub fn prepare(
         state.images().flat_map(|image| &image.tags).map(|tag| image_name(tag)).collect_set();
     copy.images.extend(request.images.iter().map(|image| image_name(image)).filter(|name| !pushed.contains(name)));
     copy.shared.clone_from(&request.shared);
+    copy.is_confined &= !request.allows_outside;
+    if copy.is_confined {
+        state.require_upgrade("a copy without --allow-outside").map_err(|error| conflict(error.to_string()))?;
+    }
     (copy.ttl, copy.runs_cron) = (request.ttl.or(copy.ttl), request.runs_cron);
     check_size(cluster, stack, &copy).map_err(conflict)?;
     Ok(store_copy(cluster, stack, renewed(copy, CopyPhase::Deploying, now), now))

@@ -455,6 +455,8 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
     records::change_backup_status(snapshot, &mut transaction, &operation, |name, status| {
         let of_volume = name.and_then(|name| operation.volumes.get(name)?.backup.clone());
         status.last_success = of_volume.or_else(|| result.state_backup.clone());
+        let is_manual = operation.trigger == model::OperationTrigger::User && name.is_some() && snapshot.is_upgraded();
+        super::settings::record_manual(status, is_manual);
         status.repository.clone_from(&result.repository);
         status.last_failure = None;
         status.images = result.images;
@@ -543,6 +545,12 @@ fn abort_to(
         for name in operation.volumes.keys() {
             records::remove_if_empty(snapshot, &mut transaction, name, operation);
         }
+    }
+    if let (OperationOutcome::Failed(reason), model::OperationTrigger::User) = (&outcome, operation.trigger) {
+        let action = format!("volume {}", operation.kind.as_str());
+        let entry =
+            |name: &model::VolumeName| model::AuditEntry::failure(now, &action, name.as_str(), "", reason.to_string());
+        transaction.audit.extend(operation.volumes.keys().map(entry));
     }
     transaction.update(VolumeOperation { outcome: Some(outcome), ..enter(operation.clone(), phase, now) });
     transaction

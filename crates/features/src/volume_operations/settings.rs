@@ -3,6 +3,7 @@
 use control::backup_settings::{MethodChoice, ServiceBackup, SwarmBackup};
 use control::volume_moves::group::Group;
 use model::{BackupMethod, BackupRetention, BackupStatus, Service, Timestamp, VolumeName};
+use std::time::Duration;
 use store::Snapshot;
 
 /// Returns the backup method for the group's volumes. If its services disagree, a backup command takes
@@ -25,9 +26,22 @@ pub(super) fn method(snapshot: &Snapshot, group: &Group<'_>) -> Result<BackupMet
     }
 }
 
-/// Returns the times of the volume's backups that `rollback --with-data` would need.
+/// How long retention spares a backup that a user has asked for, and how many of those a volume can have.
+const MANUAL_BACKUP_TIME: Duration = Duration::from_hours(30 * 24);
+const MANUAL_BACKUPS_MAX: usize = 1000;
+
+/// Returns the times of the volume's backups that `rollback --with-data` would need, and of its recent manual ones.
 pub fn spared_backups(snapshot: &Snapshot, volume: &VolumeName) -> Vec<Timestamp> {
-    snapshot.deployment_backups().filter(|(name, _)| *name == volume).map(|(_, backup)| backup.time).collect()
+    let of_versions = snapshot.deployment_backups().filter(|(name, _)| *name == volume).map(|(_, backup)| backup.time);
+    of_versions.chain(snapshot.volume(volume).into_iter().flat_map(|own| own.backup.manual.iter().copied())).collect()
+}
+
+/// Updates [`BackupStatus::manual`] after a backup. Retention runs only then.
+pub(super) fn record_manual(status: &mut BackupStatus, is_manual: bool) {
+    let Some(newest) = status.last_success.as_ref().map(|backup| backup.time) else { return };
+    status.manual.retain(|time| newest.since(*time) <= MANUAL_BACKUP_TIME && *time != newest);
+    status.manual.extend(is_manual.then_some(newest));
+    status.manual.drain(..status.manual.len().saturating_sub(MANUAL_BACKUPS_MAX));
 }
 
 /// Merges the retention policies of the group's services: a backup is kept if any policy keeps it. If any service has
@@ -63,4 +77,22 @@ pub fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
 pub fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
     let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
     !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manual_backup_is_spared_for_30_days() {
+        let day = |number: u64| Timestamp::from_unix(Duration::from_hours(24 * number));
+        let mut status = BackupStatus::default();
+        for (number, is_manual, spared) in
+            [(1, true, &[1][..]), (2, false, &[1]), (3, true, &[1, 3]), (31, false, &[1, 3]), (32, false, &[3])]
+        {
+            status.last_success = Some(model::BackupInfo { time: day(number), ..Default::default() });
+            record_manual(&mut status, is_manual);
+            assert_eq!(status.manual, Vec::from_iter(spared.iter().map(|number| day(*number))), "day {number}");
+        }
+    }
 }

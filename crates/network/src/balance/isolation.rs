@@ -11,9 +11,12 @@
 //! Two netfilter hooks are needed. The IP hook sees the connection state but not the bridge port, so it only marks the
 //! packet. The bridge hook then drops a marked packet if it leaves through a `veth*` port.
 //!
-//! If the ingress network is internal, as in a rehearsal, a task reaches no host at all.
+//! If the ingress network is internal, as in a rehearsal, a task reaches no host at all. Neither does a confined task
+//! of a stack copy.
 
 use crate::overlay::CONTAINER_LINKS;
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 /// The firewall mark for packets that must not reach a container on a bridge. Only the top byte is used.
 const ISOLATED: u32 = 0x5600_0000;
@@ -49,12 +52,27 @@ table bridge swarmlite_mesh {{
     )
 }
 
-/// Returns the additional rules of an internal ingress network, whose tunnels match the pattern `tunnel`. A container
-/// may still reply, and connect to a port that this node forwards to another container.
+/// Returns the rules that refuse the connections of `confined` containers, and of all containers if the ingress network
+/// `is_internal`. Its tunnels match the pattern `tunnel`. A container may still reply. One that is not confined may also
+/// connect to a port that this node forwards to another container.
 ///
 /// The rules are in the same table as those that masquerade a container's connections and route their replies. If
 /// another process removes the table, a container therefore still cannot open a connection.
-pub(super) fn internal_rules(tunnel: &str) -> String {
+pub(super) fn outbound_rules(tunnel: &str, is_internal: bool, confined: &BTreeSet<Ipv4Addr>) -> String {
+    let (mut to_outside, mut to_host) = (String::new(), String::new());
+    if is_internal {
+        to_outside = format!("  iifname \"{CONTAINER_LINKS}*\" oifname != \"{CONTAINER_LINKS}*\" jump only_replies\n");
+        to_host = format!("  iifname \"{CONTAINER_LINKS}*\" jump only_replies\n");
+    }
+    if !confined.is_empty() {
+        let addresses = Vec::from_iter(confined.iter().map(Ipv4Addr::to_string)).join(", ");
+        let rule = format!("  iifname \"{CONTAINER_LINKS}*\" ip saddr {{ {addresses} }} jump only_replies\n");
+        to_outside.push_str(&rule);
+        to_host.push_str(&rule);
+    }
+    if to_host.is_empty() {
+        return String::new();
+    }
     format!(
         "table ip swarmlite_mesh {{
  chain only_replies {{
@@ -65,12 +83,10 @@ pub(super) fn internal_rules(tunnel: &str) -> String {
  }}
  chain to_outside {{
   type filter hook forward priority -140; policy accept;
-  iifname \"{CONTAINER_LINKS}*\" oifname != \"{CONTAINER_LINKS}*\" jump only_replies
- }}
+{to_outside} }}
  chain to_host {{
   type filter hook input priority -140; policy accept;
-  iifname \"{CONTAINER_LINKS}*\" jump only_replies
- }}
+{to_host} }}
 }}
 "
     )

@@ -69,6 +69,8 @@ pub struct Mesh {
     is_behind_nat: bool,
     /// Whether containers are kept from opening connections to this host and to others.
     is_internal: bool,
+    /// The containers on this node that may open no connection through the ingress network.
+    confined: BTreeSet<Ipv4Addr>,
     /// The backends of each port. A port without backends is closed, like one that is not published.
     ports: PortTable,
     /// The sources that may use each restricted port.
@@ -140,6 +142,7 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
         for address in endpoint.addresses().iter().filter_map(v4) {
             rules.masqueraded.insert((node.unwrap_or(address), address), ());
             rules.containers.insert(address, endpoint.is_ready);
+            rules.confined.extend((is_here && endpoint.is_confined).then_some(address));
             if endpoint.is_ready {
                 ready.entry(&endpoint.service).or_default().push((address, is_here));
             }
@@ -158,7 +161,13 @@ pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item =
             all.iter().filter(move |(_, is_here)| (*is_here || !only_here) == is_active).map(|(address, _)| *address)
         };
         let backends = Backends { active: addresses(true).collect(), standby: addresses(false).collect() };
-        rules.ports.add(service.ports.iter().filter(|port| port.mode == PublishMode::Ingress), backends, &restrictions);
+        let ports = |is_local: bool| {
+            let in_mesh = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress);
+            in_mesh.filter(move |port| service.local_ports.contains(&port.published_port) == is_local)
+        };
+        rules.ports.add(ports(false), backends, &restrictions);
+        let here = all.iter().filter(|(_, is_here)| *is_here).map(|(address, _)| *address);
+        rules.ports.add(ports(true), Backends { active: here.collect(), standby: Vec::new() }, &restrictions);
     }
     if rules.ports.ports().next().is_none() && !has_own && !desired.uses_ingress(&network.id) {
         return Mesh::default();
@@ -406,15 +415,13 @@ impl Rules for Mesh {
         elements(&mut text, "add", "peers", self.peers.iter().map(format_peer_mark));
         self.ports.write_changes(&PortTable::default(), &marking(), &mut text);
         text.push_str(&isolation::rules());
-        if self.is_internal {
-            text.push_str(&isolation::internal_rules(&tunnel));
-        }
+        text.push_str(&isolation::outbound_rules(&tunnel, self.is_internal, &self.confined));
         NftScript::new(text)
     }
 
     fn changes_from(&self, previous: &Mesh) -> Option<NftScript> {
-        if (self.own, self.is_behind_nat, self.is_internal)
-            != (previous.own, previous.is_behind_nat, previous.is_internal)
+        if (self.own, self.is_behind_nat, self.is_internal, &self.confined)
+            != (previous.own, previous.is_behind_nat, previous.is_internal, &previous.confined)
         {
             return Some(self.full_script());
         }

@@ -72,6 +72,8 @@ pub(crate) struct HistoryExchange {
     witnesses: Mutex<BTreeMap<NodeId, (Instant, Option<HistoryMark>)>>,
     /// Notified when a manager calls that no round has asked.
     new_caller: Notify,
+    /// The manager with a quorum that says that this one was removed or demoted, while this one has no quorum.
+    pub(crate) revoked_by: Mutex<Option<String>>,
     /// The start of the last search for a worker's history, and its answers.
     last_search: tokio::sync::Mutex<Option<(Instant, Answers)>>,
 }
@@ -82,8 +84,17 @@ impl HistoryExchange {
         membership: watch::Receiver<Membership>,
         channels: Channels,
     ) -> Arc<HistoryExchange> {
-        let (heard_of, witnesses, new_caller, last_search) = Default::default();
-        Arc::new(HistoryExchange { local, membership, channels, heard_of, witnesses, new_caller, last_search })
+        let (heard_of, witnesses, new_caller, revoked_by, last_search) = Default::default();
+        Arc::new(HistoryExchange {
+            local,
+            membership,
+            channels,
+            heard_of,
+            witnesses,
+            new_caller,
+            revoked_by,
+            last_search,
+        })
     }
 
     /// Asks all managers. The result includes the address of one with a quorum that has revoked this node. Returns `None`

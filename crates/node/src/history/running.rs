@@ -105,6 +105,11 @@ impl RunningHistory {
 
     async fn act(&self, round: &Round, revoked_by: Option<String>, now: Timestamp) {
         let member = |peer: &HistoryReport| raft::Member { addr: peer.addr.clone(), node_id: peer.node.to_string() };
+        // The other managers may be unreachable later, which makes this one no member again.
+        let has_quorum = *self.has_quorum.borrow() == Some(true);
+        if has_quorum || revoked_by.is_some() {
+            *self.exchange.revoked_by.lock() = revoked_by.clone().filter(|_| !has_quorum);
+        }
         let loss = match (next_step(round), revoked_by) {
             // After an ordinary demotion, no quorum confirms this manager any more.
             (_, Some(addr)) if self.confirm_quorum().await => StateLoss::Revoked { addr },

@@ -130,6 +130,14 @@ impl Member {
     /// Returns why this manager must not answer from its state, with the remedy.
     pub(crate) fn state_error(&self) -> Option<String> {
         let Some(loss) = self.state_loss() else {
+            let is_demoted = self.session.borrow().desired_role == Some(model::Role::Worker);
+            if let Some(addr) = self.manager()?.history.revoked_by.lock().as_ref().filter(|_| !is_demoted) {
+                return Some(format!(
+                    "this node is no longer a manager: the manager at {addr} has removed or demoted it, and the swarm works \
+                     without it. A demoted node becomes a worker by itself. To use a removed node again, run \
+                     `swarmlite leave --force` here, and join it; the data in its volumes may be outdated"
+                ));
+            }
             let text = "this manager does not answer, because its state differs from the leader's: run `swarmlite \
                         doctor` on another manager";
             return self.manager()?.raft.differs_from_leader().then(|| text.to_owned());

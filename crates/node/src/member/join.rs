@@ -291,10 +291,14 @@ pub(crate) async fn plan_init(
     if default_addr_pool.is_empty() {
         default_addr_pool.push(default_pool(context, &membership, subnet_size).await);
     }
+    let mut spec = options.spec;
+    if model::is_internet_address(membership.data_path_addr.unwrap_or(membership.advertise_addr.ip())) {
+        control::encryption::enable_by_default(&mut spec);
+    }
     let cluster = Cluster {
         id: cluster_id,
         meta: Meta::default(),
-        spec: options.spec,
+        spec,
         join_tokens: ca::generate_join_tokens(&root_ca.cert_pem, rand),
         root_ca,
         gossip_keys,

@@ -78,7 +78,13 @@ impl Plan {
         let data_path = cluster.as_ref().and_then(|cluster| u16::try_from(cluster.data_path_port).ok());
         let data_path = data_path.filter(|port| *port != 0).unwrap_or(first.port("data-path-port", DATA_PATH_PORT));
         let is_encrypted = jobs.iter().any(|job| job.enables_encryption)
-            || cluster.as_ref().is_some_and(|cluster| encrypts_all(&cluster.spec.labels));
+            || cluster.as_ref().is_some_and(|cluster| {
+                // The swarm turns encryption on by itself once a node has a public address.
+                let joining = jobs.iter().filter_map(|job| job.address);
+                let mut addresses = joining.chain(nodes.iter().flat_map(addresses_of));
+                let is_unset = !cluster.spec.labels.contains_key(labels::POLICY_ENCRYPTION);
+                encrypts_all(&cluster.spec.labels) || is_unset && addresses.any(model::is_internet_address)
+            });
 
         // The addresses of each machine in `jobs`.
         let mut addresses = Vec::new();

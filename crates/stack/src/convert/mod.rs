@@ -113,6 +113,8 @@ pub struct StackService {
     pub is_unbuilt: bool,
     /// When its image is pulled.
     pub pull_policy: PullPolicy,
+    /// The ports with `mode: ingress`, each by its published number, or else by its target.
+    pub ingress_ports: Vec<u16>,
 }
 
 /// The condition that a dependency must meet.

@@ -13,7 +13,8 @@ const MAX_PORTS: usize = 65_535;
 /// The approximate memory of one expanded port, in bytes.
 const PORT_WEIGHT: usize = 256;
 
-pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
+/// Returns the ports, and adds the numbers of those that have `mode: ingress` to `explicit`.
+pub(super) fn ports(field: Option<Field<'_>>, explicit: &mut Vec<u16>) -> Vec<PortConfig> {
     let mut ports = Vec::new();
     for field in field.map(|field| field.items()).unwrap_or_default() {
         let before = ports.len();
@@ -31,7 +32,7 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
                 },
                 Err(reason) => field.error(reason),
             },
-            None => ports.extend(parse_long(&field)),
+            None => ports.extend(parse_long(&field, explicit)),
         }
         field.spend(|| (ports.len() - before) * PORT_WEIGHT);
         if ports.len() > MAX_PORTS {
@@ -60,16 +61,17 @@ fn without_repeats(ports: Vec<PortConfig>) -> Vec<PortConfig> {
     kept
 }
 
-fn parse_long(field: &Field<'_>) -> Vec<PortConfig> {
+fn parse_long(field: &Field<'_>, explicit: &mut Vec<u16>) -> Vec<PortConfig> {
     let mut port = field.section();
     // If `published` is empty, for example because a variable is unset, the swarm chooses the port.
     let published = port.take("published").filter(|published| published.scalar().as_deref() != Some(""));
     let published = published.and_then(|published| published.parse(range)).unwrap_or(0..=0);
+    let mode = port.text("mode");
     let one = PortConfig {
         name: port.text("name"),
         protocol: port.text_or("protocol", "tcp"),
         target_port: port.take("target").and_then(|target| target.number()).unwrap_or_default(),
-        publish_mode: port.text_or("mode", "ingress"),
+        publish_mode: if mode.is_empty() { "ingress".to_owned() } else { mode.clone() },
         host_ips: port.take("host_ip").and_then(|address| address.parse(host_ips)).unwrap_or_default(),
         ..PortConfig::default()
     };
@@ -81,6 +83,10 @@ fn parse_long(field: &Field<'_>) -> Vec<PortConfig> {
     if !field.spend(|| published.clone().count() * (one.name.len() + one.protocol.len() + one.publish_mode.len())) {
         return Vec::new();
     }
+    let numbers = published.clone().map(|number| if number == 0 { one.target_port } else { number });
+    explicit.extend(
+        numbers.filter(|_| mode.eq_ignore_ascii_case("ingress")).filter_map(|number| u16::try_from(number).ok()),
+    );
     published.map(|published_port| PortConfig { published_port, ..one.clone() }).collect()
 }
 

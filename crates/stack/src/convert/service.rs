@@ -43,7 +43,8 @@ pub(super) fn service(
         logging.end();
         driver
     });
-    let published = ports::ports(service.take("ports"));
+    let mut ingress_ports = Vec::new();
+    let published = ports::ports(service.take("ports"), &mut ingress_ports);
     let environment = service.take("environment");
     let mut container = container::container(scope, &mut service, environment.clone(), definitions);
     if is_compose && name.contains('.') {
@@ -146,7 +147,7 @@ pub(super) fn service(
         field.error(error);
     }
     spec.store_host_ips();
-    StackService { spec, is_unbuilt: !has_image && build.is_none(), build, pull_policy, ..dependent }
+    StackService { spec, is_unbuilt: !has_image && build.is_none(), build, pull_policy, ingress_ports, ..dependent }
 }
 
 /// Converts `privileged`, `devices` and `shm_size` to Swarmlite labels, because Docker's service spec has no fields for

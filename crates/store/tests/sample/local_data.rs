@@ -54,6 +54,7 @@ fn stack_copy() -> StackCopy {
         images: ["shop-pr-1-web".into()].into(),
         shared: ["proxy".into()].into(),
         runs_cron: true,
+        is_confined: false,
         renewed_at: Timestamp(92),
         operations: [(name("shop-pr-1_a"), id('o'))].into(),
         image_ids: [format!("sha256:{}", "a".repeat(64)).parse().expect("a digest")].into(),

@@ -149,6 +149,7 @@ pub(crate) fn node() -> Node {
             proxy_error: None,
             is_proxy_port_published: false,
             is_disk_full: false,
+            is_disk_exhausted: false,
             start_failures: None,
             last_fault: None,
             compose_projects: Vec::new(),

@@ -33,7 +33,15 @@ fn record() -> Config {
 
 fn port_check() -> PortCheck {
     let (host, path) = ("shop.test".into(), "/api".into());
-    let probe = RouteProbe { host, path, port: Some(80), has_tls: true, is_http2: true, is_forwarded_https: true };
+    let probe = RouteProbe {
+        host,
+        path,
+        port: Some(80),
+        has_tls: true,
+        is_http2: true,
+        is_forwarded_https: true,
+        ..RouteProbe::default()
+    };
     PortCheck { routes: vec![probe], ..PortCheck::default() }
 }
 

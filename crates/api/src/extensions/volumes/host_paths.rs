@@ -107,6 +107,7 @@ fn container(found: ForeignContainer, node: &str) -> Option<ProjectContainer> {
     let binds = binds.map(|mount| (mount.target, mount.source)).collect_map();
     Some(ProjectContainer {
         service: member.service,
+        files: member.files,
         directory: member.directory,
         binds,
         name: found.name,

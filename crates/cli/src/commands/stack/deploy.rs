@@ -130,7 +130,7 @@ struct DeployFlags {
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
     flags: DeployFlags,
-    /// Roll back even if services were changed after the last deployment, and discard those changes
+    /// Discard the changes made to services after the last deployment, and give databases their earlier images too
     #[arg(long)]
     force: bool,
     /// Version to restore, as listed by `stack history` (default: the previous one, or the previous good one)
@@ -139,6 +139,9 @@ pub(crate) struct RollbackArgs {
     /// Return to the code and the data from just before a `deploy --backup`; the current data stays as stale copies
     #[arg(long)]
     with_data: bool,
+    /// Also give secrets the values that they had in that version
+    #[arg(long)]
+    with_secrets: bool,
     /// With --with-data, do not prompt before replacing data
     #[arg(short, long)]
     yes: bool,
@@ -392,7 +395,7 @@ impl<'a> Invocation<'a> {
         let name = required_project_name(&self.ctx, named).await?;
         self.report.progress.stack.clone_from(&name);
         self.is_rollback = true;
-        let options = Options { force: args.force, ..self.options() };
+        let options = Options { force: args.force, restores_secrets: args.with_secrets, ..self.options() };
         let session = self.open("Rolling back", &name).await?;
         let outcome = if args.with_data {
             let rollback =
@@ -527,8 +530,13 @@ impl<'a> Invocation<'a> {
         let color = if has_succeeded { Color::Green } else { Color::Yellow };
         ctx.line(ctx.screen().paint(color, &format!("Version {version} of stack {stack} {state}")))?;
         let mut published = progress.services.iter().filter(|service| !service.ports.is_empty());
-        published
-            .try_for_each(|service| ctx.line(format!("{} is published at {}", service.name, service.ports.join(", "))))
+        published.try_for_each(|service| {
+            let ports = service.ports.iter().enumerate().map(|(at, port)| match service.port_scopes.get(at) {
+                Some(scope) if !scope.is_empty() => format!("{port} ({scope})"),
+                _ => port.clone(),
+            });
+            ctx.line(format!("{} is published at {}", service.name, Vec::from_iter(ports).join(", ")))
+        })
     }
 
     /// Prints the report to `ctx` if the user has asked for JSON, and returns `result`.

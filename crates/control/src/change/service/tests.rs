@@ -44,6 +44,10 @@ fn open_cluster() -> Cluster {
     cluster
 }
 
+fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
+    super::port_warning(&Service { spec: spec.clone(), ..model::testing::service("any") }, before)
+}
+
 #[test]
 fn create_validates_references_and_policy() {
     let not_found = |name: &str| Err(Rejection::NotFound { kind: Kind::Secret, names: vec![name.to_owned()] });

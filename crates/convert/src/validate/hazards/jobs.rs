@@ -1,14 +1,16 @@
-//! Tells whether a deployment would kill a job.
+//! Tells whether a deployment would kill a job, or a task that may be doing a job's work before it becomes ready.
 //!
 //! The answer must still hold when the commit is applied. A task that may start without another write counts as
 //! running, and the commit checks the versions of the other tasks. No check can exclude a new task, so a job that is
 //! about to get one counts as running too.
 
+use control::data_versions::awaits_new_data;
 use control::eligibility::{Eligibility, eligibility, is_down};
 use control::orchestrator::job::{SlotState, slot_state};
+use control::planning::dirty::is_up_to_date;
 use control::planning::slot;
 use control::setup_service::has_finished;
-use model::{Mode, RestartCondition, Service, Task, TaskState};
+use model::{Mode, RestartCondition, RolloutState, Service, Task, TaskState};
 use store::Snapshot;
 
 /// Returns true if `job` has no schedule, and its run does not continue in `after`.
@@ -33,6 +35,22 @@ pub(super) fn interrupts_setup(before: &Snapshot, service: &Service, after: &Sna
     let listens = |task: &Task| task.status.listeners.as_ref().is_some_and(|open| !open.ports.is_empty());
     let is_replaced = after.service(&service.id).is_none_or(|new| new.spec.task != service.spec.task);
     has_run && is_awaited && is_replaced && tasks().any(|task| may_have_process(before, task) && !listens(task))
+}
+
+/// Returns true if `after` stops a task that [may be preparing its data](Task::may_prepare_data). A start that the
+/// latest deployment has already reported as failed counts as hung, and the next deployment is its remedy.
+pub(super) fn interrupts_start(before: &Snapshot, stack: &str, service: &Service, after: &Snapshot) -> bool {
+    let is_replaced = |task: &Task| {
+        after.service(&service.id).is_none_or(|new| !is_up_to_date(after, new, task) || awaits_new_data(after, new))
+    };
+    let has_failed = || {
+        let all = control::stack_record(before, stack).and_then(|record| record.rollouts.clone()).unwrap_or_default();
+        let outcome =
+            all.versions.get(&all.latest.version).filter(|outcome| outcome.state == Some(RolloutState::Failed));
+        outcome.is_some_and(|outcome| outcome.failures.iter().any(|failure| failure.service == service.spec.name))
+    };
+    let mut starting = before.tasks_of_service(&service.id).filter(|task| task.may_prepare_data() && task.should_run());
+    starting.any(|task| may_have_process(before, task) && is_replaced(task)) && !has_failed()
 }
 
 /// Returns the tasks that start only after another write.

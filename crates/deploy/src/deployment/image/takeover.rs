@@ -217,7 +217,7 @@ impl Deployment<'_> {
     }
 
     /// Returns the containers of the Compose project that has the stack's name.
-    async fn project_containers(&self) -> Result<Vec<ProjectContainer>, CommandError> {
+    pub(in crate::deployment) async fn project_containers(&self) -> Result<Vec<ProjectContainer>, CommandError> {
         if !self.supports(Capability::Commits) || grant::is_limited(self.ctx).await {
             return Ok(Vec::new());
         }

@@ -136,9 +136,10 @@ impl<'a> Planner<'a> {
 
     fn add_port(&self, round: &mut TrafficRound, service: &'a Service, port: &PortConfig, at: SocketAddr) {
         let (tasks, name) = (self.tasks(service), format!("{} ({})", at.port(), service.spec.name));
+        let is_local = service.local_ports().contains(&port.published_port);
         for &node in self.nodes.keys() {
             let serves = |(host, task): &&(&NodeId, &Task)| match port.mode {
-                PublishMode::Ingress => true,
+                PublishMode::Ingress => *host == node || !is_local,
                 PublishMode::Host => *host == node && task.host_ports.contains(port),
             };
             let backends: Vec<_> = tasks.iter().filter(serves).collect();

@@ -40,6 +40,7 @@ fn minimal_container_omits_unset_fields() {
 #[test]
 fn every_field_maps_to_the_create_body() {
     let container = NewContainer {
+        start_interval: None,
         name: text("web.1.x"),
         stdin_once: false,
         spec: ContainerSpec {
@@ -372,4 +373,24 @@ fn bound_port_has_one_binding_per_address() {
     };
     let bindings = json!([{"HostIp": "127.0.0.1", "HostPort": "8080"}, {"HostIp": "::1", "HostPort": "8080"}]);
     assert_eq!(serde_json::to_value(ports(&[port]).1).unwrap(), json!({ "80/tcp": bindings }));
+}
+
+#[test]
+fn an_early_check_keeps_what_the_user_or_the_image_has_set() {
+    let check = |[interval, start_period, start_interval]: [i64; 3]| {
+        let ns = |seconds: i64| Some(seconds * 1_000_000_000).filter(|ns| *ns != 0);
+        let (interval, start_period, start_interval) = (ns(interval), ns(start_period), ns(start_interval));
+        HealthConfig { interval, start_period, start_interval, ..HealthConfig::default() }
+    };
+    for (own, of_image, expected) in [
+        ([0, 0, 0], [0, 0, 0], [0, 30, 1]),
+        ([10, 0, 0], [60, 0, 0], [10, 10, 1]),
+        ([0, 0, 0], [60, 300, 0], [0, 300, 1]),
+        ([0, 0, 0], [60, 300, 5], [0, 0, 0]),
+        ([1, 0, 0], [0, 0, 0], [1, 0, 0]),
+    ] {
+        let mut config = check(own);
+        check_early(&mut config, &check(of_image), Duration::from_secs(1));
+        assert_eq!(config, check(expected), "{own:?} {of_image:?}");
+    }
 }

@@ -446,6 +446,7 @@ mod tests {
                 is_yet_to_start,
                 is_starting: false,
                 awaits_health_check: false,
+                is_confined: false,
                 network_order: 0,
             };
             desired.endpoints.insert(endpoint.into());

@@ -37,6 +37,9 @@ pub(super) struct CopyArgs {
     /// Let a copy run its scheduled jobs
     #[arg(long)]
     cron: bool,
+    /// Let a copy connect to hosts outside its networks, such as mail servers and payment providers
+    #[arg(long)]
+    allow_outside: bool,
 }
 
 /// Follows the volumes of a copy until they have their data.
@@ -96,6 +99,7 @@ impl CopyArgs {
             fresh: self.fresh,
             shared: self.share.clone(),
             cron: self.cron,
+            outside: self.allow_outside,
         }
     }
 }
