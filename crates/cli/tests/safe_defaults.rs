@@ -25,13 +25,18 @@ async fn image(project: &Project, service: &str) -> Value {
 #[tokio::test]
 async fn port_stays_bound_until_it_is_opened_explicitly() {
     let project = Project::start("127.67.123.1").await;
-    for (port, command, bound, warns) in [
-        ("127.0.0.1:5432:5432", DEPLOY, json!(["127.0.0.1"]), false),
-        ("5432:5432", DEPLOY, json!(["127.0.0.1"]), true),
-        ("5433:5432", "stack deploy --resolve-image never", json!(["127.0.0.1"]), true),
-        ("0.0.0.0:5433:5432", DEPLOY, json!(["0.0.0.0"]), false),
-        ("5433:5432", DEPLOY, Value::Null, false),
+    for (port, is_removed_first, command, bound, warns) in [
+        ("127.0.0.1:5432:5432", false, DEPLOY, json!(["127.0.0.1"]), false),
+        ("5432:5432", false, DEPLOY, json!(["127.0.0.1"]), true),
+        ("5433:5432", false, "stack deploy --resolve-image never", json!(["127.0.0.1"]), true),
+        ("5434:5432", true, DEPLOY, json!(["127.0.0.1"]), true),
+        ("0.0.0.0:5433:5432", false, DEPLOY, json!(["0.0.0.0"]), false),
+        ("5433:5432", false, DEPLOY, Value::Null, false),
+        ("5434:5432", true, DEPLOY, Value::Null, false),
     ] {
+        if is_removed_first {
+            project.run("stack rm --detach=false shop", 0).await;
+        }
         let mut db = service("db:1");
         db["ports"] = json!([port]);
         project.write(&json!({"services": {"db": db}}));

@@ -19,25 +19,16 @@ pub fn choose(before: &Snapshot, service: &Service, explicit: &[u16]) -> BTreeSe
         return BTreeSet::new();
     }
     let mut everywhere = recorded_mesh_ports(before, &service.spec);
-    everywhere.extend(before.service_named(&service.spec.name).into_iter().flat_map(|old| on_every_node(old)));
+    everywhere.extend(before.service_named(&service.spec.name).into_iter().flat_map(|old| old.ports_on_every_node()));
     everywhere.extend(explicit.iter().chain(&WEB_PORTS));
     // A port that is bound to an address is open only where the user has said.
-    let is_bound = |port: &PortConfig| !port.host_ips.is_empty() && port.host_ips.iter().all(|ip| !ip.is_unspecified());
-    let new = service.spec.mesh_ports().filter(|port| !is_bound(port)).map(PortConfig::number);
+
+    let new = service.spec.mesh_ports().filter(|port| !port.is_bound()).map(PortConfig::number);
     // A rollback can bring a port back that the spec no longer has.
     let earlier = service.progress.local_ports.iter().copied().filter(|number| !everywhere.contains(number));
     let mut local = earlier.chain(new.filter(|number| !everywhere.contains(number))).collect_set();
-    service.spec.mesh_ports().filter(|port| is_bound(port)).for_each(|port| _ = local.remove(&port.number()));
+    service.spec.mesh_ports().filter(|port| port.is_bound()).for_each(|port| _ = local.remove(&port.number()));
     local
-}
-
-/// Returns the numbers of the ports that the service has open on every node's addresses.
-pub(crate) fn on_every_node(service: &Service) -> impl Iterator<Item = u16> {
-    let is_local = |port: &PortConfig| {
-        service.spec.mode.has_single_slot() && service.progress.local_ports.contains(&port.number())
-    };
-    let is_unbound = |port: &PortConfig| port.host_ips.is_empty() || port.host_ips.iter().any(|ip| ip.is_unspecified());
-    service.spec.mesh_ports().filter(move |port| is_unbound(port) && !is_local(port)).map(PortConfig::number)
 }
 
 #[cfg(test)]

@@ -8,41 +8,31 @@ use compact::Collect;
 use model::{PortConfig, Protocol, PublishMode, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortConfig> {
-    spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports)
-}
-
-fn is_bound(port: &PortConfig) -> bool {
-    !port.host_ips.is_empty() && port.host_ips.iter().all(|address| !address.is_unspecified())
-}
-
-fn has_sources(port: &PortConfig) -> bool {
-    !port.allow_from.is_empty() && port.allow_from.iter().all(|source| source.prefix_len() > 0)
-}
-
 /// Returns, for each port of `new`, the port of `old` that it continues: the one with its number, or else one with its
 /// target whose number is gone.
-fn predecessors<'a>(old: &'a ServiceSpec, new: &ServiceSpec) -> Vec<Option<&'a PortConfig>> {
+fn predecessors<'a>(old: &'a [PortConfig], new: &ServiceSpec) -> Vec<Option<&'a PortConfig>> {
     let key = |port: &PortConfig| (port.protocol, port.published_port == 0, port.number());
     let (by_number, remaining): (_, BTreeSet<_>) =
-        (ports(old).map(|port| (key(port), port)).collect_map(), ports(new).map(key).collect_set());
-    let renumbered = ports(old).filter(|port| !remaining.contains(&key(port)) && (is_bound(port) || has_sources(port)));
+        (old.iter().map(|port| (key(port), port)).collect_map(), new.ports().iter().map(key).collect_set());
+    let renumbered =
+        old.iter().filter(|port| !remaining.contains(&key(port)) && (port.is_bound() || port.limits_sources()));
     let by_target: BTreeMap<(Protocol, u16), _> =
         renumbered.map(|port| ((port.protocol, port.target_port), port)).collect_map();
-    ports(new)
+    new.ports()
+        .iter()
         .map(|port| by_number.get(&key(port)).or_else(|| by_target.get(&(port.protocol, port.target_port))).copied())
         .collect()
 }
 
 /// Gives the ports of `new` the restrictions of `old` that they lack.
-pub(crate) fn keep(old: &ServiceSpec, new: &mut ServiceSpec) {
+pub(crate) fn keep(old: &[PortConfig], new: &mut ServiceSpec) {
     let earlier = predecessors(old, new);
     for (port, old) in new.endpoint.iter_mut().flat_map(|endpoint| &mut endpoint.ports).zip(earlier) {
-        if let Some(old) = old.filter(|old| port.host_ips.is_empty() && is_bound(old)) {
+        if let Some(old) = old.filter(|old| port.host_ips.is_empty() && old.is_bound()) {
             port.host_ips.clone_from(&old.host_ips);
         }
         let can_have_sources = port.mode == PublishMode::Ingress && port.published_port != 0;
-        if let Some(old) = old.filter(|old| port.allow_from.is_empty() && has_sources(old) && can_have_sources) {
+        if let Some(old) = old.filter(|old| port.allow_from.is_empty() && old.limits_sources() && can_have_sources) {
             port.allow_from.clone_from(&old.allow_from);
         }
     }
@@ -50,16 +40,28 @@ pub(crate) fn keep(old: &ServiceSpec, new: &mut ServiceSpec) {
 
 /// Returns a port of `new` that [`keep`] could not restrict, because only an ingress port with a fixed number can have
 /// sources.
-pub(crate) fn opened<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a PortConfig> {
-    let mut pairs = ports(new).zip(predecessors(old, new));
-    pairs.find(|(port, old)| port.allow_from.is_empty() && old.is_some_and(has_sources)).map(|(port, _)| port)
+pub(crate) fn opened<'a>(old: &[PortConfig], new: &'a ServiceSpec) -> Option<&'a PortConfig> {
+    let mut pairs = new.ports().iter().zip(predecessors(old, new));
+    pairs
+        .find(|(port, old)| port.allow_from.is_empty() && old.is_some_and(PortConfig::limits_sources))
+        .map(|(port, _)| port)
+}
+
+/// Returns the warning for a new service whose ports have restrictions that no label of its spec asks for.
+pub(crate) fn inheritance_warning(spec: &ServiceSpec) -> Option<String> {
+    let mut sent = spec.clone();
+    for port in sent.endpoint.iter_mut().flat_map(|endpoint| &mut endpoint.ports) {
+        port.host_ips.retain(|_| spec.labels.contains_key(labels::PUBLISH_HOST_IP));
+        port.allow_from.retain(|_| spec.labels.contains_key(PortConfig::ALLOW_FROM_LABEL));
+    }
+    warning(spec.ports(), &sent)
 }
 
 /// Returns the warning for a request with the spec `sent`, if a port keeps a restriction that this spec lacks.
-pub fn warning(old: &ServiceSpec, sent: &ServiceSpec) -> Option<String> {
+pub fn warning(old: &[PortConfig], sent: &ServiceSpec) -> Option<String> {
     let mut kept = sent.clone();
     keep(old, &mut kept);
-    let (asked, port) = ports(sent).zip(ports(&kept)).find(|(asked, kept)| asked != kept)?;
+    let (asked, port) = sent.ports().iter().zip(kept.ports().iter()).find(|(asked, kept)| asked != kept)?;
     let (name, number, target) = (&sent.name, port.number(), port.target_port);
     Some(if asked.host_ips == port.host_ips {
         format!(
@@ -114,17 +116,17 @@ mod tests {
             ("0.0.0.0/0 5432:5432", "5432:5432", "5432:5432"),
         ] {
             let mut new = spec(sent);
-            keep(&spec(old), &mut new);
+            keep(spec(old).ports(), &mut new);
             assert_eq!(new.endpoint, spec(expected).endpoint, "{old} -> {sent}");
-            assert_eq!(warning(&spec(old), &spec(sent)).is_some(), sent != expected, "{old} -> {sent}");
-            assert_eq!(opened(&spec(old), &new), None);
+            assert_eq!(warning(spec(old).ports(), &spec(sent)).is_some(), sent != expected, "{old} -> {sent}");
+            assert_eq!(opened(spec(old).ports(), &new), None);
         }
     }
 
     #[test]
     fn a_port_without_a_fixed_number_cannot_keep_its_sources() {
         let (old, mut new) = (spec("10.0.0.0/8 5432:5432"), spec("0:5432"));
-        keep(&old, &mut new);
-        assert_eq!(opened(&old, &new).map(PortConfig::number), Some(5432));
+        keep(old.ports(), &mut new);
+        assert_eq!(opened(old.ports(), &new).map(PortConfig::number), Some(5432));
     }
 }

@@ -13,7 +13,7 @@ const MANUAL_ROLLBACK: &str = "manually requested rollback";
 pub(crate) fn with_spec(service: &Service, mut spec: ServiceSpec) -> Service {
     autoscale::set_bounded_count(&mut spec, service.spec.replicas().unwrap_or(0));
     if service.progress.data.is_compose {
-        crate::port_restrictions::keep(&service.spec, &mut spec);
+        crate::port_restrictions::keep(service.spec.ports(), &mut spec);
     }
     // Other update settings may ask for stop-first. A deployment sets its default again.
     let starts_first = service.progress.starts_first && spec.update == service.spec.update;

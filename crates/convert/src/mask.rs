@@ -1,8 +1,8 @@
 //! Hides the values of variables, and the files that Git does not track, from the roles `view` and `plan`.
 //!
-//! A Compose file puts variables into the environment, the command and the health check. Each of those texts becomes a
-//! placeholder with a keyed hash, so that a client can still tell what differs between two versions. A plan sends the
-//! placeholders back, and the manager [reveals](Mask::reveal) them before it compares.
+//! A Compose file puts variables into the environment, into commands, and into the options of log and volume drivers.
+//! Each of those texts becomes a placeholder with a keyed hash, so that a client can still tell what differs between two
+//! versions. A plan sends the placeholders back, and the manager [reveals](Mask::reveal) them before it compares.
 
 use model::{ContainerSpec, Data, DependencyId, Payload, Service, ServiceSpec, Task, TaskSpec};
 use ring::hmac;
@@ -14,20 +14,49 @@ use store::{Object, Snapshot};
 /// The fields that hold such texts in Docker's JSON of a service and of a container.
 const FIELDS: [&str; 7] = ["Env", "Command", "Args", "Test", "Cmd", "Entrypoint", "Path"];
 
+/// The objects that hold a driver's options there.
+const DRIVERS: [&str; 3] = ["LogDriver", "LogConfig", "DriverConfig"];
+
+/// The labels that hold commands.
+const COMMAND_LABELS: [&str; 2] = [labels::BACKUP_COMMAND, labels::BACKUP_VERIFY_COMMAND];
+
 /// The first words of a health check, which only say how to run it.
 const CHECK_KINDS: [&str; 3] = ["CMD", "CMD-SHELL", "NONE"];
 
 /// Computes the placeholders of one swarm.
 pub struct Mask(hmac::Key);
 
-/// Calls `edit` for each text in the [`FIELDS`] of `json`, with whether it is a variable.
+/// Returns false for the options that only say where a volume is.
+fn is_private_option(name: &str, value: &str) -> bool {
+    !(matches!(name, "type" | "device") || name == "o" && !value.contains('='))
+}
+
+fn private_options(options: &mut BTreeMap<String, String>) -> impl Iterator<Item = &mut String> {
+    options.iter_mut().filter(|(name, value)| is_private_option(name, value)).map(|(_, value)| value)
+}
+
+fn commands(labels: &mut BTreeMap<String, String>) -> impl Iterator<Item = &mut String> {
+    labels.iter_mut().filter(|(name, _)| COMMAND_LABELS.contains(&name.as_str())).map(|(_, value)| value)
+}
+
+/// Calls `edit` for each text of `json` that is to be hidden, with whether it is a variable.
 fn for_each_text(json: &mut Value, field: &str, edit: &mut dyn FnMut(&mut String, bool)) {
     match json {
         Value::String(text) if FIELDS.contains(&field) => edit(text, field == "Env"),
         Value::Array(items) => items.iter_mut().for_each(|item| for_each_text(item, field, edit)),
-        Value::Object(fields) if field != "Labels" => {
-            fields.iter_mut().for_each(|(name, value)| for_each_text(value, name, edit))
+        Value::Object(labels) if field == "Labels" => {
+            let commands = labels.iter_mut().filter(|(name, _)| COMMAND_LABELS.contains(&name.as_str()));
+            commands.for_each(|(_, value)| for_each_text(value, "Command", edit));
         }
+        Value::Object(driver) if DRIVERS.contains(&field) => {
+            for (name, value) in driver.values_mut().filter_map(Value::as_object_mut).flatten() {
+                match value {
+                    Value::String(text) if is_private_option(name, text) => edit(text, false),
+                    _ => {}
+                }
+            }
+        }
+        Value::Object(fields) => fields.iter_mut().for_each(|(name, value)| for_each_text(value, name, edit)),
         _ => {}
     }
 }
@@ -54,19 +83,27 @@ impl Mask {
     }
 
     fn hide_task(&self, spec: &mut Arc<TaskSpec>) {
-        let Some(ContainerSpec { env, command, args, healthcheck, .. }) = Arc::make_mut(spec).container_mut() else {
+        let spec = Arc::make_mut(spec);
+        let log_options = spec.log_driver.iter_mut().flat_map(|driver| private_options(&mut driver.options));
+        log_options.for_each(|text| self.hide(text, false));
+        let Some(ContainerSpec { env, command, args, healthcheck, mounts, labels, .. }) = spec.container_mut() else {
             return;
         };
         env.iter_mut().for_each(|text| self.hide(text, true));
         let check = healthcheck.iter_mut().flat_map(|check| &mut check.test);
-        command.iter_mut().chain(args).chain(check).for_each(|text| self.hide(text, false));
+        let options = mounts.iter_mut().flat_map(|mount| private_options(&mut mount.volume_driver_opts));
+        let texts = command.iter_mut().chain(args).chain(check).chain(options).chain(commands(labels));
+        texts.for_each(|text| self.hide(text, false));
     }
 
     fn hide_service(&self, service: &Service) -> Service {
         let mut hidden = service.clone();
         let stable = hidden.progress.canary.as_mut().map(|canary| &mut canary.stable);
         let specs = [Some(&mut hidden.spec), hidden.previous_spec.as_mut(), stable].into_iter().flatten();
-        specs.for_each(|spec: &mut ServiceSpec| self.hide_task(&mut spec.task));
+        specs.for_each(|spec: &mut ServiceSpec| {
+            commands(&mut spec.labels).for_each(|text| self.hide(text, false));
+            self.hide_task(&mut spec.task);
+        });
         hidden
     }
 
@@ -115,11 +152,15 @@ impl Mask {
             self.hide(text, is_variable);
             texts.insert(text.clone(), plain);
         });
+        let reveal = |text: &mut String| texts.get(text).into_iter().for_each(|plain| text.clone_from(plain));
+        let log_options = sent.task_template.log_driver.iter_mut().flat_map(|driver| driver.options.values_mut());
+        log_options.chain(commands(&mut sent.labels)).for_each(reveal);
         let Some(container) = &mut sent.task_template.container_spec else { return };
         let check = container.healthcheck.iter_mut().flat_map(|check| &mut check.test);
-        for text in container.env.iter_mut().chain(&mut container.command).chain(&mut container.args).chain(check) {
-            texts.get(text).into_iter().for_each(|plain| text.clone_from(plain));
-        }
+        let drivers = container.mounts.iter_mut().filter_map(|m| m.volume_options.as_mut()?.driver_config.as_mut());
+        let others = drivers.flat_map(|driver| driver.options.values_mut()).chain(commands(&mut container.labels));
+        container.env.iter_mut().chain(&mut container.command).chain(&mut container.args).chain(check).for_each(reveal);
+        others.for_each(reveal);
     }
 }
 
@@ -136,14 +177,17 @@ mod tests {
                 "Env": [format!("PASSWORD={password}"), "INHERITED"],
                 "Args": ["--requirepass", password],
                 "Healthcheck": {"Test": ["CMD-SHELL", format!("redis-cli -a {password} ping")]},
-                "Labels": {"Path": "/shown"},
-            }});
+                "Labels": {"Path": "/shown", "swarmlite.backup.command": format!("dump -p{password}")},
+                "Mounts": [{"VolumeOptions": {"DriverConfig": {
+                    "Options": {"type": "cifs", "o": format!("password={password}")},
+                }}}],
+            }, "LogDriver": {"Name": "splunk", "Options": {"splunk-token": password}}});
             Mask::new(&Snapshot::default()).hide_json(&mut json);
             json.to_string()
         };
         let hidden = container("horse");
         assert!(!hidden.contains("horse"), "{hidden}");
-        for shown in ["\"redis\"", "PASSWORD=(hidden ", "INHERITED", "CMD-SHELL", "/shown"] {
+        for shown in ["\"redis\"", "PASSWORD=(hidden ", "INHERITED", "CMD-SHELL", "/shown", "cifs", "splunk"] {
             assert!(hidden.contains(shown), "{hidden}");
         }
         assert!(hidden == container("horse") && hidden != container("staple"));

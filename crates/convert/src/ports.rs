@@ -166,7 +166,7 @@ impl<'a> CurrentPorts<'a> {
 /// Returns a warning if `new` lacks the host addresses or the source addresses of a port of `service`.
 pub fn port_exposure_warning(service: &Service, new: &model::ServiceSpec) -> Option<String> {
     if service.progress.data.is_compose {
-        return control::port_restrictions::warning(&service.spec, new);
+        return control::port_restrictions::warning(service.spec.ports(), new);
     }
     let warnings = [host_ip_warning(service, new), opened_port_warning(&service.spec, new)];
     warnings.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))

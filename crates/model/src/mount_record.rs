@@ -23,6 +23,10 @@ pub struct MountRecord {
     /// use any node's address, so the next service of this name opens them there too.
     #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
     pub mesh_ports: std::collections::BTreeSet<u16>,
+    /// The service's latest ports, if one of them has ever been restricted. The next service of this name keeps their
+    /// restrictions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub latest_ports: Vec<crate::PortConfig>,
 }
 
 /// The data at one path of a container.

@@ -9,9 +9,25 @@ impl PortConfig {
     pub fn number(&self) -> u16 {
         if self.published_port == 0 { self.target_port } else { self.published_port }
     }
+
+    /// Returns true if the port is open only on some addresses of a node.
+    pub fn is_bound(&self) -> bool {
+        !self.host_ips.is_empty() && self.host_ips.iter().all(|address| !address.is_unspecified())
+    }
+
+    /// Returns true if the port rejects some source addresses.
+    pub fn limits_sources(&self) -> bool {
+        !self.allow_from.is_empty() && self.allow_from.iter().all(|source| source.prefix_len() > 0)
+    }
 }
 
 impl Service {
+    /// Returns the [numbers](PortConfig::number) of the ports that are open on all addresses of every node.
+    pub fn ports_on_every_node(&self) -> impl Iterator<Item = u16> {
+        let is_local = |number: &u16| self.spec.mode.has_single_slot() && self.progress.local_ports.contains(number);
+        self.spec.mesh_ports().filter(|port| !port.is_bound()).map(PortConfig::number).filter(move |n| !is_local(n))
+    }
+
     /// Returns the published numbers of the ingress-mode ports that are open only on the node of the service's task.
     pub fn local_ports(&self) -> BTreeSet<u16> {
         let spec = self.effective_spec();
@@ -26,6 +42,11 @@ impl Service {
 }
 
 impl ServiceSpec {
+    /// Returns the published ports of all modes.
+    pub fn ports(&self) -> &[PortConfig] {
+        self.endpoint.as_ref().map_or(&[], |endpoint| &endpoint.ports)
+    }
+
     /// Returns the ports that only some source addresses may use.
     pub fn restricted_ports(&self) -> impl Iterator<Item = &PortConfig> {
         self.mesh_ports().filter(|port| !port.allow_from.is_empty())

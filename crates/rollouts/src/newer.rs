@@ -58,14 +58,20 @@ pub fn downgrades_database(state: &Snapshot, service: &Service, earlier: &Servic
     let serves_route =
         |other: &Service| other.spec.has_routes() && !is_other_image(&other.spec.task, &service.spec.task);
     let stack = service.spec.labels.get(STACK_LABEL).map_or("", String::as_str);
-    let newer = possible_converters(state, service, earlier, 0);
-
-    let has_worked =
-        |task: &Task| task.status.running_at.is_some() && task.status.state != TaskState::Failed && task.failures == 0;
     service.progress.data.is_compose
         && service.progress.canary.is_none()
-        && newer.into_iter().any(has_worked)
+        && possible_converters(state, service, earlier, 0).into_iter().any(shows_that_image_works)
         && !services_of(state, stack).any(serves_route)
+}
+
+/// Returns true if the task is no part of a crash loop: it is the first one and still prepares its data, it has been
+/// ready after at most one crash, or it ran for long before it crashed.
+fn shows_that_image_works(task: &Task) -> bool {
+    let Some(since) = task.status.running_at else { return task.may_prepare_data() && task.failures == 0 };
+    match task.status.state {
+        TaskState::Failed => task.status.at.since(since) >= model::limits::RESTART_BACKOFF_RESET_AFTER,
+        _ => task.failures <= 1,
+    }
 }
 
 /// Returns the warnings about a manual rollback from `before` to `after`: the reasons for which an automatic one would

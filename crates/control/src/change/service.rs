@@ -6,6 +6,7 @@ use crate::backup_settings::ServiceBackup;
 use crate::canary::lifecycle as canary;
 use crate::http_routes::routing;
 use crate::orchestrator::update::roll_back_to;
+use crate::port_restrictions;
 use crate::revision::{begin_rollback, with_spec};
 use crate::{allocator::endpoint, orchestrator::data_versions, orchestrator::depends_on};
 use compact::Collect;
@@ -62,8 +63,9 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
     }
     let (mut tx, mut service) = build(state, id, spec, now)?;
     stop::follow_stack(state, &mut service, now);
-    // The data of a Compose service keeps its rules, whichever client creates the service again.
-    if !crate::volumes::recorded_mounts(state, &service.spec).is_empty() {
+    // The data and the ports of a Compose service keep their rules, whichever client creates the service again.
+    let has_ports = !crate::volumes::recorded_ports(state, &service.spec).is_empty();
+    if has_ports || !crate::volumes::recorded_mounts(state, &service.spec).is_empty() {
         crate::volumes::mark_as_compose(state, &mut service);
     }
     tx.create(service);
@@ -84,9 +86,12 @@ fn restores_dump(spec: &ServiceSpec) -> bool {
 pub fn build(
     state: &Snapshot,
     id: ServiceId,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     now: Timestamp,
 ) -> Result<(Transaction, Service), Rejection> {
+    let earlier_ports = crate::volumes::recorded_ports(state, &spec);
+    port_restrictions::keep(earlier_ports, &mut spec);
+    check_sources_stay(earlier_ports, &spec)?;
     let name = spec.name.to_string();
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Service, name: name.clone() });
@@ -115,6 +120,18 @@ pub fn build(
     stack_copy::check_service(state, &service, None, &mut tx)?;
     depends_on::defer_change(None, &mut service);
     Ok((tx, service))
+}
+
+/// Rejects a spec in which a port could not keep the source addresses that it has in `earlier`.
+fn check_sources_stay(earlier: &[PortConfig], spec: &ServiceSpec) -> Result<(), Rejection> {
+    let Some(port) = port_restrictions::opened(earlier, spec) else { return Ok(()) };
+    Err(Rejection::Unprotected(format!(
+        "port {0} of service {1} would lose its list of source addresses, which needs ingress mode and a fixed \
+         number: keep those, or first open the port with the label {2}={0}=0.0.0.0/0",
+        port.number(),
+        spec.name,
+        PortConfig::ALLOW_FROM_LABEL
+    )))
 }
 
 /// Returns the registry credentials to keep when a request has none.
@@ -189,16 +206,8 @@ fn build_update(
     spec.keep_data_versions(&service.spec);
     let asks_for_zero = !rollback && spec.replicas() == Some(0) && is_deliberate_count(service, version, 0);
     let mut new = with_spec(service, spec);
-    if let Some(port) =
-        crate::port_restrictions::opened(&service.spec, &new.spec).filter(|_| service.progress.data.is_compose)
-    {
-        return Err(Rejection::Unprotected(format!(
-            "port {0} of service {1} would lose its list of source addresses, which needs ingress mode and a fixed \
-             number: keep those, or first open the port with the label {2}={0}=0.0.0.0/0",
-            port.number(),
-            service.spec.name,
-            PortConfig::ALLOW_FROM_LABEL
-        )));
+    if service.progress.data.is_compose {
+        check_sources_stay(service.spec.ports(), &new.spec)?;
     }
     // A deployment of new tasks is no request to stop the service, whatever its count.
     if asks_for_zero && new.spec.replicas() != Some(0) && has_same_tasks(&new.spec, &service.spec) {
@@ -313,13 +322,11 @@ fn release_unused_ports(service: &mut Service) {
 }
 
 /// Returns a warning if a service newly publishes a port that the nodes themselves may need, or if an automatic
-/// rollback would lift a new restriction of a port.
+/// rollback would lift a new restriction of a port, or if a new service has the restriction of an earlier one.
 pub fn port_warning(service: &Service, before: Option<&ServiceSpec>) -> Option<String> {
     let spec = &service.spec;
     let has = |spec: &ServiceSpec, port: (Protocol, u16)| {
-        let is_on_every_node =
-            |p: &&PortConfig| p.host_ips.is_empty() || p.host_ips.iter().any(|ip| ip.is_unspecified());
-        spec.mesh_ports().filter(is_on_every_node).any(|published| published.fixed() == Some(port))
+        spec.mesh_ports().filter(|published| !published.is_bound()).any(|published| published.fixed() == Some(port))
     };
     let is_new = |port: (Protocol, u16)| has(spec, port) && !before.is_some_and(|before| has(before, port));
     let needed = [
@@ -337,7 +344,8 @@ pub fn port_warning(service: &Service, before: Option<&ServiceSpec>) -> Option<S
     let rollback = before
         .filter(|_| !service.progress.data.is_compose)
         .and_then(|before| allow_from::rollback_warning(spec, before));
-    let warnings: Vec<String> = warnings.chain(rollback).collect();
+    let inherited = port_restrictions::inheritance_warning(spec).filter(|_| before.is_none());
+    let warnings: Vec<String> = warnings.chain(rollback).chain(inherited).collect();
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 

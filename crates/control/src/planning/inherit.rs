@@ -35,10 +35,11 @@ pub(crate) fn inherited(snapshot: &Snapshot, service: &Service) -> Option<Arc<In
 /// Returns true if the containers of a Compose service have labels for a Traefik that may watch their engine: the
 /// built-in proxy does not serve them, or a service mounts the Docker socket.
 fn is_behind_traefik(snapshot: &Snapshot, service: &Service) -> bool {
-    let mut labels = service.spec.task.container().into_iter().flat_map(|container| container.labels.keys());
+    let Some(labels) = service.spec.task.container().map(|container| &container.labels) else { return false };
     let has_socket = || snapshot.services().any(|other| other.spec.task.mounts().iter().any(Mount::is_docker_socket));
     service.progress.data.is_compose
-        && labels.any(|label| label.starts_with("traefik."))
+        && labels.keys().any(|label| label.starts_with("traefik."))
+        && labels.get("traefik.enable").is_none_or(|value| !value.eq_ignore_ascii_case("false"))
         && (!service.spec.has_traefik_routes || has_socket())
         && snapshot.is_upgraded()
 }

@@ -10,8 +10,8 @@ use crate::planning::plan::Planner;
 use crate::planning::slot_history::is_disposable;
 use crate::volume_location::{Evidence, new_copy, observe, only_node};
 use model::{
-    DataSource, Meta, Mount, MountRecord, NodeId, RecordedMount, RecordedMounts, STACK_LABEL, Service, ServiceName,
-    ServiceSpec, Task, Timestamp, Volume, VolumeName, limits,
+    DataSource, Meta, Mount, MountRecord, NodeId, PortConfig, RecordedMount, RecordedMounts, STACK_LABEL, Service,
+    ServiceName, ServiceSpec, Task, Timestamp, Volume, VolumeName, limits,
 };
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,14 +38,20 @@ pub(crate) fn recorded_mesh_ports(snapshot: &Snapshot, spec: &ServiceSpec) -> BT
     stored(snapshot, spec).map(|record| record.mesh_ports.clone()).unwrap_or_default()
 }
 
+/// Returns [`MountRecord::latest_ports`] for the service of this name.
+pub(crate) fn recorded_ports<'a>(snapshot: &'a Snapshot, spec: &ServiceSpec) -> &'a [PortConfig] {
+    stored(snapshot, spec).map_or(&[], |record| &record.latest_ports)
+}
+
 fn stored<'a>(snapshot: &'a Snapshot, spec: &ServiceSpec) -> Option<&'a Arc<MountRecord>> {
     snapshot.mount_record(&spec.name).filter(|record| Some(&record.stack) == spec.labels.get(STACK_LABEL))
 }
 
 fn stored_mounts<'a>(snapshot: &'a Snapshot, spec: &ServiceSpec) -> Option<&'a RecordedMounts> {
     // A record that has ports need never have had a mount.
-    let record = stored(snapshot, spec).filter(|record| !record.mounts.is_empty() || record.mesh_ports.is_empty())?;
-    Some(&record.mounts)
+    let record = stored(snapshot, spec)?;
+    let has_ports = !record.mesh_ports.is_empty() || !record.latest_ports.is_empty();
+    Some(&record.mounts).filter(|mounts| !mounts.is_empty() || !has_ports)
 }
 
 /// A step or a command only borrows the data of its service, and a stack copy has none that is worth keeping.
@@ -176,15 +182,20 @@ pub(crate) fn record_mounts(planner: &mut Planner<'_>, service: &Service) {
     let (mounts, stored) = (of_service(snapshot, service), stored_mounts(snapshot, &service.spec));
     let mut mesh_ports = recorded_mesh_ports(snapshot, &service.spec);
     let known_ports = mesh_ports.len();
-    mesh_ports.extend(crate::local_ports::on_every_node(service));
-    let is_outdated = stored.map_or(!mounts.is_empty(), |stored| *stored != mounts) || mesh_ports.len() > known_ports;
+    mesh_ports.extend(service.ports_on_every_node());
+    let (ports, earlier_ports) = (service.spec.ports(), recorded_ports(snapshot, &service.spec));
+    let was_restricted = !earlier_ports.is_empty() || ports.iter().any(|port| port.is_bound() || port.limits_sources());
+    let latest_ports = if was_restricted && !ports.is_empty() { ports } else { earlier_ports };
+    let is_outdated = stored.map_or(!mounts.is_empty(), |stored| *stored != mounts)
+        || mesh_ports.len() > known_ports
+        || latest_ports != earlier_ports;
     let copies = new_separate_copies(snapshot, service);
     if !is_outdated && copies.is_empty() || !snapshot.is_upgraded() {
         return;
     }
     if is_outdated {
-        let id = service.spec.name.clone();
-        planner.put_mount_record(MountRecord { id, meta: Meta::default(), stack: stack.clone(), mounts, mesh_ports });
+        let (id, stack, latest_ports) = (service.spec.name.clone(), stack.clone(), latest_ports.to_vec());
+        planner.put_mount_record(MountRecord { id, meta: Meta::default(), stack, mounts, mesh_ports, latest_ports });
     }
     for (name, nodes) in copies {
         // The commit of the other write leads to another pass.

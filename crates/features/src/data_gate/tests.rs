@@ -156,6 +156,7 @@ fn record_of_a_removed_service_counts_until_its_data_is_deleted() {
             transaction.create(MountRecord {
                 id,
                 mesh_ports: Default::default(),
+                latest_ports: Vec::new(),
                 meta: Meta::default(),
                 stack: stack.into(),
                 mounts: mounts.into(),

@@ -54,6 +54,7 @@ pub(crate) fn objects() -> Vec<Object> {
         stack: "shop".into(),
         mounts,
         mesh_ports: [8080].into(),
+        latest_ports: vec![testing::port(8080)],
     };
     vec![service.into(), task.into(), node.into(), volume.into(), record.into(), config.into(), cluster.into()]
 }

@@ -45,8 +45,10 @@ pub(super) fn interrupts_start(before: &Snapshot, stack: &str, service: &Service
     };
     let has_failed = || {
         let all = control::stack_record(before, stack).and_then(|record| record.rollouts.clone()).unwrap_or_default();
-        let outcome =
-            all.versions.get(&all.latest.version).filter(|outcome| outcome.state == Some(RolloutState::Failed));
+        let outcome = all.versions.get(&all.latest.version).filter(|outcome| match outcome.state {
+            Some(RolloutState::RolledBack) => outcome.kept.iter().any(|(name, _)| name == service.spec.name.as_str()),
+            state => state == Some(RolloutState::Failed),
+        });
         outcome.is_some_and(|outcome| outcome.failures.iter().any(|failure| failure.service == service.spec.name))
     };
     let mut starting = before.tasks_of_service(&service.id).filter(|task| task.may_prepare_data() && task.should_run());
