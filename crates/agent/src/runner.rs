@@ -206,6 +206,7 @@ impl Runner {
             status: &self.status,
             observed: &self.observed,
             was_unhealthy: self.was_unhealthy,
+            is_spared: self.early_checks.was_spared,
             was_interrupted: self.exit_tracker.was_interrupted,
             is_unstarted: self.attempts.is_unstarted,
             pause: Duration::ZERO,

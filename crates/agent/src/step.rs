@@ -63,6 +63,8 @@ pub struct StepInput<'a> {
     /// Whether the agent stopped the container because it was unhealthy. The agent has to remember this, because not
     /// every engine still reports a stopped container as unhealthy.
     pub was_unhealthy: bool,
+    /// Whether the engine has found the container unhealthy, and the agent lets it count as starting.
+    pub is_spared: bool,
     /// Whether the container appears to have been ended from outside, such as by a shutdown of the engine.
     pub was_interrupted: bool,
     /// Whether it is certain that the container never started. Such a container is recreated if it disappears.
@@ -269,10 +271,21 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
     }
 }
 
-/// Reports the container's process and ports if they have changed. The state and timestamp of the status stay the same.
+/// Reports the container's process and ports if they have changed, and a failing check that does not end its start. The
+/// state and timestamp of the status stay the same.
 fn report_new_process(input: StepInput<'_>, message: &str, now: Timestamp) -> NextStep {
-    let status = new_status(input, input.status.state, message, now);
-    if status.container == input.status.container && status.ports == input.status.ports {
+    let mut status = new_status(input, input.status.state, message, now);
+    let reports_check = input.is_spared && status.state == TaskState::Starting;
+    if reports_check {
+        // A check's output can be as confidential as a log.
+        status.err = format!(
+            "its health check fails, but it may still be preparing its data; for the check's output, run `docker inspect \
+             {}` on its node",
+            input.task.name()
+        );
+    }
+    let has_new_error = reports_check && status.err != input.status.err;
+    if status.container == input.status.container && status.ports == input.status.ports && !has_new_error {
         NextStep::Do(Action::Wait)
     } else {
         NextStep::SetStatus(TaskStatus { at: input.status.at, ..status })

@@ -130,7 +130,7 @@ async fn automatic_rollback_keeps_a_started_database_and_runs_no_old_migration()
     assert!(runs.split(' ').count() <= 2 && run.stdout.contains("restored without a run"), "{runs}: {run:?}");
     assert!(run.stderr.contains("Warning: job myshop_migrate ran before the rollback"), "{run:?}");
     let warning = "the rollback includes service myshop_web, although";
-    assert!(project.run("rollback --to 1 myshop", 1).await.stderr.contains("add --force"));
+    assert!(project.run("rollback --to 1 myshop", 1).await.stderr.contains("rollback --to 1 --force myshop"));
     assert!(project.run("rollback --plan --force --to 1 myshop", 2).await.stdout.contains(warning));
     assert!(project.run("rollback --force --to 1 myshop", 0).await.stderr.contains(warning));
     assert_eq!(project.images().await, "exit:0 db:1 worker:1");

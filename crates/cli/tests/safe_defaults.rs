@@ -72,7 +72,7 @@ async fn unhealthy_start_with_data_is_awaited_until_its_deployment_has_failed() 
         project.write(&file(&json!({"db": db})));
     };
     write("fail:health");
-    project.fails(&format!("{DEPLOY} --timeout 4s shop"), &["did not converge"]).await;
+    project.fails(&format!("{DEPLOY} --timeout 4s shop"), &["did not converge", "its health check fails"]).await;
     let states = project.run("service ps --format {{.CurrentState}} shop_db", 0).await.stdout;
     assert!(states.starts_with("Starting") && states.lines().count() == 1, "{states}");
 

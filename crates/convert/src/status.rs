@@ -246,7 +246,7 @@ impl<'a> Reporter<'a> {
                 _ if port.host_ips.iter().any(|ip| !ip.is_unspecified() && !ip.is_loopback()) => None,
                 _ => Some("on every node".to_owned()),
             };
-            let sources = (!port.allow_from.is_empty()).then(|| "for the listed sources".to_owned());
+            let sources = port.limits_sources().then(|| "for the listed sources".to_owned());
             Vec::from_iter(nodes.into_iter().chain(sources)).join(", ")
         };
         published_ports(service).map(scope).collect()

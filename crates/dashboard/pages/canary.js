@@ -46,7 +46,7 @@ export function canarySection(id, onTasks) {
   const rollBack = () => {
     const path = `/services/${id}/update?version=${version}&rollback=previous`;
     const request = () => api.get(`/services/${id}`).then(({ Spec }) => ({ method: "POST", path, body: Spec }));
-    rollBackService(swarm.services.get(id)?.Stack, "Roll back the canary", request);
+    rollBackService(swarm.services.get(id)?.Stack, "Roll back the canary", request, true);
   };
   const promoteButton = element("button.main", { click: promote }, "Promote");
   const view = element("section.panel.canary", { hidden: true },

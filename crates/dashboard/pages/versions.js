@@ -56,10 +56,12 @@ export function rollBackStack(stack, version, done, target = version === null ? 
  * @param {string | undefined} stack
  * @param {string} title
  * @param {() => Promise<import("./plan.js").Change>} request
+ * @param {boolean} [isCanary] a canary belongs to the stack only while its deployment is in progress
  */
-export function rollBackService(stack, title, request) {
-  hasSafeDefaults(stack).then(
-    (isManaged) => (isManaged ? rollBackStack(stack ?? "", null, () => {}) : previewChange(title, request())),
+export function rollBackService(stack, title, request, isCanary = false) {
+  const isDeploying = async () => (await api.get(deploymentPath(stack ?? ""))).State === "in-progress";
+  hasSafeDefaults(stack).then((isManaged) => isManaged && (!isCanary || isDeploying())).then(
+    (isOfStack) => (isOfStack ? rollBackStack(stack ?? "", null, () => {}) : previewChange(title, request())),
     (error) => showError(title, error));
 }
 

@@ -351,8 +351,8 @@ impl<'a> Deployment<'a> {
         compat::check_daemon(self.ctx, &stack).await?;
         self.choose_images(&mut stack).await?;
         secrets::note_line_endings(self.ctx, &stack, &self.existing);
-        if self.is_rollback() && !self.options.force {
-            self.keep_databases(&mut stack).await?;
+        if let Some(version) = self.restores.filter(|_| !self.options.force) {
+            self.keep_databases(&mut stack, version).await?;
         }
         if self.options.plan {
             return Ok(Outcome::Planned(Box::new(self.plan(&stack).await?)));

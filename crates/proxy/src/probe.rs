@@ -1,7 +1,7 @@
 //! Sends a task one request as the proxy would, to learn whether it serves a route.
 
 use bytes::Bytes;
-use http::header::{ACCEPT, HOST, LOCATION, USER_AGENT};
+use http::header::{ACCEPT, HOST, LOCATION, SET_COOKIE, USER_AGENT};
 use http::response::Parts;
 use http::{Request, Uri};
 use http_body_util::Empty;
@@ -29,7 +29,13 @@ pub async fn probe_route(
     match send(stream, probe, clock).await {
         Ok(head) => {
             let location = head.headers.get(LOCATION).filter(|_| head.status.is_redirection());
-            (probe.judge(head.status.as_u16()), location.and_then(|to| redirected(probe, to.to_str().ok()?)))
+            let next = location.and_then(|to| redirected(probe, to.to_str().ok()?));
+            // Only a cookie could make the next response differ.
+            let is_loop = next.as_ref() == Some(probe)
+                && location.is_some_and(|to| *to == probe.path)
+                && !head.headers.contains_key(SET_COOKIE);
+            let status = if is_loop { http::StatusCode::LOOP_DETECTED } else { head.status };
+            (probe.judge(status.as_u16()), next.filter(|_| !is_loop))
         }
         Err(error) => {
             tracing::debug!(host = probe.host, "a task did not respond to a probe: {error}");
@@ -112,6 +118,8 @@ mod tests {
             ("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n", false, RouteAnswer::Status(200)),
             ("HTTP/1.0 302 Found\r\nLocation: /login\r\n\r\n", true, RouteAnswer::Status(302)),
             ("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 500 Oops\r\n\r\n", true, RouteAnswer::Status(500)),
+            ("HTTP/1.0 302 Found\r\nLocation: /api\r\n\r\n", true, RouteAnswer::Status(508)),
+            ("HTTP/1.0 302 Found\r\nLocation: /api\r\nSet-Cookie: a=b\r\n\r\n", true, RouteAnswer::Status(302)),
             ("-ERR unknown command\r\n", false, RouteAnswer::Closed),
             ("", true, RouteAnswer::Closed),
         ] {
@@ -122,7 +130,7 @@ mod tests {
                 server.write_all(response.as_bytes()).await.unwrap();
                 (String::from_utf8_lossy(&head[..length]).to_lowercase(), (!closes).then_some(server))
             };
-            let (probe, clock) = (probe(), clock());
+            let (probe, clock) = (RouteProbe { redirects: Some(Default::default()), ..probe() }, clock());
             let (answer, (head, _open)) = tokio::join!(probe_route(Box::new(client), &probe, &clock), serve);
             assert_eq!(answer.0, expected, "{response}");
             assert!(head.starts_with("get /api http/1.1\r\n") && head.contains("\r\nhost: shop.test\r\n"), "{head}");

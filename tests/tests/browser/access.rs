@@ -196,7 +196,7 @@ async fn audit_page_lists_newest_first_filters_and_fits_a_phone() -> Outcome<()>
     browser.navigate(&serve(Arc::new(manager.clone())).await?).await?;
     browser.click("Menu").await?;
     browser.click("Audit").await?;
-    wait_for_elements(&browser, "td .badge", &["denied", "ok"]).await?;
+    wait_for_elements(&browser, "td .badge", &["denied", "accepted"]).await?;
     browser.wait_for_text(&[TEXT, "ssh-key 192.0.2.7", "left out 3 earlier rejections"]).await?;
     browser.assert_fits_phone().await?;
     assert_eq!(browser.run_script("return document.querySelector('main img')").await?, Value::Null);

@@ -90,7 +90,7 @@ async fn stack_rolls_back_to_the_chosen_version_and_forces_only_on_request() -> 
     browser.click("Roll back shop to version 4").await?;
     for (force, plan) in [(false, true), (true, true), (true, false)] {
         let sent = posted(&manager, "/swarmlite/stacks/shop/rollback").await?;
-        assert_eq!(sent, json!({"Version": 4, "Force": force, "Plan": plan}));
+        assert_eq!(sent, json!({"Version": 4, "Force": force, "WithSecrets": false, "Plan": plan}));
     }
     browser.close().await
 }

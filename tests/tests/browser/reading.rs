@@ -91,9 +91,9 @@ async fn logs_resume_when_a_hidden_page_is_shown() -> Outcome<()> {
 #[ignore = "requires chromedriver"]
 async fn resumed_logs_skip_lines_before_the_first_shown() -> Outcome<()> {
     let manager = MockManager::new(json!({"All": true}), |request| {
-        // The page initially loads the last 500 lines. Here, they are all from task 1. The resumed stream adds an older
+        // The page initially loads the last 5000 lines. Here, they are all from task 1. The resumed stream adds an older
         // and a newer line from task 2. The page must skip the older line.
-        let mut lines = vec![(2, 1, "hello"); 499];
+        let mut lines = vec![(2, 1, "hello"); 4999];
         lines.push((3, 1, "good day"));
         if request.contains("&since=") {
             lines.insert(0, (1, 2, "long ago"));
@@ -105,7 +105,7 @@ async fn resumed_logs_skip_lines_before_the_first_shown() -> Outcome<()> {
     browser.wait_for_text(&["good day"]).await?;
     hide_and_show(&browser).await?;
     browser.wait_for_text(&["goodbye"]).await?;
-    let expected = [vec!["hello"; 499], vec!["good day", "goodbye"]].concat();
+    let expected = [vec!["hello"; 4998], vec!["good day", "goodbye"]].concat();
     assert_eq!(displayed_lines(&browser).await?, json!(expected));
     browser.close().await
 }

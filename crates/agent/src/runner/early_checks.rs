@@ -29,7 +29,7 @@ pub(crate) struct EarlyChecks {
     since: Option<Instant>,
     has_passed: bool,
     /// Whether the engine has found the container unhealthy. Only its own next result can then end the start.
-    was_spared: bool,
+    pub(super) was_spared: bool,
 }
 
 /// Returns the pause before the next early check of a container of this age, or `None` if the engine's suffice.

@@ -50,6 +50,7 @@ fn step_input<'a>(
         status,
         observed,
         was_unhealthy: false,
+        is_spared: false,
         was_interrupted: false,
         is_unstarted: false,
         pause: Duration::ZERO,

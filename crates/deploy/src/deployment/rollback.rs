@@ -167,7 +167,7 @@ impl Deployment<'_> {
 
     /// Leaves the databases as they are that the managers would not give their earlier images. Fails if the rollback then
     /// restores no service.
-    pub(super) async fn keep_databases(&mut self, target: &mut Stack) -> Result<(), CommandError> {
+    pub(super) async fn keep_databases(&mut self, target: &mut Stack, version: u64) -> Result<(), CommandError> {
         let set = self.change_set(target, &self.prepare(target).await?).await?;
         let hazards = if set.is_atomic() { self.session.backend().validate(self.ctx, &set).await? } else { Vec::new() };
         let kept = hazards
@@ -181,8 +181,12 @@ impl Deployment<'_> {
         let restores_others =
             !self.to_remove.is_empty() || set.changes.services.iter().any(|spec| !kept.contains(&spec.name));
         let names = Vec::from_iter(kept.iter().map(String::as_str)).join(", ");
-        let reason = "the newer image may have converted its data. To go back with the data, add --with-data; if the earlier \
-                      image can read the current data, add --force";
+        let reason = format!(
+            "the newer image may have converted its data. If the earlier image can read the current data, run \
+             `swarmlite rollback --to {version} --force {}`; if the upgrade was deployed with --backup, --with-data \
+             restores the earlier data too",
+            self.stack
+        );
         if !restores_others {
             return Err(CommandError::text(format!(
                 "cannot roll back stack {}: only service {names} differs, and {reason}.\nNothing was changed.",
