@@ -147,7 +147,7 @@ async fn deploy_and_edit(browser: &Browser) -> Outcome<()> {
     browser.fill("variables", "TAG=7").await?;
     browser.click("Preview changes").await?;
     browser.click("Deploy blog").await?;
-    browser.wait_for_text(&["Stack of 1 service", "my/app:7", "1 of 1 running"]).await?;
+    browser.wait_for_text(&["Stack of 1 service", "my/app:7", "1 of 1 running", "succeeded"]).await?;
     browser.click("Deploy a new version").await?;
     browser.fill("compose", "services: {app: {image: 'my/app:8'}}").await?;
     browser.click("Preview changes").await?;
