@@ -36,6 +36,10 @@ type Node = (&'static str, &'static str, &'static str);
 
 /// Runs `node upgrade`, and returns its output and its steps. The installation fails on the node `full`.
 async fn upgrade(nodes: [Node; 3], flags: &[&str]) -> (RunOutput, Vec<String>) {
+    upgrade_with(FakeDaemon::start(), nodes, flags).await
+}
+
+async fn upgrade_with(daemon: FakeDaemon, nodes: [Node; 3], flags: &[&str]) -> (RunOutput, Vec<String>) {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
     std::fs::write(path("ssh"), SSH).unwrap();
@@ -49,7 +53,7 @@ async fn upgrade(nodes: [Node; 3], flags: &[&str]) -> (RunOutput, Vec<String>) {
     let checksum = finish(checksum).await.stdout[..64].to_owned();
 
     let swarm = json!({"Spec": {"Dispatcher": {"HeartbeatPeriod": 1}}});
-    let (mut daemon, mut listed) = (FakeDaemon::start().on("GET /swarm", Reply::json(swarm)), Vec::new());
+    let (mut daemon, mut listed) = (daemon.on("GET /swarm", Reply::json(swarm)), Vec::new());
     for (name, release, state) in nodes {
         let swarm = json!({"NodeID": name, "LocalNodeState": "active"});
         let running = if release == "new" { checksum.as_str() } else { "other" };
@@ -114,6 +118,16 @@ async fn refused_node_is_upgraded_although_it_is_down() {
         assert_eq!(run.code, Some(0), "{run:?}");
         assert_eq!(steps, ["install b", "restart b"]);
     }
+}
+
+#[tokio::test]
+async fn failed_backup_of_the_state_prevents_the_upgrade() {
+    let daemon = FakeDaemon::start()
+        .on("GET /swarmlite/backup/volumes", Reply::json(json!({"HasStateKey": true})))
+        .on("GET /swarmlite/volume-operations", Reply::json(json!([])))
+        .on("POST /swarmlite/backup/upload", Reply::error(400, "the repository is locked"));
+    let (run, steps) = upgrade_with(daemon, ["m", "a", "b"].map(|name| (name, "0.6.0", "ready")), &[]).await;
+    assert!(run.code == Some(1) && run.stderr.contains("the repository is locked") && steps.is_empty(), "{run:?}");
 }
 
 #[tokio::test]

@@ -63,12 +63,14 @@ pub enum Outcome {
 }
 
 /// Upgrades the nodes, or only checks them if `is_plan`. `ssh_user` logs in to nodes that have no stored destination.
-pub async fn run(
+/// `back_up` runs after all checks and before the first change.
+pub async fn run<E: From<CommandError>>(
     ctx: &dyn Context,
     source: Source,
     ssh_user: Option<&str>,
     is_plan: bool,
-) -> Result<Outcome, CommandError> {
+    back_up: impl Future<Output = Result<(), E>>,
+) -> Result<Outcome, E> {
     let unchanged = with_advice("No node was upgraded.");
     let nodes = sorted_nodes(ctx).await.map_err(&unchanged)?;
     // A node that is down may only have been refused for its release. If it cannot be inspected, it is really down.
@@ -105,10 +107,11 @@ pub async fn run(
     if is_plan {
         return Ok(Outcome::Planned(jobs.into_iter().map(|job| job.destination).collect()));
     }
+    back_up.await?;
     let upgraded = if is_together { switch(ctx, &jobs).await } else { roll(ctx, &jobs).await };
-    upgraded.map(|()| Outcome::UpToDate).map_err(with_advice(
-        "The upgrade has stopped. Correct the problem, and run the same command again to continue.",
-    ))
+    let advice = "The upgrade has stopped. Correct the problem, and run the same command again to continue.";
+    upgraded.map_err(with_advice(advice))?;
+    Ok(Outcome::UpToDate)
 }
 
 /// Upgrades one node at a time.

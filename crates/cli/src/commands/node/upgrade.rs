@@ -2,6 +2,8 @@
 
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::commands::provisioning::SourceFlags;
+use crate::commands::volume::operation::Output;
+use crate::commands::volume::stack_backup::back_up_state;
 use crate::context::Context;
 use crate::error::CliError;
 use clap::Args;
@@ -22,11 +24,22 @@ pub(crate) struct UpgradeArgs {
 /// Runs the command.
 pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliError> {
     let source = args.source.options().open(ctx).await?;
-    match upgrade::run(ctx, source, args.ssh_user.as_deref(), args.plan.plan).await? {
+    match upgrade::run(ctx, source, args.ssh_user.as_deref(), args.plan.plan, back_up(ctx)).await? {
         Outcome::UpToDate => ctx.line("All nodes are up to date."),
         Outcome::Planned(nodes) => {
             nodes.iter().try_for_each(|node| ctx.line(format!("{node}: would be upgraded")))?;
             Err(CliError::Silent(EXIT_CHANGES))
         }
     }
+}
+
+/// Backs up the swarm's state if the swarm has backups, because no earlier release opens the upgraded state.
+async fn back_up(ctx: &Context) -> Result<(), CliError> {
+    if !deploy::backup::scope(ctx, None).await.is_ok_and(|scope| scope.has_state_key == Some(true)) {
+        ctx.note("Warning: the upgrade takes no backup of the swarm's state; see `swarmlite backup setup`");
+        return Ok(());
+    }
+    back_up_state(ctx, &mut Output::new(false)).await.inspect_err(|_| {
+        ctx.note("No node was upgraded, because the backup of the swarm's state has failed:");
+    })
 }

@@ -80,7 +80,7 @@ async fn start(ctx: &Context, name: &str) -> Result<Started, CliError> {
 }
 
 /// Backs up the swarm's state. The leader does that by itself after a volume's backup, and only one can run at a time.
-async fn back_up_state(ctx: &Context, output: &mut Output) -> Result<(), CliError> {
+pub(crate) async fn back_up_state(ctx: &Context, output: &mut Output) -> Result<(), CliError> {
     let mut attempts = 0;
     let started = loop {
         attempts += 1;
