@@ -22,7 +22,6 @@ pub fn choose(before: &Snapshot, service: &Service, explicit: &[u16]) -> BTreeSe
     everywhere.extend(before.service_named(&service.spec.name).into_iter().flat_map(|old| old.ports_on_every_node()));
     everywhere.extend(explicit.iter().chain(&WEB_PORTS));
     // A port that is bound to an address is open only where the user has said.
-
     let new = service.spec.mesh_ports().filter(|port| !port.is_bound()).map(PortConfig::number);
     // A rollback can bring a port back that the spec no longer has.
     let earlier = service.progress.local_ports.iter().copied().filter(|number| !everywhere.contains(number));

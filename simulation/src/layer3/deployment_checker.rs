@@ -1,7 +1,7 @@
 //! Checks in every committed state that the deployed stack is on one release, and that its outcomes are true.
 
 use super::deployment_user::{
-    CRASHING_IMAGE, FAILING_SITE_IMAGE, OBJECTS, RELEASE_PREFIX, STACK, UNHEALTHY_IMAGE, WEB,
+    CRASHING_IMAGE, DATABASE, FAILING_SITE_IMAGE, OBJECTS, RELEASE_PREFIX, STACK, UNHEALTHY_IMAGE, WEB,
 };
 use super::workload_coverage::WorkloadEvent;
 use crate::event;
@@ -30,6 +30,8 @@ pub(super) struct DeploymentChecker {
     ever_kept: BTreeSet<(&'static str, u64)>,
     /// The versions that are a user's rollbacks.
     manual_rollbacks: BTreeSet<u64>,
+    /// The database's release in the last checked state.
+    database: Option<u64>,
 }
 
 // === impl DeploymentChecker ===
@@ -94,6 +96,10 @@ impl DeploymentChecker {
             let release = release_of_object(state, name).ok_or_else(|| format!("{name} is missing"))?;
             if outcome.kept.iter().any(|(kept, _)| kept == name) {
                 self.kept.insert((name, release));
+                self.ever_kept.insert((name, release));
+            }
+            // A user's rollback leaves a working database as it is, instead of giving it an earlier image.
+            if name == DATABASE && self.database.replace(release) == Some(release) && all.latest.is_manual_rollback {
                 self.ever_kept.insert((name, release));
             }
             if outcome.restored.is_some() && self.kept.contains(&(name, release))

@@ -135,8 +135,7 @@ async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
 }
 
 async fn deploy_and_edit(browser: &Browser) -> Outcome<()> {
-    let compose = "services: {app: {image: 'my/app:${TAG:?set a tag}', deploy: {labels: [
-        swarmlite.update.canary=1, 'swarmlite.autoscale=min=1,max=3,requests=10', swarmlite.route=blog.test=80]}}}";
+    let compose = "services: {app: {image: 'my/app:${TAG:?set a tag}', deploy: {labels: [swarmlite.update.canary=1]}}}";
     browser.click("Services").await?;
     browser.click("Deploy a stack").await?;
     browser.fill("name", "blog").await?;
@@ -157,26 +156,41 @@ async fn deploy_and_edit(browser: &Browser) -> Outcome<()> {
     assert_eq!(counts[0], counts[1], "the plan of an update must remove as many tasks as it adds");
     browser.click("Back").await?;
     browser.click("Cancel").await?;
-    browser.click("Routes").await?;
-    browser.wait_for_text(&["blog.test", "the built-in proxy is off", "down"]).await?;
+    browser.click("Services").await?;
     browser.click("blog_app").await?;
-    browser.wait_for_text(&["Autoscaling", "1 to 3 tasks"]).await?;
-    let endings =
-        [("Roll back canary", "Roll back the canary", "rolled back"), ("Promote", "Promote the canary", "up to date")];
-    for (button, confirmation, outcome) in endings {
+    let rollback = ["Roll back canary", "Preview changes", "Roll back blog to its previous good version"];
+    for buttons in [&rollback[..], &["Promote", "Promote the canary"]] {
         browser.click("Edit").await?;
         browser.fill("limit-memory", "300").await?;
         browser.click("Preview changes").await?;
         browser.click("Update blog_app").await?;
         browser.wait_for_text(&["Canary deployment waiting"]).await?;
-        browser.click(button).await?;
-        browser.click(confirmation).await?;
-        browser.wait_for_text(&[outcome]).await?;
+        for button in buttons {
+            browser.wait_for_text(&[button]).await?;
+            browser.click(button).await?;
+        }
         let hidden = wait::until("the canary view closes", TIMEOUT, || async {
             let hidden = browser.run_script("return document.querySelector('.canary').hidden").await?;
             if hidden == json!(true) { Ok(()) } else { Err("it is visible".to_owned()) }
         });
         hidden.await?;
     }
-    browser.wait_for_text(&["limit 300 MiB"]).await
+    browser.wait_for_text(&["up to date", "limit 300 MiB"]).await?;
+    add_route(browser).await
+}
+
+async fn add_route(browser: &Browser) -> Outcome<()> {
+    let compose = "services: {app: {image: 'my/app:7', deploy: {labels: [
+        'swarmlite.autoscale=min=1,max=3,requests=10', swarmlite.route=blog.test=80]}}}";
+    browser.click("Services").await?;
+    browser.click("Deploy a stack").await?;
+    browser.fill("name", "blog").await?;
+    browser.fill("compose", compose).await?;
+    browser.click("Preview changes").await?;
+    browser.click("Deploy blog").await?;
+    browser.wait_for_text(&["Stack of 1 service"]).await?;
+    browser.click("Routes").await?;
+    browser.wait_for_text(&["blog.test", "the built-in proxy is off", "down"]).await?;
+    browser.click("blog_app").await?;
+    browser.wait_for_text(&["Autoscaling", "1 to 3 tasks"]).await
 }

@@ -140,6 +140,8 @@ async fn rollback_leaves_no_database_down() -> Outcome<()> {
         log_step("a rollback to a release that cannot read the data …");
         project.deploy(&redis(8, "exec /tmp/redis-server --appendonly yes"), 0).await?;
         let output = project.cli.run(&project.cluster.nodes[0], &["rollback"]).await?;
+        ensure(output.code == 1 && output.stderr.contains("Nothing was changed"), output.report("it is refused"))?;
+        let output = project.cli.run(&project.cluster.nodes[0], &["rollback", "--force"]).await?;
         ensure(output.code == 1 && output.stderr.contains("unknown format"), output.report("it fails with the cause"))?;
         let status = project.run(&["status"]).await?;
         ensure(status.contains("redis:8"), status)

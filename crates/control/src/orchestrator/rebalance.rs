@@ -239,7 +239,8 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     None
 }
 
-/// Creates the replacement, and starts it unless the old task must stop first. Does nothing if there are not enough addresses for both.
+/// Creates the replacement, and starts it unless the old task must stop first. Does nothing if there are not enough
+/// addresses for both.
 fn start_move(
     context: &ServiceContext<'_>,
     slots: &mut Slots,
