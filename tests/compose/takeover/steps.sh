@@ -144,6 +144,9 @@ END
     compose up --detach
     for service in web db gallery; do compose exec -T $service sh -c "'echo orders >/data/table'"; done
     compose stop
+    # The override file exists only on the server.
+    refuses COMPOSE_FILE=compose.yaml:compose.override.yaml
+    export COMPOSE_FILE=compose.yaml
     refuses "\`$HOST_DATA/mounts/files:/data\`" "\`$HOST_DATA/rows:/data\`" '`./library/photos:/data/photos`'
     sed -i "s|\${PWD}|$HOST_DATA/mounts|; s|\"rows:|\"$HOST_DATA/rows:|; s|\"./library:/data\"|&, ./library/photos:/data/photos|" \
         compose.yaml
