@@ -31,7 +31,8 @@ services:
     depends_on:
       - wordpress
     ports:
-      - "8080:80"
+      # Visitors keep the address of the first server after its drain.
+      - {published: 8080, target: 80, mode: ingress}
     volumes:
       - html:/var/www/html
       - ./uploads:/srv/wp-content/uploads:ro
