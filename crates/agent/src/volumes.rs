@@ -12,11 +12,11 @@ use crate::requests::{RequestContext, RequestLimiter};
 use crate::{collector, marks, names};
 use compact::Collect;
 use engine::staging::{self, StagingOutcome};
-use engine::{Engine, NewBackup, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
+use engine::{Engine, RepositoryAccess, VolumeSize, VolumeUser, VolumeWork};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::{
-    BackupPass, CopyPass, Protection, RegistryAuth, RemovalFacts, STACK_LABEL, TaskState, TransferProgress, VolumeCall,
-    VolumeFailure, VolumeName, VolumeRequest, VolumeResponse, VolumeUsage, persisted,
+    Consistency, CopyPass, Protection, RegistryAuth, RemovalFacts, STACK_LABEL, TaskState, TransferProgress,
+    VolumeCall, VolumeFailure, VolumeName, VolumeRequest, VolumeResponse, VolumeUsage, persisted,
 };
 use seams::Tasks;
 use std::collections::BTreeMap;
@@ -79,7 +79,12 @@ pub(crate) async fn serve(
     let VolumeCall { fence, request } = persisted::decode(encoded)
         .map_err(|_| VolumeFailure::permanent("the node does not support this volume request; upgrade the node"))?;
     let volumes = named_volumes(&request);
-    volumes.iter().try_for_each(|name| engine::check_volume_name(name))?;
+    // Only the requests that read or replace data through the host can name a host path.
+    let takes_paths = matches!(request, VolumeRequest::Inspect { .. } | VolumeRequest::SavePoint { .. });
+    volumes
+        .iter()
+        .filter(|name| !takes_paths || name.host_path().is_none())
+        .try_for_each(|name| engine::check_volume_name(name))?;
     let (volume, done_bytes) = (volumes.first().copied().cloned(), Arc::new(AtomicU64::new(0)));
     let calls = &node.context.volume_calls;
     let is_fenced = fence.is_some();
@@ -122,20 +127,24 @@ fn named_volumes(request: &VolumeRequest) -> Vec<&VolumeName> {
         | R::ListRetired
         | R::Purge { .. }
         | R::Protect(_)
+        | R::ListPoints { .. }
+        | R::Expire(_)
+        | R::ReplaceDirectory { .. }
         | R::ListOfStack { .. } => Vec::new(),
         R::Undelete { volume, copy, .. } => vec![volume, copy],
-        R::Inspect { volumes, .. } | R::BackUpFrozen { volumes, .. } => volumes.iter().collect(),
+        R::Inspect { volumes, .. } => volumes.iter().collect(),
+        R::SavePoint { point, .. } => point.volumes.keys().collect(),
+        R::Download { downloads, .. } => {
+            downloads.iter().filter(|own| own.directory.is_none()).map(|own| &own.staging.name).collect()
+        }
         R::Stage { volume, staging, .. } | R::Discard { volume, staging, .. } => vec![volume, staging],
         R::Activate { volume, staging } => vec![volume, &staging.name],
-        R::Receive { staging, .. } | R::Restore { staging, .. } => vec![&staging.name],
+        R::Receive { staging, .. } => vec![&staging.name],
         R::Send { volume, .. }
         | R::Bind { volume, .. }
         | R::Remove { volume, .. }
         | R::Mark { volume, .. }
-        | R::RemoveOfStack { volume, .. }
-        | R::Backup { volume, .. }
-        | R::ListBackups { volume, .. }
-        | R::ExpireBackups { volume, .. } => vec![volume],
+        | R::RemoveOfStack { volume, .. } => vec![volume],
     }
 }
 
@@ -228,41 +237,32 @@ async fn execute(
         }
         VolumeRequest::RemoveOfStack { stack, volume } => remove_of_stack(node, &stack, &volume).await.map(done),
         VolumeRequest::RunCommand { task, command } => command::run(node, &task, command).await.map(done),
-        VolumeRequest::Backup { volume, repository, swarm, pass, time, create_repository } => {
-            if pass == BackupPass::Stopped {
-                check_no_writers(engine, &volume).await?;
+        VolumeRequest::SavePoint { repository, point } => {
+            for (volume, consistency) in &point.volumes {
+                if *consistency == Consistency::Stopped && volume.host_path().is_none() {
+                    check_no_writers(engine, volume).await?;
+                }
             }
             let access = RepositoryAccess { repository: &repository, cache_dir };
-            let new = NewBackup { volume, swarm, time, pass, create_repository };
-            engine.volume_back_up(access, &new, work).await.map(VolumeResponse::BackedUp)
-        }
-        VolumeRequest::BackUpFrozen { volumes, repository, swarm, time, create_repository } => {
-            let access = RepositoryAccess { repository: &repository, cache_dir };
-            let new =
-                |volume| NewBackup { volume, swarm: swarm.clone(), time, pass: BackupPass::Live, create_repository };
-            let backups: Vec<NewBackup> = volumes.into_iter().map(new).collect();
-            engine.volume_back_up_frozen(access, &backups, work).await.map(VolumeResponse::Backups)
+            engine.save_point(access, &point, work).await.map(VolumeResponse::Saved)
         }
         VolumeRequest::ProbeRepository { repository, create } => {
             let access = RepositoryAccess { repository: &repository, cache_dir };
             engine.probe_repository(access, create).await.map(VolumeResponse::Repository)
         }
-        VolumeRequest::ListBackups { volume, repository } => {
+        VolumeRequest::ListPoints { repository, volumes } => {
             let access = RepositoryAccess { repository: &repository, cache_dir };
-            engine.volume_backups(access, &volume).await.map(VolumeResponse::Backups)
+            engine.list_points(access, &volumes).await.map(VolumeResponse::Points)
         }
-        VolumeRequest::Restore { staging, repository, backup } => {
-            staging::verify(engine, &staging).await?;
-            let access = RepositoryAccess { repository: &repository, cache_dir };
-            engine.volume_restore(access, &backup, &staging.name, work).await?;
-            Ok(VolumeResponse::Transferred { bytes: backup.bytes.unwrap_or(work.done_bytes()) })
-        }
-        VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify, spared } => {
-            let access = RepositoryAccess { repository: &repository, cache_dir };
-            if verify {
-                engine.volume_verify_backup(access, &volume, &swarm).await?;
+        VolumeRequest::Download { repository, downloads } => {
+            for download in downloads.iter().filter(|download| download.directory.is_none()) {
+                staging::verify(engine, &download.staging).await?;
             }
-            engine.volume_expire_backups(access, &volume, &swarm, retention, &spared).await.map(done)
+            engine.download(RepositoryAccess { repository: &repository, cache_dir }, &downloads, work).await.map(done)
+        }
+        VolumeRequest::Expire(expiry) => engine.expire_points(cache_dir, &expiry).await.map(done),
+        VolumeRequest::ReplaceDirectory { directory, staging, step } => {
+            engine.replace_directory(&directory, &staging, step, work).await
         }
     }
 }
@@ -289,8 +289,11 @@ async fn inspect(
     let measure = |name: VolumeName| async move {
         let Some(state) = engine.volume(&name).await? else { return Ok(None) };
         let size = sizes.get(engine, &name, allow_cached).await?;
-        let (labels, unsupported) = (state.labels, state.unsupported);
-        Ok::<_, VolumeFailure>(Some((name, VolumeUsage { bytes: size.bytes, files: size.files, labels, unsupported })))
+        let (labels, unsupported, directory) = (state.labels, state.unsupported, state.directory);
+        Ok::<_, VolumeFailure>(Some((
+            name,
+            VolumeUsage { bytes: size.bytes, files: size.files, labels, unsupported, directory },
+        )))
     };
     let results = stream::iter(names).map(measure).buffer_unordered(MAX_CONCURRENT_INSPECTIONS);
     let results: Vec<_> = if allow_partial {

@@ -27,6 +27,7 @@ pub use convert::secrets::certificate_scope;
 pub use convert::{ManagerView, RaftView, Reachability};
 pub use engine_proxy::proxy::{EngineDial, UnixEngine};
 pub use extensions::stack_deploy::DeploymentLimit;
+pub use extensions::volumes::stack_restore::pending_rollback;
 pub use server::connections::Authenticator;
 pub use swarm::exec::{ArchiveAction, ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 pub use swarm::networks::NetworkView;

@@ -11,7 +11,9 @@ use crate::extensions::pushed_images;
 use crate::extensions::stack_copies;
 use crate::extensions::stats;
 use crate::extensions::stop::{self, StopTarget};
-use crate::extensions::volumes::{host_paths, operations, records, retired, scope, setup, unrecorded};
+use crate::extensions::volumes::{
+    host_paths, operations, records, retired, setup, stack_backup, stack_restore, unrecorded,
+};
 use crate::extensions::{access, access_log, route_dns, route_list};
 use crate::extensions::{alerts, change_set, commit, import, stack_deploy, stack_history, stack_state};
 use crate::handlers::image_lookup;
@@ -280,7 +282,9 @@ pub static TABLE: &[ApiRoute] = &[
     // Changes nothing, but returns the backup secret.
     write("POST", "/swarmlite/backup/prepare", Admin, |api, r, _| Box::pin(setup::prepare(api, r))),
     write("POST", "/swarmlite/backup/setup", Admin, |api, r, _| Box::pin(setup::setup(api, r))),
-    read("GET", "/swarmlite/backup/volumes", Deploy, |api, r, _| Box::pin(scope::inspect(api, r))),
+    write("POST", "/swarmlite/backup/run", Deploy, |api, r, _| Box::pin(stack_backup::run(api, r))),
+    read("GET", "/swarmlite/stacks/{id}/backups", Admin, |api, r, id| Box::pin(stack_backup::list(api, r, id))),
+    write("POST", "/swarmlite/stacks/{id}/restore", Admin, |api, r, id| Box::pin(stack_restore::restore(api, r, id))),
     read("GET", "/swarmlite/routes", View, |api, r, _| Box::pin(route_list::list(api, r))),
     read("GET", "/swarmlite/routes/dns", Viewer, |api, r, _| Box::pin(route_dns::inspect(api, r))),
     unaudited(write("POST", "/swarmlite/routes/check", Admin, |api, r, _| Box::pin(route_list::check(api, r)))),

@@ -123,9 +123,8 @@ async fn refused_node_is_upgraded_although_it_is_down() {
 #[tokio::test]
 async fn failed_backup_of_the_state_prevents_the_upgrade() {
     let daemon = FakeDaemon::start()
-        .on("GET /swarmlite/backup/volumes", Reply::json(json!({"HasStateKey": true})))
         .on("GET /swarmlite/volume-operations", Reply::json(json!([])))
-        .on("POST /swarmlite/backup/upload", Reply::error(400, "the repository is locked"));
+        .on("POST /swarmlite/backup/upload", Reply::error(409, "the repository is locked"));
     let (run, steps) = upgrade_with(daemon, ["m", "a", "b"].map(|name| (name, "0.6.0", "ready")), &[]).await;
     assert!(run.code == Some(1) && run.stderr.contains("the repository is locked") && steps.is_empty(), "{run:?}");
 }

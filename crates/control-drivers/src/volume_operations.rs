@@ -10,6 +10,7 @@ use crate::{BACKOFF, MAX_SLEEP, Stopped};
 use calls::Attempt;
 use control::InjectedBugs;
 use features::volume_operations::advance::{self, Step};
+use features::volume_operations::repository_check;
 
 use features::volume_operations::{CLOCK_JUMP_MIN, Scan, arrival, damage, queue};
 use futures::StreamExt;
@@ -26,6 +27,8 @@ use store::{Changes, Delta, Event, Object, ProposeError, ReadError, Snapshot, St
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+/// How often the leader looks for a swarm that was restored from this one.
+const SUCCESSOR_INTERVAL: Duration = Duration::from_hours(6);
 /// The shortest time between two passes over all volumes.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,7 +56,7 @@ struct Driver {
     bugs: InjectedBugs,
     /// Signals a change to anything but a task.
     objects_changed: watch::Sender<()>,
-    /// Signals a change to an operation, a node, or a task with local volumes.
+    /// Signals a change to an operation, a node or a task.
     progress_possible: watch::Sender<()>,
 }
 
@@ -93,6 +96,7 @@ impl Driver {
             stopped = self.run_operations() => stopped,
             stopped = self.manage_queue() => stopped,
             stopped = self.start_automatic() => stopped,
+            stopped = self.watch_for_successor() => stopped,
 
         }
     }
@@ -107,7 +111,7 @@ impl Driver {
                 Event::Commit(commit) => {
                     for delta in &commit.deltas {
                         match delta.after.as_ref().or(delta.before.as_ref()) {
-                            Some(Object::Task(task)) => progress |= task.has_local_volumes(),
+                            Some(Object::Task(_)) => progress = true,
                             Some(Object::Node(_) | Object::VolumeOperation(_)) => (objects, progress) = (true, true),
                             _ => objects = true,
                         }
@@ -147,7 +151,10 @@ impl Driver {
                 let snapshot = self.client.local();
                 let transaction = match name {
                     Some(name) => scan.volume(&snapshot, name),
-                    None => scan.state(&snapshot).or_else(|| scan.repository_check(&snapshot)),
+                    None => scan
+                        .host_paths(&snapshot)
+                        .or_else(|| scan.state(&snapshot))
+                        .or_else(|| scan.repository_check(&snapshot)),
                 };
                 if let Some(transaction) = transaction {
                     if !self.propose(transaction, &mut 0).await? {
@@ -160,6 +167,27 @@ impl Driver {
             let wake_at = scan.wake_at;
             sleep(SCAN_INTERVAL).await;
             self.wait(&mut changed, wake_at).await;
+        }
+    }
+
+    /// Finds out whether the swarm was recovered on other servers, as it may have been while its managers were off.
+    async fn watch_for_successor(&self) -> Result<Infallible, Stopped> {
+        loop {
+            let snapshot = self.client.local();
+            let has_backup = snapshot.cluster().is_some_and(|cluster| cluster.state_backup.last_success.is_some());
+            if let Ok(credentials) = control::backup_settings::credentials(&snapshot)
+                && has_backup
+                && !snapshot.is_rehearsal()
+                // The next backup reports a repository that cannot be read.
+                && let Ok(found) = self.executor.find_successor(&credentials.repository).await
+            {
+                let mut failures = 0;
+                while let Some(transaction) =
+                    repository_check::record_successor(&self.client.local(), found.clone(), self.now())
+                    && !self.propose(transaction, &mut failures).await?
+                {}
+            }
+            sleep(SUCCESSOR_INTERVAL).await;
         }
     }
 
@@ -221,6 +249,10 @@ impl Driver {
                 Step::Commit(transaction) => _ = self.propose(transaction, &mut failures).await?,
                 Step::Wait(until) => self.wait(&mut changed, Some(until)).await,
                 Step::Run => self.run_phase(&snapshot, operation, &mut changed).await?,
+                Step::RollBack(request) => {
+                    let code = self.executor.roll_back(&snapshot, &request, now);
+                    self.propose(advance::switch(&snapshot, operation, code, now), &mut failures).await?;
+                }
                 Step::Return(reason) => {
                     let transaction = arrival::give_up(&snapshot, operation, &reason, self.new_id(), self.now());
                     self.propose(transaction, &mut failures).await?;
@@ -237,8 +269,14 @@ impl Driver {
         operation: &VolumeOperation,
         changed: &mut watch::Receiver<()>,
     ) -> Result<(), Stopped> {
-        let attempt =
-            Attempt { executor: self.executor.as_ref(), snapshot, operation, now: self.now(), bugs: self.bugs };
+        let attempt = Attempt {
+            executor: self.executor.as_ref(),
+            client: self.client.as_ref(),
+            snapshot,
+            operation,
+            now: self.now(),
+            bugs: self.bugs,
+        };
         let interrupted = async {
             while self.snapshot_if_running(operation).is_some() {
                 self.wait(changed, None).await;

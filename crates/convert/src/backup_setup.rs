@@ -119,9 +119,12 @@ impl Setup {
         if state.is_rehearsal() {
             return Err(refuse(&"this swarm is a rehearsal, which never writes to a repository"));
         }
+        let host_paths = state.is_upgraded().then_some((labels::POLICY_BACKUP_HOST_PATHS, "on"));
         let policies = &mut cluster.spec.labels;
         policies.insert(labels::POLICY_BACKUP_REPOSITORY.to_owned(), request.repository.trim().to_owned());
-        for (label, default) in DEFAULT_SCHEDULES.into_iter().chain([(labels::POLICY_BACKUP_SECRET, SECRET_NAME)]) {
+        for (label, default) in
+            DEFAULT_SCHEDULES.into_iter().chain([(labels::POLICY_BACKUP_SECRET, SECRET_NAME)]).chain(host_paths)
+        {
             policies.entry(label.to_owned()).or_insert_with(|| default.to_owned());
         }
         let settings = SwarmBackup::from_labels(policies).map_err(Failure::bad_request)?;

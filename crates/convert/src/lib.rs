@@ -11,7 +11,7 @@ pub mod access;
 mod acme_settings;
 mod alert_settings;
 mod allow_from;
-pub mod backup_scope;
+
 mod backup_settings;
 pub mod backup_setup;
 pub mod body_size;
@@ -70,8 +70,8 @@ pub use stack_copy::{stack_copy, stack_copy_request};
 pub use standby::DesiredStates;
 pub use task::task;
 pub use volume::{
-    CopySizes, drill_summary, newest_first, node_with_hostname, operation_node, outcome, recorded_nodes, swarm_volume,
-    volume_backup, volume_operation,
+    CopySizes, backup_point, drill_summary, newest_first, node_with_hostname, operation_node, outcome, recorded_nodes,
+    swarm_volume, volume_backup, volume_operation,
 };
 pub use watch::{ChangeSet, ReportedHealth, watch_update};
 

@@ -71,7 +71,7 @@ pub fn report(
     let is_whole_swarm = only.is_none() && !state.is_restricted();
     let scope = (!is_whole_swarm).then(|| Dependencies::of(state, &services, volumes.chain(hosts)));
     let problems = problems(state, &stacks, scope.as_ref(), inputs, now);
-    let mut risks = protection::risks(state, &protection::data_mounts(state, services.iter().copied()), now);
+    let mut risks = protection::risks(state, &protection::data_mounts(state, services.iter().copied()));
     // An empty swarm and a stack copy have nothing to alert about.
     risks.extend(protection::missing_webhook(state).filter(|_| services.iter().any(|s| !state.is_of_stack_copy(s))));
     let runs_proxy = |node: &&Arc<Node>| state.cluster().is_some_and(|cluster| cluster.spec.policy.is_route_node(node));
@@ -95,7 +95,7 @@ fn mount_report(state: &Snapshot, mount: &DataMount) -> MountReport {
         DataSource::Anonymous(path) => ("anonymous", path.as_str()),
         DataSource::Bind(path) => ("bind", path.as_str()),
     };
-    let backup = mount.record(state).and_then(|volume| volume.backup.last_success.as_ref());
+    let backup = mount.status(state).and_then(|(_, status)| status.last_success.as_ref());
     MountReport {
         kind: kind.to_owned(),
         source: source.to_owned(),

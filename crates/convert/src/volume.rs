@@ -152,6 +152,18 @@ pub fn volume_backup(backup: &BackupInfo) -> VolumeBackup {
     }
 }
 
+/// Converts a point.
+pub fn backup_point(state: &Snapshot, point: &model::BackupPoint) -> docker_api::BackupPoint {
+    let foreign = state.cluster().is_some_and(|cluster| !cluster.has_in_history(&point.info));
+    docker_api::BackupPoint {
+        backup: VolumeBackup { foreign, ..volume_backup(&point.info) },
+        volumes: point.volumes.keys().map(|name| name.host_path().unwrap_or(name.as_str()).to_owned()).collect(),
+        version: point.label.version,
+        is_complete: point.is_complete(),
+        missing: point.label.missing.iter().cloned().collect(),
+    }
+}
+
 /// Converts an operation. `DoneBytes` is left empty, because only the node that copies the data knows the progress.
 pub fn volume_operation(state: &Snapshot, operation: &VolumeOperation, now: Timestamp) -> docker_api::VolumeOperation {
     let node = |id: &NodeId| operation_node(state, operation, id);
@@ -159,12 +171,15 @@ pub fn volume_operation(state: &Snapshot, operation: &VolumeOperation, now: Time
         name: name.to_string(),
         size: volume.bytes,
         backup: volume.backup.as_ref().map(volume_backup),
+        host_path: name.host_path().unwrap_or_default().to_owned(),
+        directory: volume.directory.clone().unwrap_or_default(),
     });
     let removes = match &operation.kind {
         OperationKind::Remove { copies, .. } => &copies[..],
         _ => &[],
     };
-    let total_bytes = operation.volumes.values().try_fold(0, |sum: u64, v| Some(sum.saturating_add(v.bytes?)));
+    let mut saved = operation.volumes.values().filter(|volume| volume.problem.is_none() || volume.bytes.is_some());
+    let total_bytes = saved.try_fold(0, |sum: u64, v| Some(sum.saturating_add(v.bytes?)));
     let held_so_far = operation.stopped_at.map(|at| now.since(at));
     let (outcome, error) = outcome(operation);
     let first = operation.volumes.keys().next().filter(|_| operation.details.start_failure.is_some());
@@ -175,6 +190,9 @@ pub fn volume_operation(state: &Snapshot, operation: &VolumeOperation, now: Time
         id: operation.id.to_string(),
         kind: operation.kind.as_str().into(),
         method: method(operation).into(),
+        stack: operation.details.stack.clone().unwrap_or_default(),
+        missing: operation.gaps(),
+        state_error: operation.details.state_failure.clone().unwrap_or_default(),
         trigger: operation.trigger_name().into(),
         phase: if operation.awaits_tasks() { "starting" } else { operation.phase.as_str() }.into(),
         check_id: queue::blocking_check(state, operation).map(|check| check.id.to_string()).unwrap_or_default(),

@@ -86,6 +86,8 @@ pub struct Options {
     pub backup: Option<std::rc::Rc<dyn backup::StackBackup>>,
     /// Whether the caller of a rollback has stopped the stack, and restores the data of that version.
     pub restores_data: bool,
+    /// Whether that data is the one that the stack's last restore has replaced.
+    pub undoes_restore: bool,
     /// Whether a rollback gives secrets the values that they had in its version.
     pub restores_secrets: bool,
 }
@@ -110,6 +112,7 @@ impl Default for Options {
             allowed_empty: Vec::new(),
             backup: None,
             restores_data: false,
+            undoes_restore: false,
             restores_secrets: false,
         }
     }
@@ -464,6 +467,8 @@ impl<'a> Deployment<'a> {
             self.read_again(stack).await?;
         };
         self.warn_if_backup_is_unrecorded(committed.is_some());
+        // A rollback with data has yet to happen, so its services still use these files.
+        earlier_files.retain(|_| !self.options.restores_data);
         if let Err(error) = self.remove_unused_files(earlier_files).await {
             self.ctx.warn(&format!("Note: failed to remove the old files of stack {}: {error}", self.stack));
         }

@@ -107,7 +107,7 @@ fn affects_routes(delta: &Delta) -> bool {
                 networks,
                 canaries,
                 service.progress.is_authenticator,
-                service.progress.stop.as_ref().map(|stop| stop.page.clone()),
+                service.maintenance_page().cloned(),
             ))
         }
         _ => None,
@@ -173,7 +173,13 @@ mod tests {
         let mut certificate = testing::secret("a.org");
         certificate.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), "a.org".into());
         let stopped = |page: &str| {
-            let stop = model::ServiceStop { at: Timestamp(1), spec_version: 0, page: page.into(), start: None };
+            let stop = model::ServiceStop {
+                cause: model::StopCause::User,
+                at: Timestamp(1),
+                spec_version: 0,
+                page: page.into(),
+                start: None,
+            };
             service(|s| (s.spec.routes, s.progress.stop) = (routed("b.org"), Some(stop.into())))
         };
         let steps: [(&str, Change, &[u64]); 17] = [

@@ -1,16 +1,19 @@
-//! Bodies of the routes that set up backups, and that describe the data of a stack as a whole.
+//! Bodies of the routes that set up backups, and that back up and restore a stack as a whole.
 //!
 //! | Route | Role | Request | Response |
 //! |---|---|---|---|
 //! | `POST /swarmlite/backup/prepare` | admin | [`BackupSetupRequest`] | [`BackupPreparation`] |
 //! | `POST /swarmlite/backup/setup` | admin | [`BackupSetupRequest`] | [`BackupSetupResponse`] |
-//! | `GET /swarmlite/backup/volumes` | deploy | `?stack=NAME` | [`BackupScope`] |
+//! | `POST /swarmlite/backup/run` | deploy | `?stack=NAME`, or all services | [`BackupRun`] |
+//! | `GET /swarmlite/stacks/{name}/backups` | admin | | array of [`BackupPoint`], oldest first |
+//! | `POST /swarmlite/stacks/{name}/restore` | admin | [`StackRestoreRequest`] | [`StackRestore`] |
 //!
 //! `prepare` changes nothing. It returns the credentials that `setup` will store, so that the client can save them
 //! before the repository is created. Both fail with 502 if a node cannot use the repository.
 
 use crate::Secret;
 use crate::go::omit;
+use crate::{GoTime, VolumeBackup, VolumeOperation};
 use std::collections::BTreeMap;
 
 bodies! {
@@ -32,6 +35,8 @@ bodies! {
         "Credentials" credentials: BTreeMap<String, Secret>, "omit";
         /// The text of the recovery file.
         "RecoveryFile" recovery_file: Secret, "omit";
+        /// The host paths that backups will include.
+        "HostPaths" host_paths: Vec<HostPathSize>, "omit";
     }
 
     /// The backup settings that are in effect after a setup.
@@ -52,31 +57,65 @@ bodies! {
         "Warnings" warnings: Vec<String>, "omit";
     }
 
-    /// The data of a stack, or of all services.
-    pub struct BackupScope {
-        /// The volumes that backups cover. One operation handles each group.
-        "Groups" groups: Vec<VolumeGroup>;
-        /// The writable mounts that backups do not cover.
-        "Omitted" omitted: Vec<OmittedMount>;
-        /// Whether the backup secret has the key for the swarm's state, or `null` for a limited user.
-        "HasStateKey" has_state_key: Option<bool>;
-        /// The ID of a node on which all groups of the stack can be restored, or empty.
-        "RestoreNode" restore_node: String, "omit";
+    /// A writable host path of a stack.
+    pub struct HostPathSize {
+        /// The stack.
+        "Stack" stack: String;
+        /// The path.
+        "Path" path: String;
+        /// The size in bytes, or `null` if its node did not report it in time.
+        "Size" size: Option<u64>;
     }
 
-    /// Volumes that the same tasks mount.
-    pub struct VolumeGroup {
-        /// The volumes, by name.
+    /// The backups that a request has started.
+    pub struct BackupRun {
+        /// The operations: one for each stack and node, and one for each group of linked volumes outside stacks.
+        "Operations" operations: Vec<VolumeOperation>;
+        /// The data that none of them reports on and that is not saved, each with the reason.
+        "Missing" missing: Vec<String>, "omit";
+        /// An operation that uses some of the data. Nothing was started, so repeat the request once it has ended.
+        "WaitsFor" waits_for: Option<VolumeOperation>, "omit";
+    }
+
+    /// The data of a stack on one node at one moment.
+    pub struct BackupPoint {
+        /// The snapshot in the repository.
+        "Backup" backup: VolumeBackup;
+        /// Its volumes and host paths.
         "Volumes" volumes: Vec<String>;
-        /// Whether a node has data of these volumes. It has none before a task has mounted them.
-        "HasData" has_data: bool;
+        /// The version of the stack that ran, or 0 if it is unknown.
+        "Version" version: u64;
+        /// Whether it has all data that the stack had on the node. A backup of single volumes makes no such claim.
+        "Complete" is_complete: bool;
+        /// The data that it was meant to have, but lacks.
+        "Missing" missing: Vec<String>, "omit";
     }
 
-    /// A writable mount without backups.
-    pub struct OmittedMount {
-        /// The mount, such as `volume shop_cache`.
-        "Name" name: String;
-        /// The reason.
-        "Reason" reason: String;
+    /// A request to replace the data of a stack.
+    pub struct StackRestoreRequest {
+        /// Selects the newest point at or before this time. `null` selects the newest point.
+        "At" at: Option<GoTime>, "omit";
+        /// The preferred node for the data whose own node is lost.
+        "Node" node: String, "omit";
+        /// Whether to restore only the data whose node is lost.
+        "LostOnly" is_lost_only: bool, "omit";
+        /// Whether to return to the data that the last restore has replaced, instead of restoring a point.
+        "Undo" is_undo: bool, "omit";
+        /// Whether to only describe the restore.
+        "DryRun" is_dry_run: bool, "omit";
+    }
+
+    /// A restore of a stack.
+    pub struct StackRestore {
+        /// The time of the data to which the stack returns.
+        "Time" time: GoTime;
+        /// For an undo, the version to which the code must return too. Only a rollback with `UndoesRestore` starts that.
+        "Version" version: Option<u64>, "omit";
+        /// What happens to each volume and host path.
+        "Changes" changes: Vec<String>;
+        /// The reasons to reconsider.
+        "Warnings" warnings: Vec<String>, "omit";
+        /// The operations, unless this is a dry run. They succeed or fail together.
+        "Operations" operations: Vec<VolumeOperation>, "omit";
     }
 }

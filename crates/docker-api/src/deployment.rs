@@ -87,6 +87,8 @@ bodies! {
         "Backups" backups: Vec<String>, "omit";
         /// Whether the rollback comes with the data of its version. Nothing then returns to the newer services.
         "RestoresData" restores_data: bool, "omit";
+        /// Whether that data is the one that the stack's last restore has replaced.
+        "UndoesRestore" undoes_restore: bool, "omit";
         /// Whether the rollback gives secrets the values that they had in its version.
         "RestoresSecrets" restores_secrets: bool, "omit";
     }
@@ -141,6 +143,8 @@ bodies! {
         "Outdated" is_outdated: bool, "omit";
         /// Whether the changes exceed the size of a transaction.
         "TooLarge" is_too_large: bool, "omit";
+        /// For a rollback with data, the operations of the restore. The leader makes the changes in the course of it.
+        "Operations" operations: Vec<crate::VolumeOperation>, "omit";
         /// The changes, one line for each object.
         "Changes" changes: Vec<String>, "omit";
         /// Warnings for the user.

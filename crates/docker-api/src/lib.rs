@@ -69,7 +69,10 @@ pub use access::{AccessGrant, AuditRecord, FullAuditPart};
 pub use address::is_ip_address;
 pub use alert::{AlertList, AlertSummary, WebhookStatus};
 pub use autoscale::AUTOSCALE_LABEL;
-pub use backup::{BackupPreparation, BackupScope, BackupSetupRequest, BackupSetupResponse, OmittedMount, VolumeGroup};
+pub use backup::{
+    BackupPoint, BackupPreparation, BackupRun, BackupSetupRequest, BackupSetupResponse, HostPathSize, StackRestore,
+    StackRestoreRequest,
+};
 pub use canary::{CanaryReport, ReleaseStats};
 pub use container::{
     AppArmorOptions, BindOptions, ClusterOptions, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig,

@@ -208,6 +208,12 @@ bodies! {
         /// The backup method, if the operation is a backup: `freeze`, `stop`, `command` or `live`. For a restore
         /// that uses no backup: `stale-copy` or `empty`.
         "Method" method: String, "omit";
+        /// The stack, if the operation backs up or restores all its data on one node.
+        "Stack" stack: String, "omit";
+        /// The data that a backup lacks, each with the reason and the remedy. The backup is then incomplete.
+        "Missing" missing: Vec<String>, "omit";
+        /// The reason why a backup of volumes has not saved the swarm's state with them.
+        "StateError" state_error: String, "omit";
         /// `user`, `drain`, `schedule`, `node-loss` or `return`.
         "Trigger" trigger: String;
         /// `queued`, `preparing`, `copying`, `stopping`, `finalizing`, `activating`, `removing`, `starting`,
@@ -266,6 +272,10 @@ bodies! {
         "Size" size: Option<u64>;
         /// The backup that the operation creates or restores, or `null`.
         "Backup" backup: Option<VolumeBackup>;
+        /// The path, if this is a host path instead of a volume. The name is then `STACK:PATH`.
+        "HostPath" host_path: String, "omit";
+        /// The host directory whose content a restore replaces.
+        "Directory" directory: String, "omit";
     }
 
     /// A copy that a removal deletes.

@@ -50,8 +50,7 @@ pub use types::{
 };
 pub use usage::{Usage, UsageCounters, UsageReading, UsageTarget};
 pub use volumes::{
-    NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser, VolumeWork, Volumes,
-    check_volume_name,
+    RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser, VolumeWork, Volumes, check_volume_name,
 };
 
 use async_trait::async_trait;

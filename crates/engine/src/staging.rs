@@ -66,7 +66,7 @@ pub async fn stage(
     }
     let staging_exists = staging_directory(engine, volume, staging).await?.is_some();
     let staged = if staging_exists { engine.volume_measure(staging, work).await? } else { VolumeSize::default() };
-    check_space(volume, required, staged, engine.volume_free_space().await?)?;
+    check_space(&volume.described(), required, staged, engine.volume_free_space().await?)?;
     engine.volume_create(staging, &staging_labels(volume, labels)).await?;
     engine.volume_prepare_exchange(staging, work).await?;
     let directory = engine.volume_directory(staging).await?.ok_or_else(|| staged_data_is_gone(staging))?;
@@ -86,8 +86,8 @@ pub fn staged_for(labels: &BTreeMap<String, String>) -> Option<(VolumeName, BTre
 }
 
 /// Checks that the disk has room for the data that remains to be copied: `required` minus `staged`, plus a margin.
-fn check_space(
-    volume: &VolumeName,
+pub(crate) fn check_space(
+    data: &str,
     required: VolumeSize,
     staged: VolumeSize,
     free: FreeSpace,
@@ -100,7 +100,7 @@ fn check_space(
         _ => return Ok(()),
     };
     Err(VolumeFailure::permanent(format!(
-        "not enough disk space for volume {volume}: it needs {needed} {unit} including a safety margin, but {free} \
+        "not enough disk space for {data}: it needs {needed} {unit} including a safety margin, but {free} \
          {unit} are free; free up space or choose another node"
     )))
 }

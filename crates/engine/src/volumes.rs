@@ -2,12 +2,11 @@
 
 use crate::{ContainerPhase, ContainerSummary, EngineError};
 use async_trait::async_trait;
-use model::{
-    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Timestamp, VolumeFailure,
-    VolumeName,
-};
+use model::{BackupPoint, DirectoryStep, Download, Expiry, NewPoint, SavedPoint, VolumeResponse};
+use model::{BackupRepository, CopyPass, VolumeFailure, VolumeName};
 use seams::BoxStream;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,6 +20,8 @@ pub struct VolumeState {
     pub unsupported: Option<String>,
     /// Whether it binds a host directory and has [`crate::staging::ADOPTED_LABEL`]. Removing it deletes no files.
     pub is_adopted: bool,
+    /// The host directory that a user has bound as this volume, or the path if the name is that of a host path.
+    pub directory: Option<String>,
 }
 
 /// The directory that currently holds a volume's data.
@@ -68,21 +69,6 @@ pub struct RepositoryAccess<'a> {
     pub cache_dir: &'a Path,
 }
 
-/// A backup to be taken.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewBackup {
-    /// The volume.
-    pub volume: VolumeName,
-    /// The swarm that the backup is labeled with.
-    pub swarm: ClusterId,
-    /// The time that the backup is labeled with.
-    pub time: Timestamp,
-    /// The kind of backup.
-    pub pass: BackupPass,
-    /// Whether to create the repository if it does not exist.
-    pub create_repository: bool,
-}
-
 /// Tracks the work of one request. Clones share their state.
 ///
 /// Dropping the future of a [`Volumes`] call cancels the call, but its worker thread needs a moment to stop. The thread
@@ -101,7 +87,7 @@ pub trait Volumes: Send + Sync + 'static {
     fn has_durable_volumes(&self) -> bool {
         true
     }
-    /// Returns a volume's properties, or `None` if it does not exist.
+    /// Returns the properties of a volume or a host path, or `None` if it does not exist.
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure>;
     /// Merges an archive of [project files](model::PROJECT_FILES_NAME) into a volume. A file that differs from the last
     /// delivery is never replaced or deleted. An engine that runs no programs ignores the files.
@@ -179,58 +165,48 @@ pub trait Volumes: Send + Sync + 'static {
         stream: &mut BoxStream,
         work: &VolumeWork,
     ) -> Result<u64, VolumeFailure>;
-    /// Backs up a volume. A [`BackupPass::Stopped`] backup fails if the volume changes during the backup, and
-    /// [`Volumes::volume_backups`] then does not list it.
-    async fn volume_back_up(
+    /// Backs up volumes and host paths as a power cut at one moment would have left them. It may freeze the containers that
+    /// can write to them, for a limited time that holds even if this process ends.
+    async fn save_point(
         &self,
         access: RepositoryAccess<'_>,
-        backup: &NewBackup,
+        point: &NewPoint,
         work: &VolumeWork,
-    ) -> Result<BackupInfo, VolumeFailure>;
-    /// Backs up several volumes as a power cut at one moment would have left them. It may pause the containers that can
-    /// write to them, for a limited time that holds even if this process ends. [`NewBackup::pass`] is ignored.
-    async fn volume_back_up_frozen(
-        &self,
-        access: RepositoryAccess<'_>,
-        backups: &[NewBackup],
-        work: &VolumeWork,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure>;
-    /// Cleans up after interrupted calls of [`Volumes::volume_back_up_frozen`], including those of earlier processes.
+    ) -> Result<SavedPoint, VolumeFailure>;
+
+    /// Cleans up after interrupted calls of [`Volumes::save_point`], including those of earlier processes.
     async fn clean_up_frozen_backups(&self) -> Result<(), VolumeFailure> {
         Ok(())
     }
-    /// Lists the restorable backups of a volume from any swarm, oldest first. The volume need not exist.
-    async fn volume_backups(
+
+    /// Lists the restorable points of any swarm that have one of the volumes, oldest first. These need not exist.
+    async fn list_points(
         &self,
         access: RepositoryAccess<'_>,
-        name: &VolumeName,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure>;
-    /// Replaces a volume's content with a backup, durably.
-    async fn volume_restore(
+        volumes: &BTreeSet<VolumeName>,
+    ) -> Result<Vec<BackupPoint>, VolumeFailure>;
+
+    /// Replaces the content of staging volumes and staging directories with backups, durably.
+    async fn download(
         &self,
         access: RepositoryAccess<'_>,
-        backup: &BackupInfo,
-        name: &VolumeName,
+        downloads: &[Download],
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure>;
-    /// Reads the latest backup of a volume that `swarm` created. Fails if it could not be restored.
-    async fn volume_verify_backup(
-        &self,
-        access: RepositoryAccess<'_>,
-        name: &VolumeName,
-        swarm: &ClusterId,
-    ) -> Result<(), VolumeFailure>;
 
-    /// Deletes a volume's backups, except those that `retention` keeps and those with a time in `spared`.
-    /// [`BackupPass::Preliminary`] backups are always deleted. Only backups that `swarm` created are affected.
-    async fn volume_expire_backups(
+    /// Deletes points.
+    async fn expire_points(&self, cache_dir: &Path, expiry: &Expiry) -> Result<(), VolumeFailure>;
+
+    /// Takes a step of replacing the content of a host directory, and returns the response to that request.
+    async fn replace_directory(
         &self,
-        access: RepositoryAccess<'_>,
-        name: &VolumeName,
-        swarm: &ClusterId,
-        retention: BackupRetention,
-        spared: &[model::Timestamp],
-    ) -> Result<(), VolumeFailure>;
+        directory: &str,
+        _staging: &VolumeName,
+        _step: DirectoryStep,
+        _work: &VolumeWork,
+    ) -> Result<VolumeResponse, VolumeFailure> {
+        Err(VolumeFailure::permanent(format!("cannot restore {directory}: the node's engine has no host directories")))
+    }
 
     /// Opens the repository for writing. With `create`, creates it if it does not exist.
     async fn probe_repository(
@@ -271,7 +247,7 @@ pub(crate) fn unsupported_reason(name: &str, driver: &str, has_options: bool) ->
     if !matches!(driver, "" | "local") {
         Some(format!("volume {name} uses the driver {driver}, but only volumes of the local driver are supported"))
     } else if has_options {
-        Some(format!("volume {name} has driver options, which prevent moves and restores; copy its data manually"))
+        Some(format!("volume {name} has driver options, which prevent a move; copy its data manually"))
     } else {
         None
     }

@@ -1,6 +1,8 @@
 //! Tells whether the backups of a volume, or of the swarm's state, are succeeding on schedule.
 
+use control::backup_settings::schedules_of_volume;
 use control::backup_settings::{BackupSchedule, REPOSITORY_REMEDY, SwarmBackup, schedules_of, secret_version};
+use model::VolumeName;
 use model::{BackupStatus, Timestamp, Volume};
 use std::time::Duration;
 use store::Snapshot;
@@ -55,7 +57,24 @@ pub fn schedules(snapshot: &Snapshot, volume: &Volume) -> Vec<BackupSchedule> {
         let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(service));
         mounts.any(|mount| mount.per_slot || mount.name == volume.id)
     });
-    schedules_of(snapshot, &Vec::from_iter(services.map(AsRef::as_ref)))
+    schedules_of_volume(snapshot, &volume.id, &Vec::from_iter(services.map(AsRef::as_ref)))
+}
+
+/// Returns the health of the backups of a volume or a host path.
+pub fn of_data(snapshot: &Snapshot, name: &VolumeName, now: Timestamp) -> BackupHealth {
+    match (snapshot.volume(name), snapshot.cluster().and_then(|cluster| cluster.backups.paths.get(name))) {
+        (Some(volume), _) => of_volume(snapshot, volume, now),
+        (None, Some(status)) => {
+            evaluate(snapshot, status, &schedules_of_path(snapshot, name), SwarmBackup::of(snapshot).as_ref(), now)
+        }
+        (None, None) => BackupHealth::NotConfigured,
+    }
+}
+
+/// Returns the backup schedules of the services that write to a host path.
+pub(crate) fn schedules_of_path(snapshot: &Snapshot, name: &VolumeName) -> Vec<BackupSchedule> {
+    let writers = control::volume_location::path_writers(snapshot, name);
+    schedules_of(snapshot, &Vec::from_iter(writers.into_iter().map(|(service, _)| service.as_ref())))
 }
 
 /// Returns the health of the backups of the swarm's state.

@@ -13,6 +13,7 @@ pub mod access;
 pub mod audit;
 pub mod backed_up_images;
 pub mod backup_health;
+pub mod backup_scope;
 pub mod data_gate;
 pub mod drills;
 pub mod existing_data;

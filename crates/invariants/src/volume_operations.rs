@@ -42,7 +42,7 @@ fn check_not_held(before: &Snapshot, task: &Task, after: &Snapshot, out: &mut Ve
         return;
     }
     for mount in task.local_mounts() {
-        if let Some(operation) = after.operations_of(&mount.name).find(|o| o.holds_tasks() && involves(o, node)) {
+        if let Some(operation) = after.operations_of(&mount.name).find(|o| o.holds(&mount.name) && involves(o, node)) {
             let (task, volume, operation) = (&task.id, &mount.name, &operation.id);
             let message =
                 format!("task {task} was assigned or started while operation {operation} holds volume {volume}");

@@ -185,6 +185,13 @@ declare! {
             default: "`command` if `swarmlite.backup.command` is set, `freeze` with the policy `backup-volumes`, \
                 otherwise `stop`",
         }
+        BACKUP_EXCLUDE = "swarmlite.backup.exclude" {
+            objects: &[Service], value: Text, flag: Flag::None,
+            set_by: Writer, in_copy: RemovedWithBackups, in_bundle: Shown,
+            description: "the mounts that [need no backup](backups.md#what-a-point-contains), separated by commas: host \
+                paths, volumes or paths in the container",
+            default: "none",
+        }
         BACKUP_COMMAND = "swarmlite.backup.command" {
             objects: &[Service], value: Text, flag: Flag::None,
             set_by: Writer, in_copy: RemovedWithBackups, in_bundle: Hidden,

@@ -97,6 +97,12 @@ declare! {
                 volumes](volumes.md#schedules-and-retention). It also makes `freeze` the default method",
             default: "None",
         }
+        POLICY_BACKUP_HOST_PATHS = "swarmlite.policy.backup-host-paths" {
+            objects: &[Swarm], value: Choice(&["on", "off"]), flag: Flag::Policy,
+            set_by: Admin, in_copy: NotInStack, in_bundle: Shown,
+            description: "Whether backups include the writable [host paths](backups.md#host-paths) of Compose services",
+            default: "`off`, and `on` after `backup setup`",
+        }
         POLICY_BACKUP_KEEP = "swarmlite.policy.backup-keep" {
             objects: &[Swarm], value: Options, flag: Flag::Policy,
             set_by: Admin, in_copy: NotInStack, in_bundle: Shown,

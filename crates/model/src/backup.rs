@@ -28,7 +28,7 @@ pub enum BackupMethod {
     /// Uploads the volume while the tasks run. Then stops the tasks, uploads what has changed, and restarts the tasks.
     #[default]
     Stop,
-    /// Runs a command in a task's container, and then copies the volume while the task runs.
+    /// Runs a command in a task's container, and then continues like `Freeze` if that is possible, or else like `Live`.
     Command {
         /// The service whose task runs the command.
         service: crate::ServiceName,
@@ -75,6 +75,18 @@ pub struct BackupInfo {
     /// Whether the repository is a directory on a disk of the node that took or listed the backup.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub is_on_own_disk: bool,
+}
+
+/// The facts about the backups that belong to no volume's record.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupRecords {
+    /// The results for the [host paths](crate::VolumeName::of_path) that backups include.
+    pub paths: BTreeMap<crate::VolumeName, BackupStatus>,
+    /// The time at which the repository was last pruned.
+    pub pruned_at: Timestamp,
+    /// The newest backup of the state that a swarm took which was restored from this one.
+    pub successor: Option<BackupInfo>,
 }
 
 /// The identity under which a swarm writes backups.
@@ -130,6 +142,9 @@ pub struct BackupStatus {
     /// For the checks of the repository, the part of the data that was last read on its own without errors, or 0.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub checked_part: u8,
+    /// For how long the last backup froze the writers, if a short freeze was not enough.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub long_freeze: Option<std::time::Duration>,
 }
 
 /// A report that the backup repository has lost data.
@@ -166,6 +181,7 @@ impl crate::Cluster {
         let parent = self.history_id().clone();
         self.backup_history.ancestors.push((parent, now));
         self.backup_history.id = Some(id);
+        self.backups.successor = None;
     }
 
     /// Returns the last damage of the repository at `location`.

@@ -61,6 +61,9 @@ pub struct Cluster {
     /// The last report that a backup repository has lost data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_damage: Option<crate::RepositoryDamage>,
+    /// The other facts about the backups.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub backups: crate::BackupRecords,
     /// The stacks that are copies.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stack_copies: crate::StackCopies,

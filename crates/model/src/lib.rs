@@ -24,6 +24,7 @@ mod attachment;
 mod audit;
 mod backup;
 mod backup_command;
+mod backup_point;
 mod bug_switch;
 mod canary;
 mod cluster;
@@ -112,10 +113,11 @@ pub use alert::{Alert, AlertKey, AlertState, DeliveryFailure};
 pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
 pub use audit::{AuditEntry, AuditSection, PackedAuditEntry};
 pub use backup::{
-    BackupHistory, BackupInfo, BackupMethod, BackupRepository, BackupRetention, BackupStatus, RepositoryDamage,
-    RepositoryProbe,
+    BackupHistory, BackupInfo, BackupMethod, BackupRecords, BackupRepository, BackupRetention, BackupStatus,
+    RepositoryDamage, RepositoryProbe,
 };
 pub use backup_command::{BackupCommandCause, BackupCommandFailure};
+pub use backup_point::{BackupPoint, Consistency, DirectoryStep, Download, Expiry, NewPoint, PointLabel, SavedPoint};
 pub use bug_switch::BugSwitch;
 pub use canary::{CanaryDeployment, CanaryPhase};
 pub use cluster::{
@@ -218,6 +220,7 @@ pub use stack_copy::{CopiedData, CopiedVolume, CopyPhase, StackCopies, StackCopy
 pub use stack_history::RecordedImages;
 pub use stale_copy::{Staleness, UnusedCopy, WriteLoss};
 pub use start_fault::{StartFailures, StartFault};
+pub use stop::StopCause;
 pub use stop::{ServiceStop, StartOrder};
 pub use task::{ContainerStatus, Departure, Failover, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use task_cause::TaskCause;
@@ -228,10 +231,10 @@ pub use url_path::{normal_path, percent_decode};
 pub use usage::{HostPort, NodeUsage, SlotUsage};
 pub use volume::{FirstData, InvalidVolumeName, LocalMount, OnNodeLoss, ReplacedCopy, Volume, VolumeCopy, VolumeName};
 pub use volume_operation::{
-    OperationDetails, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume, RestoreFrom,
-    StagingVolume, VolumeOperation,
+    OperationDetails, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume,
+    PendingRollback, PreviousData, RestoreFrom, StagingVolume, VolumeOperation,
 };
 pub use volume_request::{
-    BackupPass, CopyPass, DataChannel, OperationFence, Protection, TransferProgress, VolumeCall, VolumeFailure,
-    VolumeMessage, VolumeRequest, VolumeResponse, VolumeUsage,
+    CopyPass, DataChannel, OperationFence, Protection, TransferProgress, VolumeCall, VolumeFailure, VolumeMessage,
+    VolumeRequest, VolumeResponse, VolumeUsage,
 };

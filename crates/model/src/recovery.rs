@@ -29,6 +29,8 @@ pub struct Recovery {
     pub route_nodes: Option<String>,
     /// The volumes to restore.
     pub volumes: Vec<LostVolume>,
+    /// The Compose projects that are restored as a whole, each with the name of the new host that should get its data.
+    pub projects: BTreeMap<String, String>,
     /// The stacks that are stopped until the volumes are restored.
     pub stopped_stacks: BTreeSet<String>,
     /// The other services that are stopped until then.

@@ -14,6 +14,21 @@ pub struct ServiceStop {
     pub page: String,
     /// Set once a user has asked for the start.
     pub start: Option<StartOrder>,
+    /// Who has stopped the service.
+    #[serde(default, skip_serializing_if = "crate::meta::is_default")]
+    pub cause: StopCause,
+}
+
+/// The cause of a [`ServiceStop`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum StopCause {
+    /// A user, or a recovery.
+    #[default]
+    User,
+    /// A restore of the stack that has changed nothing yet. It starts the service again whatever its outcome.
+    Restore,
+    /// A restore of the stack that has begun to replace data. Only a restore that succeeds starts the service.
+    PartialRestore,
 }
 
 /// When a stopped service starts after the request.
@@ -36,6 +51,11 @@ impl Service {
     /// Returns true if a user has asked for the start of the stopped service, and that start follows its dependencies.
     pub fn starts_after_dependencies(&self) -> bool {
         self.progress.stop.as_ref().is_some_and(|stop| stop.start == Some(StartOrder::AfterDependencies))
+    }
+
+    /// Returns the page with which the routes of a stopped service answer. During a restore, requests wait instead.
+    pub fn maintenance_page(&self) -> Option<&String> {
+        self.progress.stop.as_ref().filter(|stop| stop.cause == StopCause::User).map(|stop| &stop.page)
     }
 
     /// Returns true if the service's tasks are prepared, but must not start.

@@ -40,6 +40,7 @@ pub fn cluster() -> Cluster {
         acme: Default::default(),
         state_backup: Default::default(),
         backup_damage: None,
+        backups: Default::default(),
         stack_copies: Default::default(),
         expired_copies: Vec::new(),
         repository_check: Default::default(),

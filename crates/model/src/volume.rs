@@ -350,6 +350,13 @@ impl Mount {
         self.kind == MountKind::Volume && !self.read_only && !is_in_memory && !Mount::is_on_local_disk(driver, options)
     }
 
+    /// Returns the host directory that a volume with this driver and these options binds.
+    pub fn bound_directory<'a>(driver: &str, options: &'a BTreeMap<String, String>) -> Option<&'a str> {
+        let is_bind = options.get("o")?.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+        let device = options.get("device")?.as_str();
+        (matches!(driver, "" | "local") && is_bind && device.starts_with('/')).then_some(device)
+    }
+
     /// Returns true if a volume with this driver and these options keeps its data on the node's disk.
     pub fn is_on_local_disk(driver: &str, options: &BTreeMap<String, String>) -> bool {
         let option = |key: &str| options.get(key).map_or("", String::as_str);

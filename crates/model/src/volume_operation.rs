@@ -30,7 +30,7 @@ pub struct VolumeOperation {
     pub phase: OperationPhase,
     /// The time at which the current phase began.
     pub phase_since: Timestamp,
-    /// The number of copy passes that completed while the tasks were still running.
+    /// The number of copy passes, or of a stack's downloads, that completed while the tasks were still running.
     pub live_passes: u32,
     /// The number of consecutive failed attempts in the current phase.
     pub failures: u32,
@@ -67,6 +67,41 @@ pub struct OperationDetails {
     pub backup_names: BTreeMap<VolumeName, Option<VolumeName>>,
     /// For a restore, a volume and the ID, or a prefix of the ID, of its backup.
     pub backup_id: Option<(VolumeName, String)>,
+    /// The stack, if the operation backs up or restores all its data on the source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    /// For a restore of a stack, its operations, one for each source. They switch together, led by the first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub batch: Vec<VolumeOperationId>,
+    /// For the first operation of a stack's restore, the change of the code that belongs to the data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<PendingRollback>,
+    /// For a backup of a stack, the data that it cannot include, each with the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub left_out: BTreeMap<String, String>,
+    /// For a backup of volumes, the reason why the swarm's state was not saved with them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state_failure: Option<String>,
+}
+
+/// The rollback that the leader commits while a restore has stopped the stack.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PendingRollback {
+    /// The validated request, as JSON. It is empty once it has been committed.
+    pub request: String,
+    /// Identifies the code for which the request was computed.
+    pub revision: String,
+    /// The version of the stack that it replaces.
+    pub replaces: u64,
+}
+
+/// What a restore has done with the data that a volume had on the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PreviousData {
+    /// The data is in the staging volume or directory.
+    Kept,
+    /// There was none.
+    Empty,
 }
 
 /// The data that a restore makes current.
@@ -173,6 +208,18 @@ pub struct OperationVolume {
     pub staging: Option<StagingVolume>,
     /// The backup that the operation created, or that it restores.
     pub backup: Option<BackupInfo>,
+    /// In a backup of a stack, the method for this volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<BackupMethod>,
+    /// The reason why the backup lacks this volume, or may have outdated data of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// The host directory whose content a restore replaces, if the data is not in the engine's own storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+    /// Set once a restore of a stack has replaced the data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<PreviousData>,
 }
 
 /// A temporary volume that receives the data of a move or a restore.
@@ -198,6 +245,34 @@ impl VolumeOperation {
             OperationKind::Remove { includes_current, .. } => includes_current && self.is_in_progress(),
             _ => (OperationPhase::Stopping..=OperationPhase::Activating).contains(&self.phase),
         }
+    }
+
+    /// Returns true if no task may run with this one of the operation's volumes.
+    pub fn holds(&self, volume: &VolumeName) -> bool {
+        self.holds_tasks() && self.stops_users_of(volume)
+    }
+
+    /// Returns false for a volume of a backup whose own method lets its tasks run.
+    pub fn stops_users_of(&self, volume: &VolumeName) -> bool {
+        self.method_of(volume).is_none_or(|method| *method == BackupMethod::Stop)
+    }
+
+    /// Returns the method with which a backup saves one of its volumes.
+    pub fn method_of(&self, volume: &VolumeName) -> Option<&BackupMethod> {
+        let OperationKind::Backup(common) = &self.kind else { return None };
+        Some(self.volumes.get(volume).and_then(|own| own.method.as_ref()).unwrap_or(common))
+    }
+
+    /// Returns the stack, if this is a restore of a whole one.
+    pub fn restored_stack(&self) -> Option<&str> {
+        self.details.stack.as_deref().filter(|_| !self.details.batch.is_empty())
+    }
+
+    /// Describes each piece of data that a backup lacks, with the reason.
+    pub fn gaps(&self) -> Vec<String> {
+        let own = self.volumes.iter().filter_map(|(name, volume)| Some((name.described(), volume.problem.as_ref()?)));
+        let left_out = self.details.left_out.iter().map(|(data, reason)| (data.clone(), reason));
+        own.chain(left_out).map(|(data, reason)| format!("{data}: {reason}")).collect()
     }
 
     /// Returns true until the outcome is decided.

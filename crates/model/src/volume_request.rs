@@ -7,8 +7,7 @@
 //! abandons a request when the manager disconnects.
 
 use crate::{
-    BackupInfo, BackupRepository, BackupRetention, ClusterId, RegistryAuth, ServiceName, StagingVolume, Task, TaskId,
-    Timestamp, VolumeName, VolumeOperationId,
+    BackupRepository, RegistryAuth, ServiceName, StagingVolume, Task, TaskId, Timestamp, VolumeName, VolumeOperationId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -176,34 +175,12 @@ pub enum VolumeRequest {
         /// The argument for `sh -c`.
         command: String,
     },
-    /// Backs up a volume. Returns [`VolumeResponse::BackedUp`].
-    Backup {
-        /// The volume.
-        volume: VolumeName,
+    /// Backs up volumes and host paths as they are at one moment. Returns [`VolumeResponse::Saved`].
+    SavePoint {
         /// The repository.
         repository: BackupRepository,
-        /// The swarm that the backup is labeled with.
-        swarm: ClusterId,
-        /// The kind of backup.
-        pass: BackupPass,
-        /// The time that the backup is labeled with. It is the same for all volumes of an operation.
-        time: Timestamp,
-        /// Whether to create the repository if it does not exist.
-        create_repository: bool,
-    },
-    /// Backs up linked volumes as they were at one moment, for which their writers are frozen briefly. Returns
-    /// [`VolumeResponse::Backups`], in the order of `volumes`.
-    BackUpFrozen {
-        /// The volumes.
-        volumes: Vec<VolumeName>,
-        /// The repository.
-        repository: BackupRepository,
-        /// The swarm that the backups are labeled with.
-        swarm: ClusterId,
-        /// The time that the backups are labeled with.
-        time: Timestamp,
-        /// Whether to create the repository if it does not exist.
-        create_repository: bool,
+        /// The point.
+        point: crate::NewPoint,
     },
     /// Opens the repository, and writes a lock to it. Returns [`VolumeResponse::Repository`].
     ProbeRepository {
@@ -212,41 +189,32 @@ pub enum VolumeRequest {
         /// Whether to create the repository if it does not exist.
         create: bool,
     },
-    /// Lists the restorable backups of a volume, oldest first. The list includes backups that other swarms made.
-    /// Returns [`VolumeResponse::Backups`].
-    ListBackups {
-        /// The volume.
-        volume: VolumeName,
+    /// Lists the restorable points of all swarms that have one of the volumes, oldest first. Returns
+    /// [`VolumeResponse::Points`].
+    ListPoints {
         /// The repository.
         repository: BackupRepository,
+        /// The volumes and host paths.
+        volumes: BTreeSet<VolumeName>,
     },
-    /// Replaces the content of a staging volume with a backup. Returns [`VolumeResponse::Transferred`] once the data is
-    /// on disk.
-    Restore {
-        /// The staging volume.
-        staging: StagingVolume,
+    /// Replaces the content of staging places with backups. Returns [`VolumeResponse::Done`] once the data is on disk.
+    Download {
         /// The repository.
         repository: BackupRepository,
-        /// The backup.
-        backup: BackupInfo,
+        /// The backups.
+        downloads: Vec<crate::Download>,
     },
-    /// Deletes this swarm's expired backups of a volume. These are all [`BackupPass::Preliminary`] backups, and the
-    /// backups that the retention policy does not keep. Returns [`VolumeResponse::Done`].
-    ExpireBackups {
-        /// The volume.
-        volume: VolumeName,
-        /// The repository.
-        repository: BackupRepository,
-        /// The swarm. Backups of other swarms are never deleted.
-        swarm: ClusterId,
-        /// The retention policy.
-        retention: BackupRetention,
-        /// Whether to read the latest backup first, and to delete nothing if that fails.
-        #[serde(default)]
-        verify: bool,
-        /// The times of the backups that stay in any case.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        spared: Vec<Timestamp>,
+    /// Deletes points. Returns [`VolumeResponse::Done`].
+    Expire(crate::Expiry),
+    /// Takes a step of replacing the content of a host directory. Returns [`VolumeResponse::Staged`] or
+    /// [`VolumeResponse::Staging`], like the step for a volume.
+    ReplaceDirectory {
+        /// An absolute path on the engine's host. It can also be a file.
+        directory: String,
+        /// The name that a staging volume would have. The staging directory gets its suffix.
+        staging: VolumeName,
+        /// The step.
+        step: crate::DirectoryStep,
     },
     /// Lists the volumes that have a stack's label. Returns [`VolumeResponse::OfStack`].
     ListOfStack {
@@ -280,18 +248,6 @@ pub enum CopyPass {
     Live,
     /// The last pass, which also verifies the copy. It fails if a running container can write to the volume.
     Final,
-}
-
-/// The kind of a backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackupPass {
-    /// A backup that is never restored. It uploads most of the data while the tasks run. This shortens the downtime of
-    /// the `Stopped` backup that follows.
-    Preliminary,
-    /// A restorable backup that is taken while the tasks run.
-    Live,
-    /// A restorable backup that fails if a running container can write to the volume.
-    Stopped,
 }
 
 /// The relay point for a transfer. The sender and the receiver each open a new connection to the manager, which joins
@@ -349,7 +305,7 @@ pub enum VolumeResponse {
     Files(BTreeMap<String, crate::FileVersions>),
     /// The staging volume.
     Staged(StagingVolume),
-    /// A pass or a restore has completed.
+    /// A pass has completed.
     Transferred {
         /// The number of bytes of file content that were transferred.
         bytes: u64,
@@ -361,10 +317,10 @@ pub enum VolumeResponse {
         /// Whether the staging volume remains, with the volume's previous data.
         has_replaced_data: bool,
     },
-    /// The new backup.
-    BackedUp(BackupInfo),
-    /// A volume's backups, oldest first.
-    Backups(Vec<BackupInfo>),
+    /// The new point.
+    Saved(crate::SavedPoint),
+    /// Points, oldest first.
+    Points(Vec<crate::BackupPoint>),
     /// The result of [`VolumeRequest::ProbeRepository`].
     Repository(crate::RepositoryProbe),
     /// The volumes of a stack, and whether each is *plain*: of the `local` driver, without options.
@@ -386,6 +342,9 @@ pub struct VolumeUsage {
     pub labels: BTreeMap<String, String>,
     /// The reason why the volume cannot be moved or restored, if any. For example, it may have driver options.
     pub unsupported: Option<String>,
+    /// The host directory that a user has bound as this volume. A restore replaces its content.
+    #[serde(default)]
+    pub directory: Option<String>,
 }
 
 /// The error of a failed [`VolumeRequest`].

@@ -1,9 +1,11 @@
 //! Checks a repository's settings, and turns them into restic's options and environment.
 
 use crate::error::{Cause, Error};
+use crate::sandbox::SOCKET_DIR;
 use crate::sandbox::{PRIVATE_DIR, SSH_LOG};
 use model::BackupRepository;
 use rustix::fs::{MemfdFlags, Mode};
+use std::hash::{Hash, Hasher};
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
@@ -31,6 +33,7 @@ pub(crate) struct Backend {
     pub(crate) files: Vec<(&'static str, String)>,
     /// The repository's directory, if it is on this node.
     pub(crate) dir: Option<PathBuf>,
+    pub(crate) uses_ssh: bool,
 }
 
 // === impl MemoryFile ===
@@ -53,7 +56,13 @@ impl MemoryFile {
 impl Backend {
     pub(crate) fn new(repository: &BackupRepository) -> Result<Backend, Error> {
         let location = &repository.location;
-        let mut backend = Backend { options: Vec::new(), environment: Vec::new(), files: Vec::new(), dir: None };
+        let mut backend = Backend {
+            options: Vec::new(),
+            environment: Vec::new(),
+            files: Vec::new(),
+            dir: None,
+            uses_ssh: location.starts_with("sftp:"),
+        };
         backend.environment.push(("RESTIC_REPOSITORY".into(), location.clone()));
         let password = backend.add_file("password", required("RESTIC_PASSWORD", Some(&repository.password))?);
         backend.environment.push(("RESTIC_PASSWORD_FILE".into(), password));
@@ -85,7 +94,8 @@ impl Backend {
             let hosts =
                 backend.add_file("hosts", &lines(required("SSH_KNOWN_HOSTS", repository.ssh_known_hosts.as_ref())?));
             // ssh needs a log file, because restic 0.14 can lose ssh's error output if ssh exits quickly.
-            let files = format!("-i {key} -o UserKnownHostsFile={hosts} -E {PRIVATE_DIR}/{SSH_LOG}");
+            let files =
+                format!("-i {key} -o UserKnownHostsFile={hosts} -E {PRIVATE_DIR}/{SSH_LOG} {}", sharing(repository));
             backend.options.push(format!("--option=sftp.command=ssh {SSH_OPTIONS} {files} -s {destination} sftp"));
         } else if location.starts_with('/') {
             backend.dir = Some(location.into());
@@ -100,6 +110,14 @@ impl Backend {
         self.files.push((name, content.to_owned()));
         format!("{PRIVATE_DIR}/{name}")
     }
+}
+
+/// Returns the options with which the commands that follow each other share one SSH connection, because servers limit
+/// the rate of logins. Other credentials need their own.
+fn sharing(repository: &BackupRepository) -> String {
+    let mut hasher = std::hash::DefaultHasher::new();
+    (&repository.location, &repository.ssh_key, &repository.ssh_known_hosts).hash(&mut hasher);
+    format!("-o ControlMaster=auto -o ControlPersist=60 -o ControlPath={SOCKET_DIR}/{:016x}", hasher.finish())
 }
 
 fn invalid(detail: impl Into<String>) -> Error {

@@ -1,4 +1,4 @@
-//! Scans a volume before a backup, and reads and restores the metadata of its root directory. All functions block.
+//! Scans a volume before a backup, and restores the metadata of its root directory. All functions block.
 
 use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::{Errno, Result};
@@ -11,11 +11,10 @@ use std::sync::Weak;
 
 /// The maximum number of nested directories that a scan keeps open.
 const DEPTH_MAX: usize = 256;
-/// Linux's maximum size of an extended attribute, and of the list of their names.
-const XATTR_BYTES_MAX: usize = 64 << 10;
+
 const OPEN_DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// The metadata of a volume's root directory, which restic does not store.
+/// The metadata of a volume's root directory. restic does not store it if the content is at the root of the snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Root {
     pub(crate) uid: u32,
@@ -48,20 +47,6 @@ pub(crate) struct Scan {
 // === impl Root ===
 
 impl Root {
-    #[allow(clippy::useless_conversion, reason = "the types of the fields depend on the architecture")]
-    pub(crate) fn read(path: &Path) -> Result<Root> {
-        let dir = open(path)?;
-        let stat = rustix::fs::fstat(&dir)?;
-        let mut buffer = vec![0; XATTR_BYTES_MAX];
-        let mut xattrs = Vec::new();
-        for name in xattr_names(&dir)? {
-            let length = rustix::fs::fgetxattr(&dir, &name[..], &mut buffer[..])?;
-            xattrs.push((name, buffer[..length].to_vec()));
-        }
-        let mtime = (stat.st_mtime.into(), stat.st_mtime_nsec.try_into().unwrap_or(0));
-        Ok(Root { uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode & 0o7777, mtime, xattrs })
-    }
-
     pub(crate) fn apply(&self, path: &Path) -> Result<()> {
         let dir = open(path)?;
         // Reject `u32::MAX` (-1), which tells `fchown` to leave the owner or group unchanged.
@@ -78,15 +63,6 @@ impl Root {
 
 fn open(path: &Path) -> Result<OwnedFd> {
     rustix::fs::open(path, OPEN_DIRECTORY, Mode::empty())
-}
-
-fn xattr_names(dir: &OwnedFd) -> Result<Vec<Vec<u8>>> {
-    let mut names = vec![0; XATTR_BYTES_MAX];
-    let length = match rustix::fs::flistxattr(dir, &mut names[..]) {
-        Err(Errno::NOTSUP) => 0,
-        length => length?,
-    };
-    Ok(names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect())
 }
 
 /// Writes the file system that contains `path` to disk.
@@ -107,7 +83,10 @@ pub(crate) fn sync(path: &Path) -> Result<()> {
 pub(crate) fn prepare(path: &Path, since: Option<i64>, caller: &Weak<()>) -> Result<Scan> {
     let mut scan = Scan::default();
     let mut linked = BTreeSet::new();
-    let mut stack = vec![Dir::new(open(path)?)?];
+    let root = open(path)?;
+    // A file that was created and removed again shows only here.
+    scan.add_version(c".", &rustix::fs::fstat(&root)?);
+    let mut stack = vec![Dir::new(root)?];
     loop {
         let depth = stack.len();
         let Some(dir) = stack.last_mut() else { return Ok(scan) };

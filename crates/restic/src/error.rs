@@ -25,8 +25,8 @@ pub(crate) enum Cause {
     Unreadable,
     /// Data in the repository is missing or corrupt.
     Damaged,
-    /// The volume changed during the backup, even though the tasks that use it were stopped.
-    Changed,
+    /// The storage has answered with an error that no other cause explains.
+    Refused,
     /// restic refused to save a snapshot without files.
     Empty,
     Other,
@@ -38,12 +38,37 @@ const PHRASES: &[(Cause, &[&str])] = &[
     (Cause::SshNotInstalled, &["\"ssh\": executable file not found"]),
     (
         Cause::S3Credentials,
-        &["access key id", "signature we calculated", "access denied", "token has expired", "provided token"],
+        &[
+            "access key id",
+            "signature we calculated",
+            "access denied",
+            "token has expired",
+            "provided token",
+            "403 forbidden",
+            "invalid access key",
+            "malformed access key",
+            "invalidaccesskeyid",
+            "signaturedoesnotmatch",
+            "signature validation failed",
+            "' is not valid",
+        ],
     ),
     (Cause::SshKey, &["permission denied (", "load key \""]),
     (Cause::HostKey, &["host key verification failed"]),
     (Cause::Certificate, &["x509:", "cannot parse root certificate"]),
-    (Cause::RepositoryFull, &["no space left on device", "quota exceeded", "minimum free d", "insufficient storage"]),
+    (
+        Cause::RepositoryFull,
+        &[
+            "no space left on device",
+            "quota exceeded",
+            "minimum free d",
+            "insufficient storage",
+            "cap exceeded",
+            "quotaexceeded",
+            "storage full",
+            "storagefull",
+        ],
+    ),
     (Cause::Locked, &["repository is already locked"]),
     (
         Cause::Unreachable,
@@ -102,6 +127,8 @@ pub(crate) struct Error {
     pub(crate) detail: String,
     /// Whether restic's output says that a file does not exist.
     pub(crate) reports_missing_file: bool,
+    /// For an unreadable file, the position of its directory among those of the command.
+    pub(crate) place: Option<usize>,
     /// Whether the message may attribute the failure to restic and the repository.
     is_from_restic: bool,
 }
@@ -134,6 +161,7 @@ impl Cause {
             // If `restic check` cannot list the data files, it goes on to report them as missing.
             None if lower.starts_with("list(data)") => Cause::Unreachable,
             None if lower.starts_with("pack ") && lower.ends_with(": does not exist") => Cause::Damaged,
+            None if has(&"returned error, retrying") && !has(&"eof") && !has(&"broken pipe") => Cause::Refused,
             None => Cause::Other,
         }
     }
@@ -154,7 +182,7 @@ impl Cause {
 
 impl Error {
     pub(crate) fn new(cause: Cause, detail: impl Into<String>) -> Error {
-        Error { cause, detail: detail.into(), reports_missing_file: false, is_from_restic: true }
+        Error { cause, detail: detail.into(), reports_missing_file: false, place: None, is_from_restic: true }
     }
 
     /// Returns an error that did not occur in restic.
@@ -232,13 +260,13 @@ impl Error {
                 "{at} is damaged ({detail}); run `restic check --read-data`, repair the repository or set a new one, \
                  and take a new backup"
             ),
-            Cause::Changed => "the volume changed during the backup although its tasks were stopped; stop the other \
-                 containers and processes that write to it, and try again"
-                .to_owned(),
+            Cause::Refused => {
+                format!("{at} answered with an error ({detail}); check the keys, and the storage's quota and status")
+            }
             Cause::Other if !self.is_from_restic => detail,
             Cause::Empty | Cause::Other => format!("restic failed on {at}: {detail}"),
         };
-        let retryable = matches!(self.cause, Cause::Unreachable | Cause::Locked);
+        let retryable = matches!(self.cause, Cause::Unreachable | Cause::Refused | Cause::Locked);
         VolumeFailure {
             message,
             retryable,

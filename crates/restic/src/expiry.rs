@@ -2,10 +2,10 @@
 
 use crate::error::{Cause, Error};
 use crate::process::{Session, Settings};
-use crate::snapshot::{self, PRELIMINARY, Snapshot};
-use crate::{IDS_MAX, Restic, Subject, clean_cache, on_directory, reserve, run_with_lock, snapshots};
+use crate::snapshot::{BYTES, IMAGES, PRELIMINARY, STATE, Snapshot};
+use crate::{IDS_MAX, Restic, clean_cache, on_directory, point, reserve, run_with_lock, snapshots};
 use compact::Collect;
-use model::{BackupRepository, BackupRetention, ClusterId, Timestamp, VolumeFailure};
+use model::{BackupRepository, BackupRetention, ClusterId, Expiry, Timestamp, VolumeFailure};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -13,27 +13,46 @@ use std::time::Duration;
 /// progress.
 const DELETE_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
+/// Returns the snapshots to delete, given the complete ones of a swarm.
+type Selection<'a> = &'a (dyn Fn(&[Snapshot]) -> Vec<String> + Sync);
+
 impl Restic {
-    /// Applies `retention` to the backups of `subject` that `swarm` took. Preliminary backups are always deleted.
-    /// Afterward, this deletes the data that no backup uses, including partial uploads. Fails without applying
-    /// `retention` if a file that any backup needs is missing from the repository or has the wrong size.
-    ///
-    /// The backups with a time in `spared` stay, and so do the backups of [`Subject::SwarmState`] that accompany a
-    /// volume's backup. Backups of [`Subject::Images`] expire together with those of the state.
-    pub async fn expire(
+    /// Deletes the expired points. Fails without that if a file that any backup needs is missing from the repository or
+    /// has the wrong size.
+    pub async fn expire(&self, expiry: &Expiry) -> Result<(), VolumeFailure> {
+        if let Some(id) = &expiry.verify {
+            self.verify(&expiry.repository, id).await?;
+        }
+        let select = |all: &[Snapshot]| ids(all.iter().filter(|own| expiry.expired.iter().any(|id| own.has_id(id))));
+        self.clean_up(&expiry.repository, &expiry.swarm, &select, expiry.prune).await
+    }
+
+    /// Like [`Restic::expire`], for the backups of the state that neither `retention` nor a point needs. The backups of
+    /// images expire together with those of the state.
+    pub async fn expire_states(
         &self,
         repository: &BackupRepository,
-        subject: &Subject,
         swarm: &ClusterId,
         retention: BackupRetention,
-        spared: &[Timestamp],
+        prune: bool,
+        now: Timestamp,
+    ) -> Result<(), VolumeFailure> {
+        self.clean_up(repository, swarm, &|all| expired_states(all, retention, now), prune).await
+    }
+
+    async fn clean_up(
+        &self,
+        repository: &BackupRepository,
+        swarm: &ClusterId,
+        select: Selection<'_>,
+        prune: bool,
     ) -> Result<(), VolumeFailure> {
         let result = async {
             let session = self.session(repository)?;
-            match (expire(&session, subject, swarm, retention, spared).await, session.repository_dir()) {
+            match (clean_up(&session, swarm, select, prune).await, session.repository_dir()) {
                 (Err(error), Some(dir)) if error.cause == Cause::RepositoryFull => {
                     on_directory("free the reserved space in", dir, reserve::release).await?;
-                    expire(&session, subject, swarm, retention, spared).await
+                    clean_up(&session, swarm, select, true).await
                 }
                 (result, _) => result,
             }
@@ -42,134 +61,99 @@ impl Restic {
     }
 }
 
-/// Returns the snapshots of a subject that `swarm` took, oldest first.
-async fn own_snapshots(session: &Session, subject: &Subject, swarm: &ClusterId) -> Result<Vec<Snapshot>, Error> {
-    let mut all = snapshots(session, subject).await?;
+fn ids<'a>(snapshots: impl Iterator<Item = &'a Snapshot>) -> Vec<String> {
+    snapshots.map(|snapshot| snapshot.id.clone()).collect()
+}
+
+fn expired_states(all: &[Snapshot], retention: BackupRetention, now: Timestamp) -> Vec<String> {
+    let states = || all.iter().filter(|snapshot| snapshot.has(STATE));
+    // The retention policy would keep such a backup instead of the newer ones.
+    if let Some(state) = states().find(|state| state.info(BYTES).is_dated_after(now)) {
+        tracing::warn!(
+            "backup {} of the swarm's state is dated in the future, so old backups are kept; correct the managers' clocks, \
+             or, if they are correct now, remove that backup with `restic forget`",
+            state.id
+        );
+        return Vec::new();
+    }
+    let times: BTreeSet<Timestamp> = states().map(Snapshot::time).collect_set();
+    let mut kept = retention.kept(&times);
+    // The state with the secrets for a point is saved at its start. Releases up to 0.6.0 saved it afterward.
+    for backup in all.iter().filter(|snapshot| snapshot.has_volumes()) {
+        let time = backup.time();
+        kept.extend(if backup.has(point::POINT) {
+            times.range(..=time).next_back()
+        } else {
+            times.range(time..).next()
+        });
+    }
+    // A state needs the newest backup of images that is not later than itself. That is an earlier one if its own images
+    // could not be uploaded.
+    let images = Vec::from_iter(all.iter().filter(|snapshot| snapshot.has(IMAGES)));
+    let is_needed = |pair: &[&Snapshot]| kept.range(pair[0].time()..).next().is_some_and(|at| *at < pair[1].time());
+    let unneeded = images.windows(2).filter(|pair| !is_needed(pair)).map(|pair| pair[0]);
+    ids(states().filter(|state| !kept.contains(&state.time())).chain(unneeded))
+}
+
+/// Returns the snapshots that `swarm` took, oldest first.
+async fn own_snapshots(session: &Session, swarm: &ClusterId) -> Result<Vec<Snapshot>, Error> {
+    let mut all = snapshots(session).await?;
     all.retain(|snapshot| snapshot.hostname == swarm.as_str());
     Ok(all)
 }
 
-/// Completes or deletes the preliminary snapshots of a subject that `swarm` took, and returns the remaining snapshots.
+/// Completes or deletes the preliminary snapshots that `swarm` took, and returns its remaining snapshots.
 async fn resolve_preliminary(
     session: &Session,
-    subject: &Subject,
     swarm: &ClusterId,
     settings: Settings<'_>,
 ) -> Result<Vec<Snapshot>, Error> {
-    let mut all = own_snapshots(session, subject, swarm).await?;
-
+    let mut all = own_snapshots(session, swarm).await?;
     // The first pass removes the `PRELIMINARY` tag from the snapshots that a placeholder confirms as complete (see
-    // `CONFIRMS`). The second pass deletes all snapshots that still have the tag, which include the placeholders. Both
-    // passes must precede the retention policy, which could otherwise keep a preliminary snapshot instead of a complete
-    // one.
+    // `CONFIRMS`). The second pass deletes all snapshots that still have the tag, which include the placeholders.
     for is_complete in [true, false] {
         let command: &[&str] = if is_complete { &["tag", "--remove", PRELIMINARY, "--"] } else { &["forget", "--"] };
         let is_pending = |snapshot: &Snapshot| snapshot.has(PRELIMINARY) && snapshot.is_complete == is_complete;
-        let pending: Vec<&str> = all.iter().filter(|s| is_pending(s)).map(|s| s.id.as_str()).collect();
+        let pending = ids(all.iter().filter(|snapshot| is_pending(snapshot)));
         if pending.is_empty() {
             continue;
         }
-        for ids in pending.chunks(IDS_MAX) {
-            run_with_lock(session, &[command, ids].concat(), settings).await?;
-        }
+        run_for_each(session, command, &pending, settings).await?;
         // Verify the result, because `restic tag` and `restic forget` can fail for a snapshot and still exit with 0.
-        all = own_snapshots(session, subject, swarm).await?;
+        all = own_snapshots(session, swarm).await?;
         if all.iter().any(is_pending) {
             let detail = "failed to clean up temporary snapshots; check that the repository allows deleting files";
             return Err(Error::new(Cause::Other, detail));
         }
     }
-
     Ok(all)
 }
 
-/// Deletes the backups of images that no backup of the state needs. Each of those needs the newest backup of images
-/// that is not later than itself. That is an earlier one if its own images could not be uploaded.
-async fn expire_images(session: &Session, swarm: &ClusterId, settings: Settings<'_>) -> Result<(), Error> {
-    let images = resolve_preliminary(session, &Subject::Images, swarm, settings).await?;
-    if images.len() <= 1 {
-        return Ok(());
-    }
-    let states = own_snapshots(session, &Subject::SwarmState, swarm).await?;
-    let times: BTreeSet<Timestamp> = states.iter().map(Snapshot::time).collect_set();
-    let is_needed = |pair: &[Snapshot]| times.range(pair[0].time()..).next().is_some_and(|at| *at < pair[1].time());
-    let unneeded: Vec<&str> =
-        images.windows(2).filter(|pair| !is_needed(pair)).map(|pair| pair[0].id.as_str()).collect();
-    forget(session, &unneeded, settings).await
-}
-
-async fn forget(session: &Session, ids: &[&str], settings: Settings<'_>) -> Result<(), Error> {
+async fn run_for_each(
+    session: &Session,
+    command: &[&str],
+    ids: &[String],
+    settings: Settings<'_>,
+) -> Result<(), Error> {
     for ids in ids.chunks(IDS_MAX) {
-        run_with_lock(session, &[&["forget", "--"], ids].concat(), settings).await?;
+        let args = Vec::from_iter(command.iter().copied().chain(ids.iter().map(String::as_str)));
+        run_with_lock(session, &args, settings).await?;
     }
     Ok(())
 }
 
-/// Returns the snapshots that `retention` does not keep.
-async fn expired(
-    session: &Session,
-    subject: &Subject,
-    swarm: &ClusterId,
-    retention: BackupRetention,
-) -> Result<Vec<Snapshot>, Error> {
-    #[derive(serde::Deserialize)]
-    struct Group {
-        remove: Option<Vec<Snapshot>>,
-    }
-    let BackupRetention { last, hourly, daily, weekly, monthly, yearly } = retention;
-    let periods = [
-        ("last", last),
-        ("hourly", hourly),
-        ("daily", daily),
-        ("weekly", weekly),
-        ("monthly", monthly),
-        ("yearly", yearly),
-    ];
-    let keep = periods.map(|(period, count)| format!("--keep-{period}={count}"));
-    let tags = subject.tag_option();
-    let mut args = vec!["forget", "--dry-run", "--json", "--group-by=host", "--host", swarm.as_str(), &tags];
-    args.extend(keep.iter().map(String::as_str));
-    let output = run_with_lock(session, &args, Settings::default()).await?;
-    let groups: Vec<Group> = serde_json::from_str(&output).map_err(|error| snapshot::unexpected(&error))?;
-    Ok(groups.into_iter().filter_map(|group| group.remove).flatten().collect())
-}
-
-/// Returns the times of those `states` that have the secrets and configs for a volume's backup: the first one after it.
-async fn accompanying(session: &Session, swarm: &ClusterId, states: &[Snapshot]) -> Result<Vec<Timestamp>, Error> {
-    let args = ["snapshots", "--json", "--no-lock", "--tag=swarmlite", "--host", swarm.as_str()];
-    let all = Snapshot::parse_list(&session.run(&args, Settings::default()).await?)?;
-    let times: BTreeSet<Timestamp> = states.iter().map(Snapshot::time).collect_set();
-    let of_volumes = all.iter().filter(|snapshot| snapshot.is_complete && snapshot.is_of_volume());
-    Ok(of_volumes.filter_map(|backup| times.range(backup.time()..).next().copied()).collect())
-}
-
-async fn expire(
-    session: &Session,
-    subject: &Subject,
-    swarm: &ClusterId,
-    retention: BackupRetention,
-    spared: &[Timestamp],
-) -> Result<(), Error> {
+async fn clean_up(session: &Session, swarm: &ClusterId, select: Selection<'_>, prune: bool) -> Result<(), Error> {
     let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
     clean_cache(session).await;
-    let all = resolve_preliminary(session, subject, swarm, settings).await?;
-
-    // Skip `forget` if there is only one snapshot, because every policy keeps the latest.
-    if retention != BackupRetention::default() && all.len() > 1 {
+    let expired = select(&resolve_preliminary(session, swarm, settings).await?);
+    if !expired.is_empty() {
         // If the latest backup has lost data, an earlier one may be the only one that can be restored.
         run_with_lock(session, &["prune", "--dry-run"], settings).await?;
-        let mut spared: BTreeSet<Timestamp> = spared.iter().copied().collect_set();
-        if *subject == Subject::SwarmState {
-            spared.extend(accompanying(session, swarm, &all).await?);
-        }
-        let mut expired = expired(session, subject, swarm, retention).await?;
-        expired.retain(|snapshot| !spared.contains(&snapshot.time()));
-        forget(session, &Vec::from_iter(expired.iter().map(|snapshot| snapshot.id.as_str())), settings).await?;
+        run_for_each(session, &["forget", "--"], &expired, settings).await?;
     }
-    if *subject == Subject::SwarmState {
-        expire_images(session, swarm, settings).await?;
+    if !prune {
+        return Ok(());
     }
-    // Prune even if no snapshot was deleted, because an upload or an earlier prune may have been interrupted.
     match run_with_lock(session, &["prune", "--cleanup-cache"], settings).await {
         // `prune` repacks files that are only partly used. This needs free space, because it writes the new files
         // before it deletes the old ones. Retry without repacking.

@@ -1,9 +1,9 @@
 //! Backups and restores with the host's `restic` program, version 0.14 or later.
 //!
 //! **Owns** the layout of the snapshots, restic's command lines and environment, and the translation of its errors. A
-//! volume's content is at the root of its snapshot. The snapshot's host name is the ID of the swarm's backup history.
-//! Its tags are
-//! `swarmlite` and one of `volume=NAME`, `swarm-state` and `swarm-images`.
+//! [point](point) is one snapshot with a directory for each volume. A snapshot's host name is the ID of the swarm's backup
+//! history. Its tags are `swarmlite` and one of `point`, `swarm-state` and `swarm-images`. Releases up to 0.6.0 wrote one
+//! snapshot for each volume instead, with the content at its root and only the tag `volume=NAME`.
 //!
 //! **Must never** put a credential on a command line or a disk, list an incomplete snapshot as restorable, or run
 //! restic outside its sandbox.
@@ -16,6 +16,7 @@ mod directory;
 mod error;
 mod expiry;
 mod output;
+mod point;
 mod probe;
 mod process;
 mod reserve;
@@ -24,17 +25,17 @@ mod snapshot;
 mod upload;
 mod version;
 
-pub use upload::{Survey, Upload};
+pub use upload::{SaveError, Survey, Upload};
 
 use backend::MemoryFile;
 use compact::Collect;
 use error::{Cause, Error};
-use model::{BackupInfo, BackupPass, BackupRepository, ClusterId, Timestamp, VolumeFailure, VolumeName};
+use model::{BackupInfo, BackupRepository, ClusterId, Timestamp, VolumeFailure, VolumeName};
 use process::{Session, Settings};
-use snapshot::{APPARENT_BYTES, BYTES, EMPTY, Snapshot, VOLUME};
+use sandbox::Place;
+use snapshot::{APPARENT_BYTES, BYTES, CONTINUES, IMAGES, STATE, Snapshot};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use version::Version;
@@ -57,7 +58,7 @@ pub struct Restic {
 /// The data that a backup contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// A volume.
+    /// A volume or a host path.
     Volume(VolumeName),
     /// The swarm's state.
     SwarmState,
@@ -69,14 +70,11 @@ pub enum Subject {
 /// The description of a new backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupOptions {
-    /// The data that the backup contains.
-    pub subject: Subject,
     /// The swarm that takes the backup.
     pub swarm: ClusterId,
     /// The time that the backup is labeled with.
     pub time: Timestamp,
-    /// The kind of backup. A preliminary backup only uploads data for the next one, so [`Restic::list`] omits it.
-    pub pass: BackupPass,
+
     /// Whether to create the repository if it does not exist.
     pub create_repository: bool,
 }
@@ -95,84 +93,64 @@ impl Restic {
         Restic { cache_dir: std::path::absolute(&cache_dir).unwrap_or(cache_dir) }
     }
 
-    /// Backs up the content and the metadata of `dir`, and stores the number of bytes processed in `progress`.
-    ///
-    /// A [`BackupPass::Stopped`] backup fails if anything in `dir` changes meanwhile. The other kinds omit a file that
-    /// is removed during the backup. An unreadable file fails any backup. A failed backup is never listed.
-    pub async fn backup(
+    /// Backs up the files of pushed images in `dir`.
+    pub async fn backup_images(
         &self,
         repository: &BackupRepository,
         options: BackupOptions,
         dir: &Path,
-        progress: &AtomicU64,
     ) -> Result<BackupInfo, VolumeFailure> {
-        let pass = options.pass;
-        let mut upload = self.begin_upload(repository, options).await?;
-        let survey = upload.survey(dir).await?;
-        let saved = upload.save(&survey, progress).await?;
-        if pass == BackupPass::Preliminary {
-            return Ok(saved);
-        }
-        if pass == BackupPass::Stopped && !upload.is_unchanged(&survey).await? {
-            return Err(Error::new(Cause::Changed, "").into_failure(repository));
-        }
-        upload.confirm(&saved).await
+        let upload = self.open_upload(repository, options, |snapshot| snapshot.has(IMAGES).into()).await?;
+        let id = upload.save_images(&upload.survey(dir).await?).await?;
+        Ok(upload.confirm(&id).await?.info)
     }
 
-    /// Backs up `data` as the file `swarm.bak`, in a single pass, and reads the backup to verify it.
-    pub async fn backup_bytes(
+    /// Backs up `data` as the file `swarm.bak`, and reads the backup to verify it. `ancestors` are the histories that
+    /// the swarm continues. Also returns whether the swarm's last backup of pushed images has any.
+    pub async fn backup_state(
         &self,
         repository: &BackupRepository,
-        options: BackupOptions,
+        options: &BackupOptions,
+        ancestors: &[&ClusterId],
         data: &[u8],
-    ) -> Result<BackupInfo, VolumeFailure> {
+    ) -> Result<(BackupInfo, bool), VolumeFailure> {
         let result = async {
             let session = self.session(repository)?;
-            open(&session, &options).await?;
-            let tags = [format!("{BYTES}{}", data.len()), format!("{APPARENT_BYTES}{}", data.len())];
-            let id = save_file(&session, &options, &tags, STATE_FILE, data).await?;
+            let earlier = open(&session, options).await?;
+            let images = earlier
+                .iter()
+                .rfind(|own| own.is_complete && own.has(IMAGES) && own.hostname == options.swarm.as_str());
+            let mut tags =
+                vec![STATE.to_owned(), format!("{BYTES}{}", data.len()), format!("{APPARENT_BYTES}{}", data.len())];
+            tags.extend(ancestors.iter().map(|id| format!("{CONTINUES}{id}")));
+            let id = save_file(&session, options, &tags, STATE_FILE, data).await?;
             read_back(&session, &id).await?;
-            saved_backup(&session, &options.subject, &id).await
-        };
-        result.await.map_err(|error: Error| error.into_failure(repository))
-    }
-
-    /// Returns the restorable backups of `subject` from all swarms, oldest first. The size of each is the disk space
-    /// that a restore on this node needs.
-    pub async fn list(
-        &self,
-        repository: &BackupRepository,
-        subject: &Subject,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
-        let result = async {
-            let session = self.session(repository)?;
-            let size = if version(&session).await?.restores_sparse_files() { BYTES } else { APPARENT_BYTES };
-            let all = snapshots(&session, subject).await?;
-            clean_cache(&session).await;
+            let (swarm, bytes) = (options.swarm.to_string(), Some(data.len() as u64));
             let is_on_own_disk = probe::is_on_own_disk(&session).await;
-            let complete = all.iter().filter(|snapshot| snapshot.is_complete);
-            Ok(complete.map(|snapshot| BackupInfo { is_on_own_disk, ..snapshot.info(size) }).collect())
+            let info = BackupInfo { id, time: options.time, swarm, bytes, files: 0, is_on_own_disk };
+            Ok((info, images.is_some_and(|images| images.info(BYTES).files > 0)))
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
     }
 
-    /// Restores a backup into `empty_dir` and writes it to disk. Stores the number of bytes written in `progress`.
-    pub async fn restore(
+    /// Returns the restorable backups of pushed images from all swarms, oldest first.
+    pub async fn list_images(&self, repository: &BackupRepository) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        self.list_tagged(repository, IMAGES).await
+    }
+
+    /// Returns the newest backup of the state from a swarm that continues the history `swarm`.
+    pub async fn successor(
         &self,
         repository: &BackupRepository,
-        backup: &BackupInfo,
-        empty_dir: &Path,
-        progress: &AtomicU64,
-    ) -> Result<(), VolumeFailure> {
-        let result = async { restore(&self.session(repository)?, &backup.id, empty_dir, progress).await };
-        result.await.map_err(|error| {
-            // A restore takes no lock, so a concurrent prune can move data that the restore is about to read. The next
-            // attempt finds the data in its new location.
-            let is_retryable =
-                error.cause == Cause::Damaged || error.cause == Cause::Other && error.reports_missing_file;
-            let failure = error.into_failure(repository);
-            VolumeFailure { retryable: failure.retryable || is_retryable, ..failure }
-        })
+        swarm: &ClusterId,
+    ) -> Result<Option<BackupInfo>, VolumeFailure> {
+        Ok(self.list_tagged(repository, &format!("{CONTINUES}{swarm}")).await?.pop())
+    }
+
+    async fn list_tagged(&self, repository: &BackupRepository, tag: &str) -> Result<Vec<BackupInfo>, VolumeFailure> {
+        let result = async { snapshots(&self.session(repository)?).await };
+        let all = result.await.map_err(|error: Error| error.into_failure(repository))?;
+        Ok(all.iter().filter(|own| own.is_complete && own.has(tag)).map(|own| own.info(BYTES)).collect())
     }
 
     /// Restores those of the files `names` that are at the root of a backup into `empty_dir`. A name must not contain
@@ -191,7 +169,7 @@ impl Restic {
                 let mut args = vec!["restore", "--json", "--no-lock", "--target=."];
                 args.extend(includes.iter().map(String::as_str));
                 args.extend(["--", backup.id.as_str()]);
-                session.run(&args, Settings { dir: Some(empty_dir), ..Settings::default() }).await?;
+                session.run(&args, Settings { dirs: &[Place::root(empty_dir)], ..Settings::default() }).await?;
             }
             Ok(())
         };
@@ -223,18 +201,13 @@ impl Restic {
         })
     }
 
-    /// Downloads and decrypts the latest backup of `subject` that `swarm` took, and discards the data.
-    pub async fn verify(
-        &self,
-        repository: &BackupRepository,
-        subject: &Subject,
-        swarm: &ClusterId,
-    ) -> Result<(), VolumeFailure> {
+    /// Downloads and decrypts a backup, and discards the data.
+    pub async fn verify(&self, repository: &BackupRepository, id: &str) -> Result<(), VolumeFailure> {
         let result = async {
             let session = self.session(repository)?;
-            let all = snapshots(&session, subject).await?;
-            let latest = all.iter().rfind(|snapshot| snapshot.is_complete && snapshot.hostname == swarm.as_str());
-            read_back(&session, &latest.ok_or_else(|| Error::new(Cause::Damaged, "the backup is missing"))?.id).await
+            let found =
+                snapshots(&session).await?.into_iter().find(|snapshot| snapshot.is_complete && snapshot.has_id(id));
+            read_back(&session, &found.ok_or_else(|| Error::new(Cause::Damaged, "the backup is missing"))?.id).await
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
     }
@@ -244,23 +217,10 @@ impl Restic {
     }
 }
 
-// === impl Subject ===
-
-impl Subject {
-    /// Returns the `--tag` option for this subject. `restic backup` sets these tags, and other commands filter by them.
-    fn tag_option(&self) -> String {
-        match self {
-            Subject::Volume(name) => format!("--tag=swarmlite,{VOLUME}{}", snapshot::escape(name.as_str().as_bytes())),
-            Subject::SwarmState => "--tag=swarmlite,swarm-state".to_owned(),
-            Subject::Images => "--tag=swarmlite,swarm-images".to_owned(),
-        }
-    }
-}
-
-/// Returns the snapshots of the backup's subject. Creates the repository if it is missing and the options allow that.
+/// Returns all of Swarmlite's snapshots. Creates the repository if it is missing and the options allow that.
 async fn open(session: &Session, options: &BackupOptions) -> Result<Vec<Snapshot>, Error> {
     version(session).await?.require_supported()?;
-    let listed = match snapshots(session, &options.subject).await {
+    let listed = match snapshots(session).await {
         Err(error) if error.cause == Cause::NoRepository && options.create_repository => {
             session.run(&["init"], Settings::default()).await.map(|_| Vec::new())
         }
@@ -285,9 +245,12 @@ async fn save(
     struct Summary {
         snapshot_id: String,
     }
-    let (subject, tags, time) = (options.subject.tag_option(), tags.join(","), snapshot::format_time(options.time));
-    let args = ["backup", "--json", "--host", options.swarm.as_str(), "--time", &time, &subject, "--tag", &tags];
-    let summary = run_with_lock(session, &[&args, source].concat(), settings).await?;
+    let time = snapshot::format_time(options.time);
+    let args = ["backup", "--json", "--host", options.swarm.as_str(), "--time", &time];
+    // The kernel limits the length of one argument.
+    let tags =
+        Vec::from_iter(["swarmlite"].into_iter().chain(tags.iter().map(String::as_str)).flat_map(|tag| ["--tag", tag]));
+    let summary = run_with_lock(session, &[&args, &tags[..], source].concat(), settings).await?;
     let id = serde_json::from_str::<Summary>(&summary).map_err(|error| snapshot::unexpected(&error))?.snapshot_id;
     if id.is_empty() { Err(snapshot::unexpected(&"no snapshot ID")) } else { Ok(id) }
 }
@@ -305,9 +268,9 @@ async fn save_file(
     save(session, options, tags, &["--stdin", "--stdin-filename", name], settings).await
 }
 
-/// Returns all snapshots of a subject, oldest first.
-async fn snapshots(session: &Session, subject: &Subject) -> Result<Vec<Snapshot>, Error> {
-    let args = ["snapshots", "--json", "--no-lock", &subject.tag_option()];
+/// Returns all of Swarmlite's snapshots, oldest first.
+async fn snapshots(session: &Session) -> Result<Vec<Snapshot>, Error> {
+    let args = ["snapshots", "--json", "--no-lock", "--tag=swarmlite"];
     Snapshot::parse_list(&session.run(&args, Settings::default()).await?)
 }
 
@@ -327,46 +290,6 @@ async fn try_clean_cache(session: &Session) -> Result<(), Error> {
     let all = Snapshot::parse_list(&session.run(&["snapshots", "--json", "--no-lock"], Settings::default()).await?)?;
     let existing: BTreeSet<String> = all.into_iter().map(|snapshot| snapshot.id).collect_set();
     on_directory("clean up", session.cache_dir(), move |dir| cache::clean_up(dir, &existing)).await
-}
-
-/// Returns the backup that was just saved with this ID. Also checks that the backup is marked as complete, because
-/// `restic tag` exits with 0 even if it fails to remove the `PRELIMINARY` tag.
-async fn saved_backup(session: &Session, subject: &Subject, id: &str) -> Result<BackupInfo, Error> {
-    let saved = snapshots(session, subject).await?.into_iter().find(|s| s.is_complete && s.has_id(id));
-    let incomplete = || Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again"));
-    Ok(BackupInfo { is_on_own_disk: probe::is_on_own_disk(session).await, ..saved.ok_or_else(incomplete)?.info(BYTES) })
-}
-
-/// Restores without a lock, so that it works on a full or read-only repository and does not block backups.
-async fn restore(session: &Session, id: &str, dir: &Path, progress: &AtomicU64) -> Result<(), Error> {
-    let mut snapshot = None;
-    // Try a lookup by ID first, because it is fast. Listing all snapshots is necessary in two cases: if only a separate
-    // snapshot marks the backup as complete (see `CONFIRMS`), or if a change of tags has given the backup a new ID.
-    for filter in [["--", id], ["--tag", "swarmlite"]] {
-        let args = [&["snapshots", "--json", "--no-lock"][..], &filter[..]].concat();
-        let listed = Snapshot::parse_list(&session.run(&args, Settings::default()).await?)?;
-        snapshot = listed.into_iter().find(|s| s.is_complete && s.has_id(id));
-        if snapshot.is_some() {
-            break;
-        }
-    }
-    let snapshot = snapshot.ok_or_else(|| {
-        let detail = format!("backup {id:?} was not found; choose one from `swarmlite volume backups`");
-        Error::outside_restic(Cause::Other, detail)
-    })?;
-    if !snapshot.has(EMPTY) {
-        let mut args = vec!["restore", "--json", "--no-lock", "--target=.", snapshot.id.as_str()];
-        args.extend(version(session).await?.restores_sparse_files().then_some("--sparse"));
-        session.run(&args, Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() }).await?;
-    }
-    progress.fetch_max(snapshot.number(BYTES).unwrap_or(0), Ordering::Relaxed);
-    clean_cache(session).await;
-    let root = snapshot.root();
-    on_directory("restore the metadata of", dir, move |dir| {
-        root.map_or(Ok(()), |root| root.apply(dir))?;
-        directory::sync(dir)
-    })
-    .await
 }
 
 async fn version(session: &Session) -> Result<Version, Error> {

@@ -1,6 +1,7 @@
 //! Interprets the lines that a running restic command prints.
 
 use crate::error::{Cause, Error};
+use crate::sandbox::{DATA_DIR, Place};
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::io::Errno;
 use rustix::process::Signal;
@@ -26,17 +27,21 @@ pub(crate) struct Output {
     /// Whether restic failed to load some snapshots from the repository. It then prints a partial list, but still exits
     /// with status 0.
     has_missed_snapshots: bool,
-    /// The command's working directory. restic reports some files by a path relative to it.
-    dir: PathBuf,
+    /// The directories that the command reads or writes.
+    places: Vec<Place>,
     /// The Unix time at which the command started.
     started: Option<Duration>,
 }
 
 impl Output {
-    /// Returns the empty output of a command that has just started in `dir`.
+    /// Returns the empty output of a command that has just started.
     #[expect(clippy::disallowed_methods, reason = "compared with file times, which come from the real clock")]
-    pub(crate) fn new(dir: &Path) -> Output {
-        Output { dir: dir.to_owned(), started: SystemTime::now().duration_since(UNIX_EPOCH).ok(), ..Output::default() }
+    pub(crate) fn new(places: &[Place]) -> Output {
+        Output {
+            places: places.to_vec(),
+            started: SystemTime::now().duration_since(UNIX_EPOCH).ok(),
+            ..Output::default()
+        }
     }
 
     /// Records a line of standard output.
@@ -91,6 +96,7 @@ impl Output {
             }
             _ => Error::new(Cause::of_line(text, cache_dir), text),
         };
+        error.place = self.locate(item).map(|(position, _)| position).filter(|_| error.cause == Cause::Unreadable);
         error.reports_missing_file = text.contains("no such file") || text.contains("not exist");
         self.has_missed_snapshots |= text.contains("could not load snapshots")
             || (text.contains("load snapshot") && error.cause == Cause::Unreachable);
@@ -134,10 +140,20 @@ impl Output {
         }
     }
 
+    /// Returns the position of the place that has a file, and the file's path on the node. restic names some files relative
+    /// to its working directory.
+    fn locate(&self, item: &str) -> Option<(usize, PathBuf)> {
+        let path = Path::new(DATA_DIR).join(item);
+        let path = path.strip_prefix(DATA_DIR).ok()?;
+        let mut places = self.places.iter().enumerate();
+        places.find_map(|(position, place)| Some((position, place.dir.join(path.strip_prefix(&place.inside).ok()?))))
+    }
+
     /// Returns true if the file does not exist, or was created after the command started. A file such as a database's
     /// journal can be removed and created again before restic reports its error.
     fn is_missing_or_new(&self, item: &str) -> bool {
-        match rustix::fs::statx(CWD, self.dir.join(item), AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {
+        let Some((_, path)) = self.locate(item) else { return false };
+        match rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {
             Ok(stat) if stat.stx_mask & StatxFlags::BTIME.bits() != 0 => {
                 let created = Duration::new(u64::try_from(stat.stx_btime.tv_sec).unwrap_or(0), stat.stx_btime.tv_nsec);
                 self.started.is_some_and(|started| created > started)
@@ -183,7 +199,7 @@ mod tests {
     fn error_without_details_is_tolerated_for_a_removed_or_recreated_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("unreadable"), "").unwrap();
-        let mut output = Output::new(dir.path());
+        let mut output = Output::new(&[Place::root(dir.path())]);
         // File times can lag the clock by one tick. Wait, so that the next file is dated after the command's start.
         std::thread::sleep(Duration::from_millis(20));
         std::fs::write(dir.path().join("recreated"), "").unwrap();

@@ -3,13 +3,14 @@
 use crate::backend::{Backend, MemoryFile};
 use crate::error::{Cause, Error};
 use crate::output::Output;
-use crate::sandbox::{self, Access, Sandbox};
+use crate::sandbox::{self, Access, DATA_DIR, Place, SOCKET_DIR, Sandbox};
 use rustix::process::{Pid, Signal};
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
@@ -74,13 +75,16 @@ exec nice -n 10 "$@" <"$input" 3<&- 4<&- 5<&-
 pub(crate) struct Session {
     backend: Backend,
     cache_dir: PathBuf,
+    /// The password, while it has white space at an end and is not known to be wrong. restic trims a password file, but
+    /// not its variable. Releases up to 0.6.0 used only the file, so their repositories have the trimmed password.
+    exact_password: (String, AtomicBool),
 }
 
 /// The optional settings of a command.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Settings<'a> {
-    /// The volume, which is the working directory. Only `restore` can write to it.
-    pub(crate) dir: Option<&'a Path>,
+    /// The directories below the working directory. Only `restore` can write to them.
+    pub(crate) dirs: &'a [Place],
     /// The standard input.
     pub(crate) input: Option<&'a MemoryFile>,
     /// Receives the number of bytes processed.
@@ -98,9 +102,10 @@ struct Launch {
     /// restic's arguments.
     args: Vec<String>,
     sandbox: Sandbox,
-    volume: Option<(PathBuf, Access)>,
+    volumes: (Vec<Place>, Access),
     repository: Option<(PathBuf, Access)>,
     creates_repository: bool,
+    uses_ssh: bool,
 }
 
 /// The resources that a process has used since it started.
@@ -130,7 +135,9 @@ impl Session {
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(cache_dir.join("tmp"));
         let created = created.and_then(|()| cache_dir.canonicalize());
         let cache_dir = created.map_err(|error| Error::local(&format!("create {}", cache_dir.display()), error))?;
-        Ok(Session { backend, cache_dir })
+        let password = repository.password.clone();
+        let is_padded = AtomicBool::new(password != password.trim());
+        Ok(Session { backend, cache_dir, exact_password: (password, is_padded) })
     }
 
     pub(crate) fn cache_dir(&self) -> &Path {
@@ -144,6 +151,16 @@ impl Session {
 
     /// Runs restic, and returns the last line of its standard output that is not a progress message.
     pub(crate) async fn run(&self, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
+        loop {
+            match self.run_once(args, settings).await {
+                Err(error)
+                    if error.cause == Cause::WrongPassword && self.exact_password.1.swap(false, Ordering::Relaxed) => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn run_once(&self, args: &[&str], settings: Settings<'_>) -> Result<String, Error> {
         let (mut child, ssh_log) = self.start(args, settings).await?;
         // Closing this pipe stops restic. Take the pipe out of `child`, because `Child::wait` closes the child's stdin.
         let mut lifeline = child.stdin.take();
@@ -155,7 +172,7 @@ impl Session {
         let mut stderr = Lines::new(stderr, STDERR_LINE_BYTES_MAX);
         let cache_dir = self.cache_dir.to_string_lossy();
 
-        let mut output = Output::new(settings.dir.unwrap_or(Path::new("/")));
+        let mut output = Output::new(settings.dirs);
         let mut failure = None;
         let mut samples = tokio::time::interval(SAMPLE_INTERVAL);
         samples.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -178,14 +195,16 @@ impl Session {
                     if activity.exceeds(previous) {
                         active_at = Instant::now();
                     }
-                    let is_retried = |cause: &Cause| matches!(cause, Cause::Unreachable | Cause::Damaged);
+                    let is_retried = |cause: &Cause| matches!(cause, Cause::Unreachable | Cause::Refused | Cause::Damaged);
                     let retried = output.error.as_ref().map(|error| error.cause).filter(is_retried);
                     let usual = if retried.is_some() { RETRY_TIMEOUT } else { IDLE_TIMEOUT };
                     let timeout = settings.idle_timeout.unwrap_or(usual);
                     if active_at.elapsed() >= timeout {
                         let silence = format!("no response for {} seconds", timeout.as_secs());
                         let detail = output.error.as_ref().map_or(silence, |error| error.detail.clone());
-                        return Err(failure.unwrap_or(Error::new(retried.unwrap_or(Cause::Unreachable), detail)));
+                        // Storage that has answered is not unreachable.
+                        let cause = output.error.as_ref().map(|error| error.cause).filter(|cause| *cause != Cause::Other);
+                        return Err(failure.unwrap_or(Error::new(cause.unwrap_or(Cause::Unreachable), detail)));
                     }
                 }
             }
@@ -222,6 +241,10 @@ impl Session {
         command.args(["sh", "-c", LAUNCHER, "sh", input, if settings.discards_output { "discard" } else { "keep" }]);
         command.env_clear().envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.envs(self.backend.environment.iter().map(|(name, value)| (name, value)));
+        if self.exact_password.1.load(Ordering::Relaxed) {
+            command.env_remove("RESTIC_PASSWORD_FILE").env("RESTIC_PASSWORD", &self.exact_password.0);
+        }
+
         command.env("RESTIC_CACHE_DIR", &self.cache_dir).env("TMPDIR", self.cache_dir.join("tmp"));
         command.env("TZ", "UTC").env("RESTIC_PROGRESS_FPS", "1").current_dir("/");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -232,9 +255,10 @@ impl Session {
             command,
             args: self.backend.options.iter().cloned().chain(args.iter().map(|arg| (*arg).to_owned())).collect(),
             sandbox: Sandbox { cache_dir: self.cache_dir.clone(), dirs: Vec::new(), files: self.backend.files.clone() },
-            volume: settings.dir.map(|dir| (dir.to_owned(), volume_access)),
+            volumes: (settings.dirs.to_vec(), volume_access),
             repository: self.backend.dir.clone().map(|dir| (dir, repository_access)),
             creates_repository: args == ["init"],
+            uses_ssh: self.backend.uses_ssh,
         };
         // The thread changes its mount namespace, so it cannot come from a pool. If nobody receives the child, dropping
         // it closes its standard input, which stops restic.
@@ -257,11 +281,18 @@ impl Session {
 impl Launch {
     /// Builds the sandbox and starts the command. The calling thread must exit afterward.
     fn run(mut self) -> Result<(Child, File), Error> {
-        let mut working_dir = PathBuf::from("/");
-        if let Some((dir, access)) = &self.volume {
-            let resolved = dir.canonicalize();
-            working_dir = resolved.map_err(|error| Error::local(&format!("open {}", dir.display()), error))?;
-            self.sandbox.dirs.push((working_dir.clone(), *access));
+        if self.uses_ssh {
+            // In the cache, restic could replace the directory with a link.
+            let sockets = self.sandbox.cache_dir.with_extension("ssh");
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&sockets);
+            created.map_err(|error| Error::local(&format!("create {}", sockets.display()), error))?;
+            self.sandbox.dirs.push((SOCKET_DIR.into(), sockets, Access::Write));
+        }
+        let (places, access) = &self.volumes;
+        for Place { inside, dir } in places {
+            let resolved =
+                dir.canonicalize().map_err(|error| Error::local(&format!("open {}", dir.display()), error))?;
+            self.sandbox.dirs.push((Path::new(DATA_DIR).join(inside), resolved, *access));
         }
         if let Some((dir, access)) = &self.repository {
             if self.creates_repository {
@@ -272,7 +303,7 @@ impl Launch {
             match dir.read_dir().and_then(|_| dir.canonicalize()) {
                 Ok(dir) => {
                     self.command.env("RESTIC_REPOSITORY", &dir);
-                    self.sandbox.dirs.push((dir, *access));
+                    self.sandbox.dirs.push((dir.clone(), dir, *access));
                 }
                 // restic reports the missing repository if the command needs it.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -287,7 +318,7 @@ impl Launch {
             Error::outside_restic(Cause::Other, detail)
         })?;
         let last = last_capability().map_err(|error| Error::local(&format!("read {LAST_CAPABILITY_FILE}"), error))?;
-        self.command.args(confinement(last, self.volume.is_some(), &self.sandbox.cache_dir, &working_dir));
+        self.command.args(confinement(last, !self.volumes.0.is_empty(), &self.sandbox.cache_dir, Path::new(DATA_DIR)));
         self.command.arg("restic").args(&self.args);
         Ok((self.command.spawn().map_err(|error| Error::local("run setsid", error))?, log))
     }

@@ -10,6 +10,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{self, MountFlags, MountPropagationFlags};
 use rustix::thread::UnshareFlags;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -20,6 +21,10 @@ use std::path::{Component, Path, PathBuf};
 
 /// The directory in the sandbox that holds the credentials. It exists only in memory.
 pub(crate) const PRIVATE_DIR: &str = "/.swarmlite";
+/// The working directory in the sandbox, which has the [`Place`]s.
+pub(crate) const DATA_DIR: &str = "/.swarmlite-data";
+/// The directory with the sockets of shared SSH connections. The path of a socket must be short.
+pub(crate) const SOCKET_DIR: &str = "/.swarmlite-ssh";
 /// The name of ssh's log file in [`PRIVATE_DIR`].
 pub(crate) const SSH_LOG: &str = "ssh.log";
 
@@ -41,12 +46,27 @@ pub(crate) enum Access {
     Device,
 }
 
+/// A directory that restic reads or writes.
+#[derive(Debug, Clone)]
+pub(crate) struct Place {
+    /// Its path in the snapshot, relative to the root.
+    pub(crate) inside: PathBuf,
+    /// Its path on the node.
+    pub(crate) dir: PathBuf,
+}
+
+impl Place {
+    pub(crate) fn root(dir: &Path) -> Place {
+        Place { inside: PathBuf::new(), dir: dir.to_owned() }
+    }
+}
+
 /// The content of a sandbox. All paths are free of symbolic links.
 pub(crate) struct Sandbox {
     /// restic's cache. In the namespace, the new root is mounted over it.
     pub(crate) cache_dir: PathBuf,
-    /// The volume and a local repository. They keep their paths.
-    pub(crate) dirs: Vec<(PathBuf, Access)>,
+    /// The other directories, each with its path in the sandbox and on the node.
+    pub(crate) dirs: Vec<(PathBuf, PathBuf, Access)>,
     /// The names and contents of the files in [`PRIVATE_DIR`].
     pub(crate) files: Vec<(&'static str, String)>,
 }
@@ -63,20 +83,26 @@ impl Sandbox {
         let mut paths: Vec<_> = system_paths().into_iter().map(|path| (path, Access::Read)).collect();
         paths.extend(DEVICES.map(|path| (path.into(), Access::Device)));
         paths.push((self.cache_dir.clone(), Access::Write));
+        let mut paths = Vec::from_iter(paths.into_iter().map(|(path, access)| (path.clone(), path, access)));
         paths.extend(self.dirs.iter().cloned());
         // A parent would hide a child that was mounted before it.
         paths.sort_compact_by(|a, b| a.0.cmp(&b.0));
         let open = |path: &Path| rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-        let sources = paths.iter().map(|(path, _)| open(path).map_err(|error| at(path, error.into())));
+        let sources = paths.iter().map(|(_, path, _)| open(path).map_err(|error| at(path, error.into())));
         let sources = sources.collect::<io::Result<Vec<_>>>()?;
 
         let root = &self.cache_dir;
         mount_memory(root)?;
         // This keeps the root out of the recursive mounts of the cache and of its parents.
         mount::mount_change(root, MountPropagationFlags::UNBINDABLE)?;
-        for ((path, access), source) in paths.iter().zip(&sources) {
-            bind(source, &self.inside(path), *access).map_err(|error| at(path, error))?;
+        // A restore also sets the metadata of the directories that lead to its places.
+        let data = self.inside(Path::new(DATA_DIR));
+        fs::DirBuilder::new().create(&data)?;
+        mount_memory(&data)?;
+        for ((target, path, _), source) in paths.iter().zip(&sources) {
+            bind(source, &self.inside(target)).map_err(|error| at(path, error))?;
         }
+        restrict(&paths.into_iter().map(|(target, _, access)| (self.inside(&target), access)).collect())?;
 
         let private = self.inside(Path::new(PRIVATE_DIR));
         fs::DirBuilder::new().create(&private)?;
@@ -124,8 +150,7 @@ fn mount_memory(dir: &Path) -> io::Result<()> {
 }
 
 /// Mounts `source` and the mounts below it at `target`.
-#[expect(clippy::disallowed_methods, reason = "describes real mounts, which the simulation never creates")]
-fn bind(source: &OwnedFd, target: &Path, access: Access) -> io::Result<()> {
+fn bind(source: &OwnedFd, target: &Path) -> io::Result<()> {
     let source = PathBuf::from(format!("/proc/thread-self/fd/{}", source.as_raw_fd()));
     let is_dir = source.metadata()?.is_dir();
     if !target.exists() {
@@ -135,25 +160,29 @@ fn bind(source: &OwnedFd, target: &Path, access: Access) -> io::Result<()> {
             File::create_new(target)?;
         }
     }
-    mount::mount_bind_recursive(&source, target)?;
+    Ok(mount::mount_bind_recursive(&source, target)?)
+}
 
-    let restrictions = match access {
-        Access::Read => MountFlags::RDONLY | MountFlags::NODEV,
-        Access::Write => MountFlags::NOEXEC | MountFlags::NODEV,
-        Access::Device => MountFlags::RDONLY,
-    };
-    // A remount changes only one mount, and clears the flags that it does not repeat.
+/// Limits each target, and the mounts below it, to its access.
+#[expect(clippy::disallowed_methods, reason = "describes real mounts, which the simulation never creates")]
+fn restrict(targets: &BTreeMap<PathBuf, Access>) -> io::Result<()> {
     let mounts = fs::read("/proc/thread-self/mountinfo")?;
-    let mounts = mounts.split(|byte| *byte == b'\n').filter_map(parse_mount);
-    let mounts: Vec<_> = mounts.filter(|(path, _)| path.starts_with(target)).collect();
-    if mounts.iter().all(|(path, _)| path != target) {
-        return Err(io::Error::other("its mount is not listed"));
+    let mounts: BTreeMap<_, _> = mounts.split(|byte| *byte == b'\n').filter_map(parse_mount).collect();
+    if let Some(target) = targets.keys().find(|target| !mounts.contains_key(*target)) {
+        return Err(at(target, io::Error::other("its mount is not listed")));
     }
     for (path, flags) in mounts {
+        let restrictions = match path.ancestors().find_map(|target| targets.get(target)) {
+            None => continue,
+            Some(Access::Read) => MountFlags::RDONLY | MountFlags::NODEV,
+            Some(Access::Write) => MountFlags::NOEXEC | MountFlags::NODEV,
+            Some(Access::Device) => MountFlags::RDONLY,
+        };
+        // A remount changes only one mount, and clears the flags that it does not repeat.
         match mount::mount_remount(&path, MountFlags::BIND | MountFlags::NOSUID | flags | restrictions, "") {
             // Another mount hides this one.
-            Err(Errno::NOENT | Errno::INVAL) if path != target => {}
-            result => result?,
+            Err(Errno::NOENT | Errno::INVAL) if !targets.contains_key(&path) => {}
+            result => result.map_err(|error| at(&path, error.into()))?,
         }
     }
     Ok(())

@@ -9,6 +9,12 @@ use model::{BackupInfo, Timestamp};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+/// The tag of a backup of the swarm's state.
+pub(crate) const STATE: &str = "swarm-state";
+/// The tag of a backup of pushed images.
+pub(crate) const IMAGES: &str = "swarm-images";
+/// The prefix of a state's tag with a history that its swarm continues.
+pub(crate) const CONTINUES: &str = "continues=";
 /// Marks a snapshot that must not be restored. Every backup of a volume has this tag until the backup is known to be
 /// complete.
 pub(crate) const PRELIMINARY: &str = "preliminary";
@@ -16,7 +22,7 @@ pub(crate) const PRELIMINARY: &str = "preliminary";
 /// complete, even though that snapshot still has the [`PRELIMINARY`] tag. This is used when the repository is locked:
 /// removing a tag needs an exclusive lock, but saving a placeholder does not.
 pub(crate) const CONFIRMS: &str = "confirms=";
-/// Marks the snapshot of an empty volume. The snapshot contains a placeholder file, because restic requires at least
+/// Marks a snapshot without data. It contains a placeholder file, because restic requires at least
 /// one file.
 pub(crate) const EMPTY: &str = "empty";
 /// The prefix of the tag with the volume's escaped name.
@@ -76,8 +82,8 @@ impl Snapshot {
         self.tags.iter().any(|other| other == tag)
     }
 
-    pub(crate) fn is_of_volume(&self) -> bool {
-        self.values(VOLUME).next().is_some()
+    pub(crate) fn has_volumes(&self) -> bool {
+        self.has(crate::point::POINT) || self.values(VOLUME).next().is_some()
     }
 
     /// Returns the number in the tag that starts with `prefix`.
@@ -98,7 +104,7 @@ impl Snapshot {
         }
     }
 
-    /// Returns the metadata of the root directory, or `None` if the tags are missing or malformed.
+    /// Returns the metadata of the root directory, if the snapshot has a volume's content at its root.
     pub(crate) fn root(&self) -> Option<Root> {
         let fields: Vec<&str> = self.values(ROOT).next()?.split(':').collect();
         let [uid, gid, mode, seconds, nanoseconds] = fields[..] else { return None };
@@ -112,7 +118,7 @@ impl Snapshot {
         })
     }
 
-    fn values(&self, prefix: &str) -> impl Iterator<Item = &str> {
+    pub(crate) fn values(&self, prefix: &str) -> impl Iterator<Item = &str> {
         self.tags.iter().filter_map(move |tag| tag.strip_prefix(prefix))
     }
 
@@ -133,13 +139,6 @@ pub(crate) fn format_time(time: Timestamp) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S%.9f").to_string()
 }
 
-/// Returns the tags that [`Snapshot::root`] reads.
-pub(crate) fn root_tags(root: &Root) -> Vec<String> {
-    let Root { uid, gid, mode, mtime: (seconds, nanoseconds), xattrs } = root;
-    let xattrs = xattrs.iter().map(|(name, value)| format!("{ROOT_XATTR}{}:{}", escape(name), escape(value)));
-    std::iter::once(format!("{ROOT}{uid}:{gid}:{mode:o}:{seconds}:{nanoseconds}")).chain(xattrs).collect()
-}
-
 /// Percent-encodes all bytes except those that Docker allows in a volume name. Without this, restic would split a tag
 /// that contains a comma.
 pub(crate) fn escape(bytes: &[u8]) -> String {
@@ -152,6 +151,10 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
         }
     }
     text
+}
+
+pub(crate) fn unescape_text(text: &str) -> Option<String> {
+    String::from_utf8(unescape(text)?).ok()
 }
 
 fn unescape(text: &str) -> Option<Vec<u8>> {

@@ -1,12 +1,13 @@
-//! The steps of a directory's backup. A snapshot becomes restorable only in the last step, so the caller can first find
+//! The steps of a backup of directories. A snapshot becomes restorable only in the last step, so the caller can first find
 //! out whether it is consistent.
 
-use crate::directory::{self, Root, Scan};
+use crate::directory::{self, Scan};
 use crate::error::{Cause, Error};
 use crate::process::{Session, Settings};
-use crate::snapshot::{self, APPARENT_BYTES, BYTES, CONFIRMS, EMPTY, FILES, PRELIMINARY, SYNCED};
-use crate::{BackupOptions, Restic, Subject, on_directory, open, save, save_file, saved_backup};
-use model::{BackupInfo, BackupRepository, VolumeFailure};
+use crate::sandbox::Place;
+use crate::snapshot::{APPARENT_BYTES, BYTES, CONFIRMS, EMPTY, FILES, IMAGES, PRELIMINARY, SYNCED, Snapshot};
+use crate::{BackupOptions, Restic, on_directory, open, point, probe, save, save_file, snapshots};
+use model::{BackupPoint, BackupRepository, NewPoint, VolumeFailure, VolumeName};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -14,8 +15,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The name of the placeholder file in a snapshot without data.
 const EMPTY_FILE: &str = ".swarmlite-empty";
-/// The maximum size of the tags that describe a volume's root directory.
-const ROOT_TAGS_BYTES_MAX: usize = 64 << 10;
 /// The number of seconds by which a file's modification time can be behind the clock.
 const FILE_TIME_SLACK_SECONDS: i64 = 2;
 
@@ -37,27 +36,49 @@ struct Parent {
 /// A directory as it was right after its file system had been flushed.
 pub struct Survey {
     dir: PathBuf,
-    root: Root,
-    scan: Scan,
+    pub(crate) scan: Scan,
     /// See [`SYNCED`].
     synced: i64,
+}
+
+/// The failure of [`Upload::save`].
+pub struct SaveError {
+    /// The failure.
+    pub failure: VolumeFailure,
+    /// The position of the volume that has an unreadable file, if that is the cause.
+    pub volume: Option<usize>,
 }
 
 // === impl Restic ===
 
 impl Restic {
-    /// Opens the repository for a backup in steps. They ignore [`BackupOptions::pass`].
-    pub async fn begin_upload(
+    /// Opens the repository for a point.
+    pub async fn begin_upload(&self, repository: &BackupRepository, new: &NewPoint) -> Result<Upload, VolumeFailure> {
+        let options =
+            BackupOptions { swarm: new.swarm.clone(), time: new.time, create_repository: new.create_repository };
+        let shared = |snapshot: &Snapshot| match snapshot.has(point::POINT) {
+            true => snapshot.point(true).volumes.keys().filter(|name| new.volumes.contains_key(*name)).count(),
+            false => 0,
+        };
+        self.open_upload(repository, options, shared).await
+    }
+
+    /// The parent is the swarm's newest snapshot with the highest `similarity` above 0.
+    pub(crate) async fn open_upload(
         &self,
         repository: &BackupRepository,
         options: BackupOptions,
+        similarity: impl Fn(&Snapshot) -> usize,
     ) -> Result<Upload, VolumeFailure> {
         let failed = |error: Error| error.into_failure(repository);
         let session = self.session(repository).map_err(failed)?;
-        // Choose the parent explicitly. restic would choose by path, and the path changes when a volume moves.
+        // Choose the parent explicitly. restic would choose by path, which is the same for all points.
         let earlier = open(&session, &options).await.map_err(failed)?;
-        let parent = earlier.into_iter().rfind(|found| found.hostname == options.swarm.as_str() && !found.has(EMPTY));
-        let parent = parent.map(|found| Parent { synced: found.number(SYNCED).unwrap_or(0), id: found.id });
+        let own = earlier.iter().filter(|found| found.hostname == options.swarm.as_str() && !found.has(EMPTY));
+        let parent =
+            own.map(|found| (similarity(found), found)).filter(|(rank, _)| *rank > 0).max_by_key(|(rank, _)| *rank);
+        let parent =
+            parent.map(|(_, found)| Parent { synced: found.number(SYNCED).unwrap_or(0), id: found.id.clone() });
         Ok(Upload { repository: repository.clone(), session, options, parent })
     }
 }
@@ -65,80 +86,95 @@ impl Restic {
 // === impl Upload ===
 
 impl Upload {
-    /// Changes the time that later snapshots are labeled with.
-    pub fn set_time(&mut self, time: model::Timestamp) {
-        self.options.time = time;
-    }
-
     /// Examines a directory, and ensures that [`Upload::save`] skips none of its changed files.
     pub async fn survey(&self, dir: &Path) -> Result<Survey, VolumeFailure> {
         let since = self.parent.as_ref().map(|parent| parent.synced.saturating_sub(FILE_TIME_SLACK_SECONDS));
+        self.scan(dir, move |dir| directory::sync(dir).map(|()| since)).await
+    }
+
+    /// Examines a directory that nothing writes to, and whose files restic has not seen yet.
+    pub async fn survey_copy(&self, dir: &Path) -> Result<Survey, VolumeFailure> {
+        self.scan(dir, |_| Ok(None)).await
+    }
+
+    /// `begin` returns the argument `since` of [`directory::prepare`].
+    async fn scan(
+        &self,
+        dir: &Path,
+        begin: impl FnOnce(&Path) -> rustix::io::Result<Option<i64>> + Send + 'static,
+    ) -> Result<Survey, VolumeFailure> {
         #[expect(clippy::disallowed_methods, reason = "compared with file times, which come from the real clock")]
         let synced = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
         let caller = Arc::new(());
         let weak = Arc::downgrade(&caller);
         let read = on_directory("read", dir, move |dir| {
-            directory::sync(dir)?;
-            let (root, scan) = (Root::read(dir)?, directory::prepare(dir, since, &weak)?);
-            Ok(Survey { dir: dir.to_owned(), root, scan, synced })
+            Ok(Survey { dir: dir.to_owned(), scan: directory::prepare(dir, begin(dir)?, &weak)?, synced })
         });
         read.await.map_err(|error| self.failure(error))
     }
 
-    /// Saves the directory in a snapshot that is not restorable yet. Stores the number of bytes processed in `progress`.
-    pub async fn save(&mut self, survey: &Survey, progress: &AtomicU64) -> Result<BackupInfo, VolumeFailure> {
-        let id = self.save_snapshot(survey, progress).await.map_err(|error| self.failure(error))?;
-        let (time, swarm) = (self.options.time, self.options.swarm.as_str().into());
-        Ok(BackupInfo { id, time, swarm, bytes: Some(survey.bytes()), files: survey.files(), is_on_own_disk: false })
-    }
-
-    async fn save_snapshot(&mut self, survey: &Survey, progress: &AtomicU64) -> Result<String, Error> {
-        let Survey { dir, root, scan, synced } = survey;
-        let mut tags = snapshot::root_tags(root);
-        if tags.iter().map(String::len).sum::<usize>() > ROOT_TAGS_BYTES_MAX {
-            let detail = format!("the extended attributes of {} are too large; reduce them to 20 KiB", dir.display());
-            return Err(Error::outside_restic(Cause::Other, detail));
-        }
-        tags.extend([format!("{BYTES}{}", scan.bytes), format!("{APPARENT_BYTES}{}", scan.apparent_bytes)]);
+    /// Saves the directories of volumes in a snapshot that is not restorable yet, and returns its ID. Stores the number
+    /// of bytes processed in `progress`.
+    pub async fn save(
+        &mut self,
+        new: &NewPoint,
+        volumes: &[(&VolumeName, &Survey)],
+        progress: &AtomicU64,
+    ) -> Result<String, SaveError> {
+        self.options.time = new.time;
+        let synced = volumes.iter().map(|(_, survey)| survey.synced).min().unwrap_or(0);
+        let mut tags = point::tags(&new.label, volumes, new.is_hidden_from_older);
         // restic saves a snapshot even if it cannot read some files. Every snapshot therefore starts with the
         // `PRELIMINARY` tag, which prevents a restore until the snapshot is known to be complete.
-        tags.extend([format!("{FILES}{}", scan.files), format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);
-
-        let parent = self.parent.as_ref().filter(|_| !scan.is_partial);
-        let parent = parent.map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id));
-        let settings = Settings { dir: Some(dir), progress: Some(progress), ..Settings::default() };
-        let mut source = vec![parent.as_str(), "."];
-        // The files of images are new hard links for each backup, which changes their change times but not their content.
-        source.extend((self.options.subject == Subject::Images).then_some("--ignore-ctime"));
-        match save(&self.session, &self.options, &tags, &source, settings).await {
+        tags.extend([format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);
+        let place =
+            |(name, survey): &(&VolumeName, &Survey)| Place { inside: point::place_of(name), dir: survey.dir.clone() };
+        let dirs = Vec::from_iter(volumes.iter().map(place));
+        let parent = self.parent_option(volumes.iter().any(|(_, survey)| survey.scan.is_partial));
+        let settings = Settings { dirs: &dirs, progress: Some(progress), ..Settings::default() };
+        match save(&self.session, &self.options, &tags, &[&parent, "."], settings).await {
             Ok(id) => {
-                self.parent = Some(Parent { id: id.clone(), synced: *synced });
+                self.parent = Some(Parent { id: id.clone(), synced });
                 Ok(id)
             }
+            Err(error) => Err(SaveError { volume: error.place, failure: self.failure(error) }),
+        }
+    }
+
+    pub(crate) async fn save_images(&self, Survey { dir, scan, .. }: &Survey) -> Result<String, VolumeFailure> {
+        let mut tags = vec![IMAGES.to_owned(), PRELIMINARY.to_owned(), format!("{FILES}{}", scan.files)];
+        tags.extend([format!("{BYTES}{}", scan.bytes), format!("{APPARENT_BYTES}{}", scan.apparent_bytes)]);
+        let settings = Settings { dirs: &[Place::root(dir)], ..Settings::default() };
+        // The files are new hard links for each backup, which changes their change times but not their content.
+        let source = [&self.parent_option(scan.is_partial), "--ignore-ctime", "."];
+        let saved = match save(&self.session, &self.options, &tags, &source, settings).await {
             Err(error) if error.cause == Cause::Empty => {
                 tags.push(EMPTY.to_owned());
-                save_file(&self.session, &self.options, &tags, EMPTY_FILE, b"The volume was empty.\n").await
+                save_file(&self.session, &self.options, &tags, EMPTY_FILE, b"The swarm had no pushed images.\n").await
             }
-            Err(error) => Err(error),
-        }
+            saved => saved,
+        };
+        saved.map_err(|error| self.failure(error))
+    }
+
+    fn parent_option(&self, must_read_all: bool) -> String {
+        let parent = self.parent.as_ref().filter(|_| !must_read_all);
+        parent.map_or("--force".to_owned(), |parent| format!("--parent={}", parent.id))
     }
 
     /// Returns true if the names, sizes and change times in the directory are the same as at the survey.
     pub async fn is_unchanged(&self, survey: &Survey) -> Result<bool, VolumeFailure> {
-        let caller = Arc::new(());
-        let weak = Arc::downgrade(&caller);
-        let now = on_directory("read", &survey.dir, move |dir| directory::prepare(dir, None, &weak)).await;
-        Ok(now.map_err(|error| self.failure(error))?.version == survey.scan.version)
+        Ok(self.survey_copy(&survey.dir).await?.scan.version == survey.scan.version)
     }
 
     /// Makes a result of [`Upload::save`] restorable.
-    pub async fn confirm(&self, saved: &BackupInfo) -> Result<BackupInfo, VolumeFailure> {
-        let (session, id) = (&self.session, saved.id.as_str());
+    pub async fn confirm(&self, id: &str) -> Result<BackupPoint, VolumeFailure> {
+        let session = &self.session;
         let result = async {
             match session.run(&["tag", "--remove", PRELIMINARY, "--", id], Settings::default()).await {
                 // `restic tag` needs an exclusive lock, so even a reader's lock or a stale lock blocks it. Do not wait,
                 // because the service's tasks may be stopped for this backup. Instead, save a placeholder snapshot whose
-                // `CONFIRMS` tag marks the backup as complete. `expire` removes the `PRELIMINARY` tag later.
+                // `CONFIRMS` tag marks the backup as complete. The cleanup removes the `PRELIMINARY` tag later.
                 Err(error) if error.cause == Cause::Locked => {
                     let tags = [format!("{CONFIRMS}{id}"), PRELIMINARY.to_owned(), EMPTY.to_owned()];
                     let note = format!("This snapshot only marks snapshot {id} as a complete backup.\n");
@@ -146,7 +182,13 @@ impl Upload {
                 }
                 tagged => tagged?,
             };
-            saved_backup(session, &self.options.subject, id).await
+            // `restic tag` exits with 0 even if it fails.
+            let saved = snapshots(session).await?.into_iter().find(|own| own.is_complete && own.has_id(id));
+            let incomplete =
+                || Error::new(Cause::Other, format!("failed to mark snapshot {id} as complete; try again"));
+            let mut point = saved.ok_or_else(incomplete)?.point(true);
+            point.info.is_on_own_disk = probe::is_on_own_disk(session).await;
+            Ok(point)
         };
         result.await.map_err(|error| self.failure(error))
     }

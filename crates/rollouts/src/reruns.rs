@@ -3,15 +3,13 @@
 //! Compose starts every exited container. Here, a service that has finished its work runs again only if the deployment
 //! changes something, so that repeating a deployment has no effect.
 
-use control::change::service::{self, ServiceUpdate};
 use control::change::stop::services_of;
 use control::orchestrator::job::{self, SlotState};
 use control::orchestrator::restart::may_restart;
 use control::planning::slot::{self, Slot};
 use control::setup_service::has_finished;
-use model::{Service, Timestamp};
-use std::sync::Arc;
-use store::{Change, Object, Snapshot};
+use model::Service;
+use store::Snapshot;
 
 /// The deployment of a stack that turns `before` into `after`.
 pub(crate) struct Reruns<'a> {
@@ -70,18 +68,4 @@ impl<'a> Reruns<'a> {
             && slots().next().is_some()
             && (slots().all(needs_start) || dependencies.any(|other| replaces_tasks(before, after, other)))
     }
-}
-
-/// Returns a job with a new run, or another service with a forced update. Both wait for their dependencies.
-pub(crate) fn with_new_run(state: &Snapshot, service: &Service, now: Timestamp) -> Option<Service> {
-    let mut spec = service.spec.clone();
-    if !spec.mode.is_job() {
-        Arc::make_mut(&mut spec.task).force_update = service.spec.task.force_update.saturating_add(1);
-    }
-    let update = ServiceUpdate { version: service.meta.version, spec, rollback: false };
-    let changes = service::update_without_canaries(state, service, update, now).ok()?.changes;
-    changes.into_iter().find_map(|change| match change {
-        Change::Put(Object::Service(service)) => Some(Arc::unwrap_or_clone(service)),
-        _ => None,
-    })
 }

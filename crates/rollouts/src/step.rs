@@ -90,7 +90,9 @@ pub fn next_step(
     new_id: &dyn Fn() -> ServiceId,
     now: Timestamp,
 ) -> Option<Step> {
-    let record = stack_record(state, stack)?;
+    // A rollback with data is judged once its services may start.
+    let record =
+        stack_record(state, stack).filter(|_| control::volume_location::holding_restore(state, stack).is_none())?;
     let stored = record.rollouts.as_deref()?;
     let (rollout, round) = (&stored.latest, observed.routes.as_ref().filter(|round| round.index > stored.latest.index));
     let routes = round.map(|round| round.update(&stored.routes, &rollout.answered));

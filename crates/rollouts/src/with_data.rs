@@ -1,6 +1,6 @@
 //! Ties versions to their data: `deploy --backup` and `rollback --with-data`.
 //!
-//! Such a rollback stops the stack, commits the earlier version, restores the volumes, and only then starts the stack.
+//! Such a rollback is a restore of the stack, which commits the earlier version while the stack is stopped.
 //! Neither version therefore runs on the other's data, unless something returns to the newer one. [`forget_newer`]
 //! removes every way back.
 
@@ -25,16 +25,17 @@ pub fn verified_backups(
     if !matches!(operation.kind, OperationKind::Backup(_)) || operation.outcome != Some(OperationOutcome::Succeeded) {
         return Err("it is not a backup that has succeeded");
     }
-    let mut copies = operation.volumes.keys().filter_map(|name| state.volume(name)).flat_map(|volume| &volume.copies);
-    if !copies.any(|copy| services_of(state, stack).any(|service| copy.services.contains(&service.spec.name))) {
-        return Err("the stack uses none of its volumes");
+    if operation.details.stack.as_deref() != Some(stack) {
+        return Err("it is not a backup of this stack");
+    }
+    if !operation.gaps().is_empty() {
+        return Err("it is incomplete");
     }
     let rollouts = stack_record(state, stack).and_then(|record| record.rollouts.clone());
     if rollouts.is_some_and(|all| all.latest.index >= operation.meta.version) {
         return Err("another deployment has begun since");
     }
-    let backups = operation.volumes.iter().map(|(name, volume)| Some((name.clone(), volume.backup.clone()?)));
-    backups.collect::<Option<_>>().ok_or("it lacks the backup of a volume")
+    Ok(operation.volumes.iter().filter_map(|(name, volume)| Some((name.clone(), volume.backup.clone()?))).collect())
 }
 
 /// Records that `backups` were taken before `version`, while the version `replaced` ran.

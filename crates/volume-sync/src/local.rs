@@ -34,7 +34,14 @@ pub fn copy(source: &Path, target: &Path, state_dir: &Path, pass: Pass, progress
     let send = move || {
         prioritize(pass);
         let (mut reader, mut writer) = (&near, &near);
-        send_over(Wire::new(&mut reader, &mut writer, progress, "temporary copy"), source, pass, progress, SETTLE_TIME)
+        send_over(
+            Wire::new(&mut reader, &mut writer, progress, "temporary copy"),
+            source,
+            pass,
+            progress,
+            SETTLE_TIME,
+            Lifetime::Temporary,
+        )
     };
     scope(|scope| {
         let receiver = Builder::new().name("swarmlite-sync".into()).spawn_scoped(scope, receive);

@@ -6,6 +6,7 @@
 //! has the same version. However, a write does not always update the ctime. A version is therefore recorded in the
 //! index only if the next write is certain to update the ctime; see [`trusted_before`].
 
+use crate::state::Lifetime;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -26,6 +27,8 @@ use crate::wire::{BUSY, Decoder, MESSAGES, REPLY, REQUEST, Wire, hash};
 /// Once a file's change time is this old, the next write is guaranteed to set a different change time. The margin
 /// covers file systems that store whole seconds, and writes that have set the time but not yet copied their data.
 pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// The longest tick of the kernel's timer.
+const TIMER_TICK_MAX: Duration = Duration::from_millis(10);
 /// Messages are collected into frames of at least this size.
 const FRAME_BYTES: usize = 64 << 10;
 /// After this many bytes of messages without a request, the sender sends `Request::Check`. The receiver can report a
@@ -60,7 +63,7 @@ pub(crate) fn send_with(
     progress: &Progress,
     settle_time: Duration,
 ) -> Result<Summary> {
-    send_over(Wire::new(reader, writer, progress, "target node"), root, pass, progress, settle_time)
+    send_over(Wire::new(reader, writer, progress, "target node"), root, pass, progress, settle_time, Lifetime::Durable)
 }
 
 pub(crate) fn send_over(
@@ -69,13 +72,24 @@ pub(crate) fn send_over(
     pass: Pass,
     progress: &Progress,
     settle_time: Duration,
+    lifetime: Lifetime,
 ) -> Result<Summary> {
     let mut peer = Peer { wire, pending: Vec::new(), unchecked: 0 };
-    run(root, pass, &mut peer, progress, settle_time).inspect_err(|error| peer.wire.report(error))
+    run(root, pass, &mut peer, progress, settle_time, lifetime).inspect_err(|error| peer.wire.report(error))
 }
 
-fn run(root: &Path, pass: Pass, peer: &mut Peer<'_>, progress: &Progress, settle_time: Duration) -> Result<Summary> {
+fn run(
+    root: &Path,
+    pass: Pass,
+    peer: &mut Peer<'_>,
+    progress: &Progress,
+    settle_time: Duration,
+    lifetime: Lifetime,
+) -> Result<Summary> {
     let root = open_root(root)?;
+    // A temporary copy needs the files of one moment, whereas the source of a durable one must not change at all. If no
+    // file has changed between the start and its visit, one walk has seen the files of the start.
+    let mut start = (pass == Pass::Final && lifetime == Lifetime::Temporary && is_tracked(&root)?).then(next_tick);
     let index_length = Decoder(&peer.request(&Request::Start { version: VERSION, pass })?).u64()?;
     let mut sender = Sender {
         trusted_before: if pass == Pass::Live { trusted_before(&root, settle_time)? } else { None },
@@ -93,9 +107,16 @@ fn run(root: &Path, pass: Pass, peer: &mut Peer<'_>, progress: &Progress, settle
     let mut versions = 0;
     while let Some(step) = sender.walk.next()? {
         add_version(&mut versions, &step);
+        let changed_at = match &step {
+            // The walk has listed the directory since it entered it.
+            Step::Leave(_, _, dir) if start.is_some() => Some(Stat::of(dir)?.ctime),
+            Step::Entry(_, stat) => Some(stat.ctime),
+            _ => None,
+        };
+        start.take_if(|start| changed_at >= Some(*start));
         sender.step(step)?;
     }
-    if pass == Pass::Final {
+    if pass == Pass::Final && start.is_none() {
         // Walk the tree again to detect files that changed after the first walk visited them.
         sender.peer.flush()?;
         let (mut walk, mut versions_now) = (Walk::new(&root, progress)?, 0);
@@ -108,6 +129,16 @@ fn run(root: &Path, pass: Pass, peer: &mut Peer<'_>, progress: &Progress, settle
     }
     sender.peer.request(&Request::Finish(sender.digest.0))?;
     Ok(sender.summary)
+}
+
+/// Returns a time that is later than all change times so far, and no later than any that follow.
+fn next_tick() -> Timespec {
+    #[allow(clippy::disallowed_methods)] // compared with the kernel's file times, so it must be the real clock
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    // The kernel's file times lag by up to one tick of its timer.
+    #[allow(clippy::disallowed_methods)] // this function runs in its own thread
+    std::thread::sleep(TIMER_TICK_MAX);
+    now.try_into().unwrap_or_default()
 }
 
 fn add_version(sum: &mut u128, step: &Step) {

@@ -52,7 +52,7 @@ pub(super) async fn apply(
         reveal(&mask, &view, &mut changes);
     }
     let (now, ids, caller, is_limited) =
-        (api.now(), new_ids(api, &changes), api.caller().clone(), api.grant().is_some());
+        (api.now(), new_ids(&*api.deps().env.rand, &changes), api.caller().clone(), api.grant().is_some());
     let stacks = stacks_by_object(&changes);
     let deployment = changes.deployment.clone();
     let answers = match deployment.as_ref().filter(|own| role == AccessRole::Deploy && own.policy.checks_routes) {
@@ -197,9 +197,9 @@ pub(super) fn require_stack(api: &Api, state: &Snapshot, stack: &str) -> Result<
 
 /// Returns an ID for each object that may be new. They are sorted, because the leader places the services of one commit
 /// in the order of their IDs, and the client has ordered those that share volumes.
-fn new_ids(api: &Api, changes: &StackChanges) -> Vec<String> {
+pub(super) fn new_ids(rand: &dyn seams::Rand, changes: &StackChanges) -> Vec<String> {
     let count = changes.networks.len() + changes.secrets.len() + changes.configs.len() + changes.services.len();
-    let mut ids: Vec<String> = (0..=count).map(|_| api.deps().env.rand.id25()).collect();
+    let mut ids: Vec<String> = (0..=count).map(|_| rand.id25()).collect();
     ids.sort_compact();
     ids
 }

@@ -2,7 +2,7 @@
 
 use crate::Api;
 use crate::extensions::change_set;
-use crate::extensions::volumes::operations;
+use crate::extensions::volumes::{operations, stack_backup, stack_restore};
 use crate::handlers::services::{data_warnings, warnings_about};
 use crate::state::change::{CLUSTER_BACKOFF, MAX_CLUSTER_RETRIES, is_retryable};
 use crate::state::data_search::LastSearch;
@@ -70,6 +70,13 @@ async fn commit_all(
         let (store, state) = api.read_for_write().await?;
         if let Some(deployment) = &changes.deployment {
             change_set::require_stack(api, &state, &deployment.stack)?;
+            if control::volume_location::holding_restore(&state, &deployment.stack).is_some() {
+                let stack = &deployment.stack;
+                return Err(Failure::new(
+                    409,
+                    format_args!("stack {stack} is being restored; try again when that has finished"),
+                ));
+            }
             if revision(&state, &deployment.stack) != deployment.revision {
                 return Ok(CommitResponse { is_outdated: true, ..CommitResponse::default() });
             }
@@ -102,12 +109,25 @@ async fn commit_all(
         tx.checks.extend_from_slice(&applied.checks);
         tx.checks
             .extend(stack.into_iter().flat_map(|stack| revision_checks(&state, stack)).chain(api.grant_check(&state)));
+        // The leader makes the changes of a rollback with data, once it has downloaded that data.
+        let mut operations = Vec::new();
+        if changes.deployment.as_ref().is_some_and(|deployment| deployment.restores_data) {
+            let restore = stack_restore::with_rollback(api, &state, &applied.draft.snapshot(), &changes).await?;
+            (tx, operations) = (restore.transaction, stack_backup::describe(&state, restore.operations, api.now()));
+        }
         tx.audit = audit_entries(api, &applied);
         if control::outdated_state::blocks(&state, &tx) {
             return Err(Failure::new(503, control::outdated_state::MESSAGE));
         }
         match api.propose(&*store, tx).await {
-            Ok(()) => return describe(api, applied, changes.deployment.as_ref(), is_short).await,
+            Ok(()) => {
+                let response = describe(api, applied, changes.deployment.as_ref(), is_short).await?;
+                return Ok(CommitResponse { operations, ..response });
+            }
+            // Applying the changes one by one would start the earlier code on the present data.
+            Err(error @ ProposeError::TooLarge(_)) if !operations.is_empty() => {
+                return Err(convert::rejection::propose_failure(error));
+            }
             Err(ProposeError::TooLarge(_)) => {
                 return Ok(CommitResponse { is_too_large: true, ..CommitResponse::default() });
             }
@@ -160,7 +180,7 @@ async fn describe(
     is_short: bool,
 ) -> Result<CommitResponse, Failure> {
     let stack = deployment.map(|deployment| deployment.stack.as_str());
-    // Such a rollback stops the services itself, and returns to specs and data that have run before.
+    // Such a rollback stops the services, and returns to specs and data that have run before.
     let restores_data = deployment.is_some_and(|deployment| deployment.restores_data);
     let (steps, before) = (change_set::visible_steps(&applied, stack), applied.draft.base().clone());
     let after = api.view(applied.draft.snapshot(), Purpose::Diagnosis).await?;

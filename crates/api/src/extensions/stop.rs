@@ -27,7 +27,19 @@ pub(crate) async fn stop(api: &Api, mut request: Request, target: StopTarget<'_>
         )));
     }
     require_visible(api, &request, target).await?;
-    api.change(|state, now| Ok(stop::stop(&services(state, target)?, page.as_deref(), now)?)).await?;
+    api.change(|state, now| {
+        let services = services(state, target)?;
+        let mut stacks = services.iter().filter_map(|service| service.spec.labels.get(model::STACK_LABEL));
+        if let Some(stack) = stacks.find(|stack| control::volume_location::holding_restore(state, stack).is_some()) {
+            return Err(Failure::new(
+                409,
+                format_args!("stack {stack} is being restored; wait until that has finished"),
+            )
+            .into());
+        }
+        Ok(stop::stop(&services, page.as_deref(), now)?)
+    })
+    .await?;
     Ok(empty())
 }
 
@@ -43,6 +55,10 @@ pub(crate) async fn start(api: &Api, request: Request, target: StopTarget<'_>) -
         let mut stopped = services.iter().filter(|service| service.is_stopped());
         if let Some(service) = stopped.find(|service| features::one_off::has_data_of(state, service)) {
             let reason = "a one-off command uses its data; wait for the command, or end it with `swarmlite service rm`";
+            return Err(Failure::new(409, format_args!("cannot start service {}: {reason}", service.spec.name)).into());
+        }
+        if let Some((service, reason)) = services.iter().find_map(|own| Some((own, stop::start_obstacle(state, own)?)))
+        {
             return Err(Failure::new(409, format_args!("cannot start service {}: {reason}", service.spec.name)).into());
         }
         Ok(stop::start(&services, order, now))

@@ -1,7 +1,6 @@
 //! Searches the backup repository for the data of volumes that are about to start empty. A team that has lost its swarm
 //! and deploys again must not take an empty database for its own.
 
-use super::node_calls::collect_within;
 use crate::Api;
 use compact::Collect;
 use control::backup_settings::credentials;
@@ -13,12 +12,9 @@ use model::{BackupInfo, NodeState, ServiceName, VolumeName, VolumeRequest, Volum
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
-use tokio::sync::Semaphore;
 
 /// The time that the search for all volumes may take. An unreachable repository delays a change by this much.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of volumes whose backups are listed at a time. Each list is a process on the node.
-const CONCURRENT_LISTS_MAX: usize = 4;
 
 /// The result of a search.
 #[derive(Default)]
@@ -44,20 +40,21 @@ impl Api {
         let swarm = &self.deps().swarm;
         let mut nodes = swarm.local().node_id.and_then(|id| state.node(&id)).into_iter().chain(state.nodes());
         let node = nodes.find(|node| node.status.state == NodeState::Ready);
-        let (Some(node), Ok(credentials)) = (node, credentials(state)) else { return };
-        let (repository, lists) = (&credentials.repository, &Semaphore::new(CONCURRENT_LISTS_MAX));
-        let calls = Vec::from_iter(volumes.keys().map(|name| async move {
-            let _permit = lists.acquire().await;
-            let request = VolumeRequest::ListBackups { volume: name.clone(), repository: repository.clone() };
-            let found = match swarm.call_volume(&node.id, request).await {
-                Ok(VolumeResponse::Backups(backups)) => foreign_backup(state, &backups).cloned(),
-                // The first backup will create the repository.
-                Err(error) if error.repository_damaged && may_create_repository(state, &repository.location) => None,
-                _ => return None,
-            };
-            Some((name.clone(), found))
-        }));
-        let answers = collect_within(SEARCH_TIMEOUT, calls).await.into_iter().collect_map();
+        let (Some(node), Ok(credentials), false) = (node, credentials(state), volumes.is_empty()) else { return };
+        let repository = credentials.repository;
+        let is_new = may_create_repository(state, &repository.location);
+        let request = VolumeRequest::ListPoints { repository, volumes: volumes.keys().cloned().collect_set() };
+        let points = match tokio::time::timeout(SEARCH_TIMEOUT, swarm.call_volume(&node.id, request)).await {
+            Ok(Ok(VolumeResponse::Points(points))) => Some(points),
+            // The first backup will create the repository.
+            Ok(Err(error)) if error.repository_damaged && is_new => Some(Vec::new()),
+            _ => None,
+        };
+        let answer = |name: &VolumeName| {
+            let backups = model::BackupPoint::backups_in(points.as_ref()?, name);
+            Some((name.clone(), foreign_backup(state, &backups).cloned()))
+        };
+        let answers = volumes.keys().filter_map(answer).collect_map();
         *findings = BackupFindings { volumes: volumes.clone(), answers };
     }
 }

@@ -26,12 +26,14 @@ pub(crate) enum BackupCommand {
     /// List the points in time to which the data of a project can return
     #[command(visible_alias = "list")]
     Ls(project::ListArgs),
-    /// Restore all volumes of a project; the previous data stays as stale copies
+    /// Return all data of a project to one backup; the replaced data is kept
     Restore(project::RestoreArgs),
-    /// Back up all volumes of a project, and the swarm's state, now
+    /// Back up all data of a project, and the swarm's state, now
     Run(project::RunArgs),
-    /// Turn on nightly backups of all volumes and of the swarm's state, and write the recovery file
+    /// Turn on nightly backups of all data and of the swarm's state, and write the recovery file
     Setup(setup::SetupArgs),
+    /// Return a project to the data from before its last restore or rollback with data
+    Undo(project::UndoArgs),
     /// Back up the swarm's state, and the pushed images that services use, to the backup repository now
     Upload(WaitFlags),
     /// Check that a backup can be restored (needs no daemon)
@@ -84,6 +86,7 @@ pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), Cli
         BackupCommand::Restore(args) => project::restore(ctx, &args).await,
         BackupCommand::Run(args) => project::run(ctx, &args).await,
         BackupCommand::Setup(args) => setup::setup(ctx, &args).await,
+        BackupCommand::Undo(args) => project::undo(ctx, &args).await,
         BackupCommand::Upload(flags) => volume::upload_state(ctx, flags).await,
         BackupCommand::Verify(args) => {
             let backup = open(ctx, &args.file, &args.key).await?;

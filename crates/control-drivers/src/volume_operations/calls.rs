@@ -4,30 +4,29 @@
 //! volume puts that data into the real volume. Volumes that the same task mounts are linked: one operation handles them
 //! together.
 
+mod backup;
 mod checks;
+mod directories;
 mod foreign_data;
 mod local_restore;
 mod repository_check;
 
 use super::executor::VolumeExecutor;
-use compact::{Collect, Sort};
+use compact::Collect;
 use control::InjectedBugs;
-use control::backup_settings::{SwarmBackup, credentials, secret_version};
+use control::backup_settings::credentials;
 use control::volume_location::node_name;
-use control::volume_moves::group::{Group, mount_labels, unfinished_tasks};
-use features::volume_operations::advance::PhaseResult;
+use control::volume_moves::group::{Group, mount_labels};
+use features::volume_operations::advance::{self, PhaseResult};
 use features::volume_operations::staging::staging_name;
-use features::volume_operations::{
-    arriving_tasks, backup_name, choose_backups, damage, hidden_data, settings, state_key, undelete,
-};
+use features::volume_operations::{arriving_tasks, backup_name, choose_backups, hidden_data, undelete};
 use futures::future::{Either, select};
 use model::{
-    BackupInfo, BackupMethod, BackupPass, BackupRepository, BackupRetention, ClusterId, CopyPass, Mode, NodeId,
-    OperationFence, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, RestoreFrom, ServiceName,
-    StagingVolume, TaskState, Timestamp, VolumeCall, VolumeCopy, VolumeFailure, VolumeName, VolumeOperation,
-    VolumeRequest, VolumeResponse, VolumeUsage,
+    BackupMethod, BackupPoint, BackupRepository, ClusterId, CopyPass, DirectoryStep, Download, NodeId, OperationFence,
+    OperationKind, OperationPhase, OperationTrigger, RestoreFrom, StagingVolume, Timestamp, VolumeCall, VolumeCopy,
+    VolumeFailure, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 use store::Snapshot;
@@ -37,10 +36,6 @@ use tokio::time::timeout;
 const PULL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait for the peer's error after one end of a transfer has lost its connection.
 const PEER_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
-/// A backup that is this many times smaller than an earlier one suggests that the volume has lost its data.
-const SHRINK_FACTOR: u64 = 4;
-/// For this many days after a volume has shrunk, none of its backups are deleted.
-const SHRINK_GRACE_DAYS: u64 = 14;
 
 type Outcome<T = ()> = Result<T, VolumeFailure>;
 /// The name of a node, and the error that it returned.
@@ -49,6 +44,7 @@ type NodeFailure = (String, VolumeFailure);
 /// One attempt at an operation's current phase.
 pub(super) struct Attempt<'a> {
     pub(super) executor: &'a dyn VolumeExecutor,
+    pub(super) client: &'a dyn store::StoreClient,
     pub(super) snapshot: &'a Snapshot,
     pub(super) operation: &'a VolumeOperation,
     pub(super) now: Timestamp,
@@ -74,7 +70,7 @@ impl Attempt<'_> {
         result.has_marked = self.snapshot.is_upgraded()
             && matches!(
                 (&self.operation.kind, self.operation.phase),
-                (Move, Preparing) | (Backup(_), Preparing | Copying | OperationPhase::Finalizing)
+                (Move, Preparing) | (Backup(_), Copying | OperationPhase::Finalizing)
             );
         if result.has_marked {
             self.mark_source().await?;
@@ -91,12 +87,10 @@ impl Attempt<'_> {
             (Move, _) => self.copy(CopyPass::Final, out).await,
             (Restore { .. }, Preparing) => self.prepare_restore(out).await,
             (Restore { .. }, _) => self.restore(out).await,
-            (Backup(method), Preparing) => self.prepare_backup(method, out).await,
+            (Backup(_), Preparing) => self.prepare_backup(out).await,
             (Backup(_), CleaningUp) => self.expire(out).await,
-            (Backup(BackupMethod::Stop), Copying) => self.back_up(BackupPass::Preliminary, out).await,
-            (Backup(BackupMethod::Stop), _) => self.back_up(BackupPass::Stopped, out).await,
-            (Backup(BackupMethod::Freeze), _) => self.back_up_frozen(out).await,
-            (Backup(_), _) => self.back_up(BackupPass::Live, out).await,
+            (Backup(BackupMethod::Stop), Copying) => self.upload_in_advance(out).await,
+            (Backup(_), _) => self.back_up(out).await,
             (StateBackup, CleaningUp) => self.expire_state(out).await,
             (StateBackup, _) => self.back_up_state(out).await,
             (OperationKind::RepositoryCheck { part, parts }, _) => self.check_repository(*part, *parts, out).await,
@@ -124,30 +118,35 @@ impl Attempt<'_> {
     }
 
     async fn prepare_restore(&self, result: &mut PhaseResult) -> Outcome {
-        self.require_no_hidden_data().await?;
+        if self.operation.restored_stack().is_some() {
+            self.require_no_foreign_writers().await?;
+        } else {
+            self.require_no_hidden_data().await?;
+        }
         match &self.operation.details.restore_from {
             RestoreFrom::Backup => {}
             RestoreFrom::StaleCopies(copies) => return self.prepare_stale_copies(copies, result).await,
             RestoreFrom::Empty => return self.prepare_empty_volumes(result).await,
         }
-        let repository = self.repository()?;
-        let mut listed = BTreeMap::new();
-        for name in self.operation.volumes.keys() {
-            let Some(volume) = backup_name(self.operation, name).cloned() else { continue };
-            let request = VolumeRequest::ListBackups { volume, repository: repository.clone() };
-            let VolumeResponse::Backups(backups) = self.call(self.target()?, request).await? else {
-                return Err(unexpected_response());
-            };
-            listed.insert(name.clone(), backups);
+        // The backups of a stack were chosen with its point.
+        if self.operation.restored_stack().is_none() {
+            let stored =
+                || self.operation.volumes.keys().filter_map(|name| Some((name, backup_name(self.operation, name)?)));
+            let points =
+                self.list_points(self.target()?, stored().map(|(_, stored)| stored.clone()).collect_set()).await?;
+            let listed =
+                stored().map(|(name, stored)| (name.clone(), BackupPoint::backups_in(&points, stored))).collect_map();
+            let mut chosen =
+                choose_backups(self.snapshot, self.operation, &self.repository()?.location, listed, self.now)?;
+            result.volumes.iter_mut().for_each(|(name, volume)| volume.backup = chosen.remove(name));
         }
-        let mut chosen = choose_backups(self.snapshot, self.operation, &repository.location, listed, self.now)?;
+        self.find_directories(result).await?;
         let mut usage = BTreeMap::new();
         for (name, volume) in &mut result.volumes {
-            volume.backup = chosen.remove(name);
             volume.bytes = volume.backup.as_ref().map_or(Some(0), |backup| backup.bytes);
             let (bytes, files) = (volume.bytes.unwrap_or(0), volume.backup.as_ref().map_or(0, |backup| backup.files));
             let labels = mount_labels(self.snapshot, self.operation, name);
-            usage.insert(name.clone(), VolumeUsage { bytes, files, labels, unsupported: None });
+            usage.insert(name.clone(), VolumeUsage { bytes, files, labels, ..VolumeUsage::default() });
         }
         self.stage(usage, result).await
     }
@@ -157,16 +156,31 @@ impl Attempt<'_> {
     /// target. Checking each volume's size separately would not suffice, because the staging volumes are still empty.
     async fn stage(&self, mut usage: BTreeMap<VolumeName, VolumeUsage>, result: &mut PhaseResult) -> Outcome {
         let target = self.target()?;
-        self.check_tasks().await?;
+        // The tasks could not start before their host directories have arrived.
+        if result.volumes.values().all(|volume| volume.directory.is_none()) {
+            self.check_tasks().await?;
+        }
         let transfers_data = self.operation.details.restore_from == RestoreFrom::Backup;
         let incoming = if transfers_data { self.incoming_data().await } else { Vec::new() };
-        let required_bytes = usage.values().chain(&incoming).map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
-        let required_files = usage.values().chain(&incoming).map(|usage| usage.files).fold(0, u64::saturating_add);
+        // A host directory can be on another disk than the volumes, so it is checked on its own.
+        let in_engine =
+            || usage.iter().filter(|(name, _)| result.volumes.get(*name).is_none_or(|own| own.directory.is_none()));
+        let in_engine = || in_engine().map(|(_, usage)| usage).chain(&incoming);
+        let required_bytes = in_engine().map(VolumeUsage::disk_bytes).fold(0, u64::saturating_add);
+        let required_files = in_engine().map(|usage| usage.files).fold(0, u64::saturating_add);
         for (name, volume) in &mut result.volumes {
-            let Some(VolumeUsage { labels, .. }) = usage.remove(name) else { continue };
-            let staging = staging_name(self.operation, name);
-            let request =
-                VolumeRequest::Stage { volume: name.clone(), staging, labels, required_bytes, required_files };
+            let Some(own) = usage.remove(name) else { continue };
+            let request = match &volume.directory {
+                Some(directory) if transfers_data || backup_name(self.operation, name).is_none() => {
+                    let step = DirectoryStep::Stage { required_bytes: own.disk_bytes(), required_files: own.files };
+                    self.directory_request(name, directory, step)
+                }
+                Some(directory) => self.directory_request(name, directory, DirectoryStep::Reuse),
+                None => {
+                    let (volume, staging) = (name.clone(), staging_name(self.operation, name));
+                    VolumeRequest::Stage { volume, staging, labels: own.labels, required_bytes, required_files }
+                }
+            };
             let response = self.call(target, request).await.map_err(|mut error| {
                 if !incoming.is_empty() {
                     error.message += " (the space that other moves and restores to this node need counts too)";
@@ -223,19 +237,19 @@ impl Attempt<'_> {
     }
 
     async fn restore(&self, result: &mut PhaseResult) -> Outcome {
+        let mut downloads = Vec::new();
         for (name, volume) in &mut result.volumes {
-            if backup_name(self.operation, name).is_none() {
-                continue;
-            }
+            let Some(stored) = backup_name(self.operation, name).cloned() else { continue };
             let backup = volume.backup.clone().ok_or_else(|| incomplete("backup"))?;
-            let request =
-                VolumeRequest::Restore { staging: self.staging(name)?, repository: self.repository()?, backup };
-            let VolumeResponse::Transferred { bytes } = self.call(self.target()?, request).await? else {
-                return Err(unexpected_response());
-            };
-            volume.transferred_bytes = bytes;
+            volume.transferred_bytes = backup.bytes.unwrap_or(0);
+            downloads.push(Download {
+                stored,
+                backup,
+                staging: self.staging(name)?,
+                directory: volume.directory.clone(),
+            });
         }
-        Ok(())
+        self.call(self.target()?, VolumeRequest::Download { repository: self.repository()?, downloads }).await.map(drop)
     }
 
     /// Activates the staging volumes, or discards them during the cleanup.
@@ -247,17 +261,29 @@ impl Attempt<'_> {
             if progress.staging.is_none() && activates && self.operation.details.restore_from != RestoreFrom::Backup {
                 continue;
             }
-            let request = if activates {
-                VolumeRequest::Activate { volume, staging: self.staging(name)? }
-            } else {
-                let directory_id = progress.staging.as_ref().map(|staging| staging.directory_id.clone());
-                VolumeRequest::Discard { volume, staging: staging_name(self.operation, name), directory_id }
+            let directory_id = progress.staging.as_ref().map(|staging| staging.directory_id.clone());
+            let request = match (progress.directory.as_deref().or(name.host_path()), activates) {
+                (Some(directory), true) => {
+                    let step =
+                        DirectoryStep::Activate { directory_id: self.staging(name)?.directory_id, mark: self.now };
+                    self.directory_request(name, directory, step)
+                }
+                (Some(directory), false) => {
+                    self.directory_request(name, directory, DirectoryStep::Discard { directory_id })
+                }
+                (None, true) => VolumeRequest::Activate { volume, staging: self.staging(name)? },
+                (None, false) => {
+                    VolumeRequest::Discard { volume, staging: staging_name(self.operation, name), directory_id }
+                }
             };
             // In an in-place restore, the source and target are the same node. Once such a restore has replaced one
             // volume's data, treat every error as retryable. Giving up would leave only some of the linked volumes
             // restored.
-            let must_continue =
-                activates && self.operation.source == self.operation.target && !result.activated.is_empty();
+            // The same holds for all of a stack, and for a directory, whose entries are exchanged one by one.
+            let must_continue = advance::is_replacing_in_place(self.operation)
+                && (!result.activated.is_empty()
+                    || self.operation.restored_stack().is_some()
+                    || progress.directory.is_some());
             let response = match self.directory(self.target()?, name, &staging_name(self.operation, name)) {
                 Some(directory) if activates => self.activate_directory(name, directory).await,
                 _ => self.call(self.target()?, request).await,
@@ -276,200 +302,7 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    // === Backups and removals ===
-
-    async fn prepare_backup(&self, method: &BackupMethod, result: &mut PhaseResult) -> Outcome {
-        self.require_no_hidden_data().await?;
-        if let BackupMethod::Command { service, command } = method {
-            self.run_command(service, command).await?;
-        }
-        if *method == BackupMethod::Stop {
-            self.check_space_to_restart().await?;
-        }
-        self.inspect_source(true, result).await.map(drop)
-    }
-
-    async fn run_command(&self, service: &ServiceName, command: &str) -> Outcome {
-        let task = unfinished_tasks(self.snapshot, self.operation)
-            .find(|task| task.service_name == *service && task.should_run() && task.status.state == TaskState::Running);
-        if let Some(task) = task {
-            let request = VolumeRequest::RunCommand { task: task.id.clone(), command: command.to_owned() };
-            return self.call(self.source()?, request).await.map(drop);
-        }
-        let mut running =
-            unfinished_tasks(self.snapshot, self.operation).filter(|task| task.status.state == TaskState::Running);
-        if let Some(task) = running.find(|task| task.service_name == *service || task.one_off().is_some()) {
-            return Err(VolumeFailure::transient(format!(
-                "task {} uses the volume, but cannot run the backup command; try again when it has ended",
-                task.name()
-            )));
-        }
-        // A service that is stopped or scaled to 0 does not write, so its files are consistent without the command.
-        if self
-            .snapshot
-            .service_named(service)
-            .is_none_or(|s| s.is_stopped() || s.spec.mode == Mode::Replicated { replicas: 0 })
-        {
-            return Ok(());
-        }
-        Err(VolumeFailure::transient(format!(
-            "service {service} has no running task in which to run the backup command; `swarmlite service ps {service}` \
-             shows why"
-        )))
-    }
-
-    async fn back_up(&self, pass: BackupPass, result: &mut PhaseResult) -> Outcome {
-        let repository = self.repository()?;
-        let create_repository = settings::may_create_repository(self.snapshot, &repository.location);
-        for (name, volume) in &mut result.volumes {
-            let request = VolumeRequest::Backup {
-                volume: name.clone(),
-                repository: repository.clone(),
-                swarm: self.swarm()?,
-                pass,
-                time: self.now,
-                create_repository,
-            };
-            let VolumeResponse::BackedUp(backup) = self.call(self.source()?, request).await? else {
-                return Err(unexpected_response());
-            };
-            volume.bytes = backup.bytes.or(volume.bytes);
-            volume.backup = (pass != BackupPass::Preliminary).then_some(backup);
-        }
-        result.repository = repository.location;
-        result.secret = secret_version(self.snapshot);
-        Ok(())
-    }
-
-    /// Backs up all volumes in one request, because one freeze has to cover them.
-    async fn back_up_frozen(&self, result: &mut PhaseResult) -> Outcome {
-        let repository = self.repository()?;
-        let request = VolumeRequest::BackUpFrozen {
-            volumes: result.volumes.keys().cloned().collect(),
-            repository: repository.clone(),
-            swarm: self.swarm()?,
-            time: self.now,
-            create_repository: settings::may_create_repository(self.snapshot, &repository.location),
-        };
-        let backups = match self.call(self.source()?, request).await? {
-            VolumeResponse::Backups(backups) if backups.len() == result.volumes.len() => backups,
-            _ => return Err(unexpected_response()),
-        };
-        for (volume, backup) in result.volumes.values_mut().zip(backups) {
-            volume.bytes = backup.bytes.or(volume.bytes);
-            volume.backup = Some(backup);
-        }
-        result.repository = repository.location;
-        result.secret = secret_version(self.snapshot);
-        Ok(())
-    }
-
-    /// Deletes the backups that the retention policy does not keep. Also deletes preliminary backups, which were taken
-    /// before the tasks stopped.
-    async fn expire(&self, result: &mut PhaseResult) -> Outcome {
-        let retention = settings::retention(&self.group()?).map_err(VolumeFailure::permanent)?;
-        let keep_all = BackupRetention::default();
-        // A series of stack copies must not displace the source's own backups.
-        let retention = if self.operation.trigger == OperationTrigger::Copy { keep_all } else { retention };
-        let warning = if retention == keep_all { None } else { self.reason_to_keep_backups().await? };
-        // Linked volumes are restored together, so if one of them must keep all its backups, the others must too.
-        result.verified_after = damage::to_verify(self.snapshot, self.operation);
-        let verify = result.verified_after.is_some();
-        // After damage, the newest backups may be the unreadable ones.
-        let is_in_doubt = !verify && damage::is_unverified(self.snapshot, self.operation);
-        let keeps_all = warning.is_some() || is_in_doubt || self.is_partly_backed_up().await?;
-        let retention = if keeps_all { keep_all } else { retention };
-        for volume in self.operation.volumes.keys().cloned() {
-            let (repository, swarm) = (self.repository()?, self.swarm()?);
-            let spared = settings::spared_backups(self.snapshot, &volume);
-            let request = VolumeRequest::ExpireBackups { volume, repository, swarm, retention, verify, spared };
-            self.call(self.source()?, request).await?;
-        }
-        result.warning = warning;
-        Ok(())
-    }
-
-    /// Returns a warning if the retention policy would delete a volume's last good backups. The volume may have lost
-    /// its data recently, for example because a task started with an empty copy. Or a backup is dated in the future,
-    /// and would count as newer than those that follow it.
-    async fn reason_to_keep_backups(&self) -> Outcome<Option<String>> {
-        for name in self.operation.volumes.keys() {
-            let backups = self.own_backups(name).await?;
-            if let Some(backup) = backups.last().filter(|backup| backup.is_dated_after(self.now)) {
-                return Ok(Some(format!(
-                    "backup {} of volume {name} is dated in the future, so old backups are kept; correct the \
-                     managers' clocks, or, if they are correct now, remove that backup with `restic forget`",
-                    backup.id
-                )));
-            }
-            let Some(latest) = backups.last().and_then(|backup| backup.bytes) else { continue };
-            let is_large = |backup: &BackupInfo| backup.bytes.is_some_and(|bytes| bytes / SHRINK_FACTOR > latest);
-            let first_small = backups.iter().rposition(is_large).and_then(|position| backups.get(position + 1));
-            let grace = Duration::from_hours(24 * SHRINK_GRACE_DAYS);
-            // Count until the previous backup. Otherwise, a clock that is briefly ahead would end the grace period.
-            let previous = backups.iter().nth_back(1).map(|backup| backup.time).unwrap_or_default();
-            if first_small.is_some_and(|backup| previous.since(backup.time) < grace) {
-                return Ok(Some(format!(
-                    "volume {name} is much smaller than in an earlier backup, so old backups are kept until it \
-                     grows again, or for {SHRINK_GRACE_DAYS} days; if the volume has lost data, restore an earlier backup"
-                )));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns true if a failed backup saved only some of the linked volumes. The retention policy could then delete
-    /// the last complete set of backups.
-    async fn is_partly_backed_up(&self) -> Outcome<bool> {
-        let mut newest = BTreeSet::new();
-        // A later backup can have failed while this cleanup waited for a restore.
-        let mut history = self.operation.volumes.keys().flat_map(|name| self.snapshot.operations_of(name));
-        let may_be_partial = history.any(|other| {
-            other.meta.created_at >= self.operation.meta.created_at
-                && matches!(other.kind, OperationKind::Backup(_))
-                && !other.is_in_progress()
-                && other.outcome != Some(OperationOutcome::Succeeded)
-        });
-        if may_be_partial && self.operation.volumes.len() > 1 {
-            for name in self.operation.volumes.keys() {
-                newest.insert(self.own_backups(name).await?.last().map(|backup| backup.time));
-            }
-        }
-        Ok(newest.len() > 1)
-    }
-
-    /// Returns this swarm's backups of a volume, oldest first.
-    async fn own_backups(&self, name: &VolumeName) -> Outcome<Vec<BackupInfo>> {
-        let swarm = self.swarm()?;
-        let request = VolumeRequest::ListBackups { volume: name.clone(), repository: self.repository()? };
-        let VolumeResponse::Backups(mut backups) = self.call(self.source()?, request).await? else {
-            return Err(unexpected_response());
-        };
-        backups.retain(|backup| backup.swarm == swarm.as_str());
-        backups.sort_compact_by_key(|backup| backup.time);
-        Ok(backups)
-    }
-
-    async fn back_up_state(&self, result: &mut PhaseResult) -> Outcome {
-        let credentials = credentials(self.snapshot).map_err(VolumeFailure::permanent)?;
-        let key = state_key(credentials.state_key).map_err(VolumeFailure::permanent)?;
-        let repository = credentials.repository;
-        let create = settings::may_create_repository(self.snapshot, &repository.location);
-        result.images = features::backed_up_images::checksum(self.snapshot);
-        result.state_backup = Some(self.executor.back_up_state(&repository, &key, self.now, create).await?);
-        result.repository = repository.location;
-        result.secret = secret_version(self.snapshot);
-        Ok(())
-    }
-
-    async fn expire_state(&self, result: &mut PhaseResult) -> Outcome {
-        let Some(settings) = SwarmBackup::read(self.snapshot).map_err(VolumeFailure::permanent)? else {
-            return Ok(());
-        };
-        // Every backup of the state is read back when it is taken.
-        result.verified_after = damage::to_verify(self.snapshot, self.operation);
-        self.executor.expire_state_backups(&self.repository()?, settings.retention).await
-    }
+    // === Removals ===
 
     async fn remove(&self, copies: &[(NodeId, VolumeName)]) -> Outcome {
         if self.operation.details.requires_current {
@@ -613,10 +446,8 @@ fn join_errors((node, error): &NodeFailure, (peer, peer_error): &NodeFailure) ->
 /// Returns the retryable failure of a restore that has replaced the data of some volumes, but not that of `failed`.
 fn partly_restored(failed: &VolumeName, result: &PhaseResult, error: &VolumeFailure) -> VolumeFailure {
     let restored = result.activated.iter().map(VolumeName::as_str).collect::<Vec<_>>().join(", ");
-    VolumeFailure::transient(format!(
-        "restored {restored}, but cannot replace the data of volume {failed}, which is restored too because the same \
-         tasks mount it: {error}"
-    ))
+    let done = if restored.is_empty() { restored } else { format!("restored {restored}, but ") };
+    VolumeFailure::transient(format!("{done}cannot replace the data of {}: {error}", failed.described()))
 }
 
 fn unexpected_response() -> VolumeFailure {

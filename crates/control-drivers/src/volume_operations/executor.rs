@@ -5,6 +5,7 @@ use model::{
     BackupInfo, BackupRepository, BackupRetention, DataChannel, NodeId, Timestamp, VolumeCall, VolumeFailure,
     VolumeResponse,
 };
+use store::{Snapshot, Transaction};
 
 /// Performs the I/O of volume operations. Dropping a future abandons its request.
 #[async_trait]
@@ -24,12 +25,20 @@ pub trait VolumeExecutor: Send + Sync {
         create_repository: bool,
     ) -> Result<BackupInfo, VolumeFailure>;
 
-    /// Deletes the backups of this swarm's state that the retention policy does not keep.
+    /// Deletes the backups of this swarm's state that the retention policy does not keep. With `prune`, also frees the
+    /// space of all data that no backup uses.
     async fn expire_state_backups(
         &self,
         repository: &BackupRepository,
         retention: BackupRetention,
+        prune: bool,
     ) -> Result<(), VolumeFailure>;
+
+    /// Returns the newest backup of the state that a swarm took which was restored from this one.
+    async fn find_successor(&self, repository: &BackupRepository) -> Result<Option<BackupInfo>, VolumeFailure>;
+
+    /// Returns the transaction for a [`model::PendingRollback::request`], or the reason why it is no longer valid.
+    fn roll_back(&self, snapshot: &Snapshot, request: &str, now: Timestamp) -> Result<Transaction, String>;
 
     /// Checks the structure of the repository, and reads one of `parts` parts of its data. `part` counts from 1.
     async fn check_repository(&self, repository: &BackupRepository, part: u8, parts: u8) -> Result<(), VolumeFailure>;

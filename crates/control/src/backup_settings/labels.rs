@@ -2,7 +2,9 @@
 
 use super::location::check_location;
 use model::{BackupRetention, ClusterSpec, DependencyName, Schedule, ServiceSpec, TimeZoneName, Timestamp};
+use model::{DataSource, Service};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 use store::Snapshot;
 
@@ -16,6 +18,8 @@ pub const KEEP_LABEL: &str = labels::BACKUP_KEEP;
 pub const METHOD_LABEL: &str = labels::BACKUP_METHOD;
 /// The service label with the command that runs before each backup.
 pub const COMMAND_LABEL: &str = labels::BACKUP_COMMAND;
+/// The service label with the mounts that need no backup.
+pub const EXCLUDE_LABEL: &str = labels::BACKUP_EXCLUDE;
 /// The service label with the cron schedule of the restore drills.
 pub const VERIFY_LABEL: &str = labels::BACKUP_VERIFY;
 /// The service label with the command that replaces the health check in a restore drill.
@@ -27,8 +31,9 @@ pub const DRILL_LABELS: [&str; 3] = [VERIFY_LABEL, VERIFY_COMMAND_LABEL, VERIFY_
 /// The service label that sets how long a node must be lost before its volumes are restored elsewhere.
 pub const RESTORE_AFTER_LABEL: &str = labels::VOLUME_RESTORE_AFTER;
 /// The labels that [`ServiceBackup::from_labels`] reads.
-pub const SERVICE_LABELS: [&str; 9] = [
+pub const SERVICE_LABELS: [&str; 10] = [
     SCHEDULE_LABEL,
+    EXCLUDE_LABEL,
     TIMEZONE_LABEL,
     KEEP_LABEL,
     METHOD_LABEL,
@@ -51,9 +56,18 @@ pub const STATE_KEEP_LABEL: &str = labels::POLICY_BACKUP_KEEP;
 pub const CHECK_LABEL: &str = labels::POLICY_BACKUP_CHECK;
 /// The swarm label with the cron schedule, in UTC, for the volumes of services without their own.
 pub const VOLUMES_LABEL: &str = labels::POLICY_BACKUP_VOLUMES;
+/// The swarm label that includes the host paths of Compose services in backups.
+pub const HOST_PATHS_LABEL: &str = labels::POLICY_BACKUP_HOST_PATHS;
 /// The labels that [`SwarmBackup::from_labels`] reads.
-pub const SWARM_LABELS: [&str; 6] =
-    [REPOSITORY_LABEL, SECRET_LABEL, STATE_SCHEDULE_LABEL, STATE_KEEP_LABEL, CHECK_LABEL, VOLUMES_LABEL];
+pub const SWARM_LABELS: [&str; 7] = [
+    REPOSITORY_LABEL,
+    SECRET_LABEL,
+    STATE_SCHEDULE_LABEL,
+    STATE_KEEP_LABEL,
+    CHECK_LABEL,
+    VOLUMES_LABEL,
+    HOST_PATHS_LABEL,
+];
 /// The value of [`SCHEDULE_LABEL`] that opts out of the swarm's default schedule.
 const NO_SCHEDULE: &str = "off";
 
@@ -143,6 +157,8 @@ pub struct SwarmBackup {
     pub volumes: Option<BackupSchedule>,
     /// The schedule of the checks of the repository.
     pub check: Option<BackupSchedule>,
+    /// Whether backups include the writable host paths of Compose services.
+    pub includes_host_paths: bool,
     /// The retention policy for the backups of the swarm's state.
     pub retention: BackupRetention,
 }
@@ -174,9 +190,28 @@ impl ServiceBackup {
         ServiceBackup::from_labels(&spec.labels).map_err(|error| format!("service {}: {error}", spec.name))
     }
 
-    /// Returns true if the service has backup settings, even invalid ones. The restore delay does not count.
+    /// Returns true if the service has backup settings, even invalid ones. The restore delay and exclusions do not count.
     pub fn is_requested(spec: &ServiceSpec) -> bool {
-        spec.labels.keys().any(|label| label.starts_with(SERVICE_PREFIX))
+        spec.labels.keys().any(|label| label.starts_with(SERVICE_PREFIX) && label != EXCLUDE_LABEL)
+    }
+
+    /// Returns true if the service's label excludes this data. An entry is the source or the target of a mount, and can
+    /// omit the stack's prefix from the name of a volume.
+    pub fn excludes(service: &Service, data: &DataSource) -> bool {
+        let Some(list) = get(&service.spec.labels, EXCLUDE_LABEL) else { return false };
+        let stack = service.spec.labels.get(model::STACK_LABEL).map_or("", String::as_str);
+        list.split(',').map(str::trim).any(|entry| {
+            let is_entry = |path: &str| Path::new(path) == Path::new(entry);
+            let mounted = service.spec.task.mounts().iter().find(|mount| is_entry(&mount.target));
+            mounted.and_then(model::Mount::data_source).as_ref() == Some(data)
+                || match data {
+                    DataSource::Bind(path) | DataSource::Anonymous(path) => is_entry(path),
+                    DataSource::Volume(name) => {
+                        [entry, &format!("{stack}_{entry}")].contains(&name.as_str())
+                            || service.kept_volumes().any(|(path, kept)| kept == name && is_entry(path))
+                    }
+                }
+        })
     }
 
     /// Returns the schedule as the user wrote it, even an invalid one.
@@ -325,6 +360,11 @@ impl SwarmBackup {
             schedule: schedule(STATE_SCHEDULE_LABEL)?,
             volumes: schedule(VOLUMES_LABEL)?,
             check: schedule(CHECK_LABEL)?,
+            includes_host_paths: match get(labels, HOST_PATHS_LABEL) {
+                None | Some("off") => false,
+                Some("on") => true,
+                Some(other) => return Err(invalid("swarm", HOST_PATHS_LABEL, other, "on or off")),
+            },
             retention: retention("swarm", STATE_KEEP_LABEL, labels)?,
         }))
     }

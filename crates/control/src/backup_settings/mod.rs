@@ -19,6 +19,6 @@ pub use labels::{
 pub use labels::{DRILL_LABELS, DrillSettings, VERIFY_COMMAND_LABEL, VERIFY_LABEL, VERIFY_TIMEOUT_LABEL};
 
 pub(crate) use labels::parse_duration;
-pub use labels::{MethodChoice, REPOSITORY_REMEDY, VOLUMES_LABEL};
+pub use labels::{EXCLUDE_LABEL, HOST_PATHS_LABEL, MethodChoice, REPOSITORY_REMEDY, VOLUMES_LABEL};
 pub use recovery_file::{RecoveryFile, assignment};
-pub use schedule::{schedule_of, schedules_of};
+pub use schedule::{schedule_of, schedules_of, schedules_of_volume};

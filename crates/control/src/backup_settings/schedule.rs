@@ -22,10 +22,22 @@ pub fn schedules_of(snapshot: &Snapshot, services: &[&Service]) -> Vec<BackupSch
     own
 }
 
+/// Like [`schedules_of`], without the services that exclude this volume.
+pub fn schedules_of_volume(
+    snapshot: &Snapshot,
+    volume: &model::VolumeName,
+    services: &[&Service],
+) -> Vec<BackupSchedule> {
+    let data = model::DataSource::Volume(volume.clone());
+    let including = services.iter().copied().filter(|service| !ServiceBackup::excludes(service, &data));
+    schedules_of(snapshot, &Vec::from_iter(including))
+}
+
 /// The data of a stack copy is disposable, and a one-off command only borrows the volumes of its service.
 fn follows_default(snapshot: &Snapshot, service: &Service) -> bool {
     !ServiceBackup::is_opted_out(&service.spec)
         && !snapshot.is_of_stack_copy(service)
         && service.progress.one_off.is_none()
-        && service.local_mounts(1).any(|mount| mount.is_pinned_in(service))
+        && (service.local_mounts(1).any(|mount| mount.is_pinned_in(service))
+            || service.progress.data.is_compose && service.spec.task.data_binds().next().is_some())
 }

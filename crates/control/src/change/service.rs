@@ -173,6 +173,20 @@ pub fn update_without_canaries(
     build_update(state, service, request, false, now)
 }
 
+/// Returns a job with a new run, or another service with a forced update. Both wait for their dependencies.
+pub fn with_new_run(state: &Snapshot, service: &Service, now: Timestamp) -> Option<Service> {
+    let mut spec = service.spec.clone();
+    if !spec.mode.is_job() {
+        Arc::make_mut(&mut spec.task).force_update = service.spec.task.force_update.saturating_add(1);
+    }
+    let update = ServiceUpdate { version: service.meta.version, spec, rollback: false };
+    let changes = update_without_canaries(state, service, update, now).ok()?.changes;
+    changes.into_iter().find_map(|change| match change {
+        store::Change::Put(store::Object::Service(service)) => Some(Arc::unwrap_or_clone(service)),
+        _ => None,
+    })
+}
+
 fn build_update(
     state: &Snapshot,
     service: &Service,

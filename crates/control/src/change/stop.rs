@@ -21,18 +21,24 @@ pub fn stop(services: &[&Service], page: Option<&str>, now: Timestamp) -> Result
         if service.progress.one_off.is_some() {
             return Err(Rejection::OneOff(service.spec.name.clone()));
         }
-        let mut stopped = service.clone();
-        let stop = stopped.progress.stop.get_or_insert_with(|| new_stop(service, now));
-        stop.start = None;
-        if let Some(page) = page.filter(|_| service.spec.has_routes()) {
+        let mut stopped = stopped(service, model::StopCause::User, now);
+        if let (Some(stop), Some(page)) = (&mut stopped.progress.stop, page.filter(|_| service.spec.has_routes())) {
             page.clone_into(&mut stop.page);
         }
-        stopped.progress.rebalance = None;
         if stopped != *service {
             tx.update(stopped);
         }
     }
     Ok(tx)
+}
+
+/// Returns the service with a stop that has this cause.
+pub fn stopped(service: &Service, cause: model::StopCause, now: Timestamp) -> Service {
+    let mut stopped = service.clone();
+    let stop = stopped.progress.stop.get_or_insert_with(|| new_stop(service, now));
+    (stop.start, stop.cause) = (None, cause);
+    stopped.progress.rebalance = None;
+    stopped
 }
 
 /// Starts those of the services that are stopped.
@@ -47,6 +53,21 @@ pub fn start(services: &[&Service], order: StartOrder, now: Timestamp) -> Transa
         }
     }
     tx
+}
+
+/// Returns the reason why a user may not start the service now.
+pub fn start_obstacle(state: &Snapshot, service: &Service) -> Option<String> {
+    let stack = service.spec.labels.get(STACK_LABEL)?;
+    if crate::volume_location::holding_restore(state, stack).is_some() {
+        return Some(format!("stack {stack} is being restored; wait until that has finished"));
+    }
+    let is_torn = service.is_stopped() && service.progress.stop.as_ref()?.cause == model::StopCause::PartialRestore;
+    is_torn.then(|| {
+        format!(
+            "a restore has replaced only a part of the data of stack {stack}; restore it again, or run `swarmlite backup \
+             undo {stack}`; to use the data as it is, stop the stack and then start it"
+        )
+    })
 }
 
 /// Returns true if the stack has services, and all of them are stopped.
@@ -66,5 +87,11 @@ pub(super) fn follow_stack(state: &Snapshot, service: &mut Service, now: Timesta
 }
 
 fn new_stop(service: &Service, at: Timestamp) -> Box<ServiceStop> {
-    Box::new(ServiceStop { at, spec_version: service.spec_version, page: String::new(), start: None })
+    Box::new(ServiceStop {
+        at,
+        spec_version: service.spec_version,
+        page: String::new(),
+        start: None,
+        cause: model::StopCause::User,
+    })
 }

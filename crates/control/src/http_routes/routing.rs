@@ -69,8 +69,7 @@ pub fn service_inputs<'a>(snapshot: &'a Snapshot, policy: &RoutePolicy) -> Vec<(
 
 /// Returns the input for a service's routes, with its `forwardauth` hosts resolved.
 pub fn resolved_input(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> ServiceInput {
-    let maintenance_page =
-        service.progress.stop.as_ref().filter(|_| service.spec.has_routes()).map(|stop| stop.page.clone());
+    let maintenance_page = service.maintenance_page().filter(|_| service.spec.has_routes()).cloned();
     ServiceInput {
         authenticators: resolutions(resolver.of(service)),
         maintenance_page,

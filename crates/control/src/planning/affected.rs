@@ -162,6 +162,7 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Reconc
             }
             ReconcileKey::Volume(name) => {
                 services.extend(snapshot.tasks_mounting(name).map(|t| t.service_id.clone()));
+                services.extend(crate::volume_location::path_writers(snapshot, name).iter().map(|(s, _)| s.id.clone()));
                 services.extend(snapshot.services_referencing(&name.into()).map(|s| s.id.clone()));
             }
             ReconcileKey::Global => services.extend(snapshot.global_services().flat_map(and_waiting)),

@@ -1,6 +1,7 @@
 //! Finds the volume operation (a move, backup, restore or removal) that keeps a task from running. Such an operation
 //! *holds* the task's volumes. A task of a stack copy also waits until its volumes have their data.
 
+use super::backed_up_paths::path_names;
 use model::{CopiedData, CopyPhase, NodeId, OperationKind, STACK_LABEL, StackCopy, Task, VolumeName, VolumeOperation};
 use store::Snapshot;
 
@@ -18,10 +19,17 @@ pub fn hold_on<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<(VolumeName, &
         return None;
     }
     let node = task.node_id.as_ref().or(task.for_node.as_ref());
-    task.local_mounts().find_map(|mount| {
-        let operation = operation_in_progress(snapshot, &mount.name).filter(|operation| operation.holds_tasks())?;
-        node.is_none_or(|node| involves(operation, node)).then_some((mount.name, operation))
+    let mut names = task.local_mounts().map(|mount| mount.name).chain(path_names(snapshot, task));
+    names.find_map(|name| {
+        let operation = operation_in_progress(snapshot, &name).filter(|operation| operation.holds(&name))?;
+        node.is_none_or(|node| involves(operation, node)).then_some((name, operation))
     })
+}
+
+/// Returns the restore that keeps a whole stack stopped.
+pub fn holding_restore<'a>(snapshot: &'a Snapshot, stack: &str) -> Option<&'a VolumeOperation> {
+    let mut operations = snapshot.volume_operations().map(AsRef::as_ref);
+    operations.find(|operation| operation.holds_tasks() && operation.restored_stack() == Some(stack))
 }
 
 /// Returns the status of a task that cannot be placed because one of its volumes is held.
@@ -94,8 +102,8 @@ pub fn describe_operation(snapshot: &Snapshot, volume: &VolumeName, operation: &
     let target = operation.target.as_ref().map_or("", |node| node_name(snapshot, node));
     match operation.kind {
         OperationKind::Move => format!("volume {volume} is being moved to node {target}"),
-        OperationKind::Restore { .. } => format!("volume {volume} is being restored on node {target}"),
-        OperationKind::Backup(_) | OperationKind::StateBackup => format!("volume {volume} is being backed up"),
+        OperationKind::Restore { .. } => format!("{} is being restored on node {target}", volume.described()),
+        OperationKind::Backup(_) | OperationKind::StateBackup => format!("{} is being backed up", volume.described()),
         OperationKind::RepositoryCheck { .. } => "the backup repository is being checked".to_owned(),
         OperationKind::Remove { includes_current: true, .. } => {
             format!("copies of volume {volume} are being removed, including current data")

@@ -258,9 +258,7 @@ fn waiting_target(
                 None => format!("{first}, which {state}; {}", restore_notice(service, volume)),
             });
         }
-        Obstacle::Down | Obstacle::Removed if has_backup(snapshot, volume) => {
-            format!(", or continue from the latest backup with `swarmlite volume restore {volume}`")
-        }
+        Obstacle::Down | Obstacle::Removed if has_backup(snapshot, volume) => restore_remedy(snapshot, service, volume),
         Obstacle::Excluded | Obstacle::Paused => format!(", or {}", first.move_remedy()),
         _ => String::new(),
     };
@@ -274,6 +272,17 @@ fn waiting_target(
         );
     }
     PlacementTarget::Blocked(obstacle.explain(first, &data_remedy, &waiting))
+}
+
+/// Names the one command that brings a service back after the loss of its volume's node, and the time of the data.
+fn restore_remedy(snapshot: &Snapshot, service: &Service, volume: &VolumeName) -> String {
+    let last = snapshot.volume(volume).and_then(|record| record.backup.last_success.as_ref());
+    let time = last.map(|backup| backup.time.to_utc_text()).unwrap_or_default();
+    let command = match service.spec.labels.get(model::STACK_LABEL).filter(|_| service.progress.data.is_compose) {
+        Some(stack) => format!("backup restore {stack}"),
+        None => format!("volume restore {volume}"),
+    };
+    format!(", or continue from the latest backup, of {time}, with `swarmlite {command}`")
 }
 
 fn has_backup(snapshot: &Snapshot, volume: &VolumeName) -> bool {

@@ -8,12 +8,14 @@
 //! `host_paths` locates the data in bind mounts, and `locator::groups` finds the services that belong on one node.
 
 pub mod anonymous;
+mod backed_up_paths;
 mod hold;
 mod host_paths;
 mod locator;
 mod observe;
 
-pub use hold::{describe_operation, hold_on, node_name, operation_in_progress};
+pub use backed_up_paths::{names_of_path, path_nodes, path_writers, with_paths_on};
+pub use hold::{describe_operation, hold_on, holding_restore, node_name, operation_in_progress};
 pub(crate) use hold::{hold_reason, missing_data};
 pub(crate) use host_paths::{BoundPath, local_paths, only_node};
 pub use host_paths::{bound_paths, known_presence, required_paths};

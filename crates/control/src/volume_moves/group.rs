@@ -8,6 +8,7 @@
 
 use super::error::OperationError;
 use crate::eligibility::is_down;
+use crate::volume_location::path_writers;
 use crate::volume_location::{Evidence, host, node_name, observe};
 use compact::Collect;
 use model::{Mode, NodeId, Service, Task, TemplateValue, Volume, VolumeCopy, VolumeName, VolumeOperation};
@@ -91,15 +92,24 @@ impl<'a> Group<'a> {
     pub fn of_operation(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Group<'a>, OperationError> {
         let mut all = Group::default();
         for name in operation.volumes.keys() {
-            if !all.volumes.contains(name) {
+            if name.host_path().is_some() {
+                all.volumes.insert(name.clone());
+                all.services.extend(path_writers(snapshot, name).into_iter().map(|(service, _)| service));
+            } else if !all.volumes.contains(name) {
                 let is_included = |linked: &VolumeName| operation.volumes.contains_key(linked);
-                let group = Group::with_new_volumes(snapshot, name, operation.source.as_ref(), is_included)?;
-                all.volumes.extend(group.volumes);
-                all.services.extend(group.services);
-                all.unpinned = all.unpinned.or(group.unpinned);
+                all.absorb(Group::with_new_volumes(snapshot, name, operation.source.as_ref(), is_included)?);
             }
         }
+        let mut seen = BTreeSet::new();
+        all.services.retain(|service| seen.insert(&service.id));
         Ok(all)
+    }
+
+    /// Adds the volumes and the services of another group.
+    pub(super) fn absorb(&mut self, other: Group<'a>) {
+        self.volumes.extend(other.volumes);
+        self.services.extend(other.services);
+        self.unpinned = self.unpinned.take().or(other.unpinned);
     }
 
     /// Like [`Group::require_pinned`], for a restore. It also allows a restore that takes the data away from no task:
@@ -212,7 +222,29 @@ pub fn unfinished_tasks<'a>(
     snapshot: &'a Snapshot,
     operation: &'a VolumeOperation,
 ) -> impl Iterator<Item = &'a Arc<Task>> {
-    let tasks = operation.volumes.keys().flat_map(|name| snapshot.tasks_mounting(name));
+    unfinished_tasks_of(snapshot, operation, operation.volumes.keys())
+}
+
+/// Like [`unfinished_tasks`], without those that a backup lets run.
+pub fn tasks_to_stop<'a>(
+    snapshot: &'a Snapshot,
+    operation: &'a VolumeOperation,
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    unfinished_tasks_of(snapshot, operation, operation.volumes.keys().filter(|name| operation.stops_users_of(name)))
+}
+
+fn unfinished_tasks_of<'a>(
+    snapshot: &'a Snapshot,
+    operation: &'a VolumeOperation,
+    names: impl Iterator<Item = &'a VolumeName>,
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    let tasks = names.flat_map(|name| {
+        let writers = path_writers(snapshot, name).into_iter().flat_map(|(service, path)| {
+            let tasks = snapshot.tasks_of_service(&service.id);
+            tasks.filter(move |task| task.spec.data_binds().any(|own| own == path))
+        });
+        snapshot.tasks_mounting(name).chain(writers)
+    });
     tasks.filter(|task| {
         !task.status.state.is_terminal() && (task.node_id == operation.source || task.node_id == operation.target)
     })

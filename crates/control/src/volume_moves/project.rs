@@ -18,8 +18,7 @@ pub fn project_group<'a>(snapshot: &'a Snapshot, group: &Group<'_>, source: &Nod
                 && locate(snapshot, &mount.name).copy_of(&service.spec.name).is_some_and(|copy| copy.node == *source)
                 && let Ok(linked) = Group::of(snapshot, &mount.name, Some(source))
             {
-                project.volumes.extend(linked.volumes);
-                project.services.extend(linked.services);
+                project.absorb(linked);
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Decides whether a drain can move a volume, and chooses the target of an automatic move or restore.
 
 use super::group::{Group, current_copies, locate};
+use super::project::project_group;
 use super::project::{destination, require_no_bound_paths};
 use super::target::Targets;
 use crate::eligibility::is_down;
@@ -59,8 +60,19 @@ pub fn drain_plan(snapshot: &Snapshot, node: &NodeId, name: &VolumeName, _now: T
         ));
     }
     require_no_bound_paths(snapshot, &group, node)?;
-    let target =
-        choose_target(snapshot, &group, node, &failed_attempts(snapshot, name, node, OperationTrigger::Drain))?;
+    let attempts = failed_attempts(snapshot, name, node, OperationTrigger::Drain);
+    // A project moves in one operation, so that its services stop once. If that cannot work, each part tries on its own.
+    let project = project_group(snapshot, &group, node);
+    let keeps_data = |service: &&Arc<model::Service>| on_node_loss(snapshot, service) != OnNodeLoss::StartEmpty;
+    if attempts.is_empty()
+        && project.volumes.is_superset(&group.volumes)
+        && project.services.iter().all(keeps_data)
+        && require_no_bound_paths(snapshot, &project, node).is_ok()
+        && let Ok(target) = choose_target(snapshot, &project, node, &[])
+    {
+        return Ok(MovePlan { volumes: project.volumes, target });
+    }
+    let target = choose_target(snapshot, &group, node, &attempts)?;
     Ok(MovePlan { volumes: group.volumes, target })
 }
 

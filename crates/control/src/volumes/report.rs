@@ -24,8 +24,8 @@ const LINES_MAX: usize = 10;
 pub(super) const SLOTS_CHECKED_MAX: u64 = 1000;
 
 /// The reason why automatic restores do not suit the backup method `command`, and the remedy.
-pub const UNLOADED_DUMP: &str = "a restore does not load the command's dump, and starts the task on files that were \
-    copied while in use and can be corrupt; use the backup method freeze or stop, or the node-loss policy wait";
+pub const UNLOADED_DUMP: &str = "a restore does not load the command's dump, and starts the task on files that may have \
+    been copied while in use and can be corrupt; use the backup method freeze or stop, or the node-loss policy wait";
 
 /// Warnings about the swarm as a whole, for `info`.
 pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
@@ -347,6 +347,7 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
             && spec.task.data_binds().next().is_none()
             && !snapshot.tasks_of_service(&service.id).any(|task| task.has_started())
     };
+    let has_host_paths = service.progress.data.is_compose && spec.task.data_binds().next().is_some();
     let was_scheduled = service.previous_spec.as_ref().is_some_and(has_label);
     if ServiceBackup::is_opted_out(spec) && !restores {
         None
@@ -355,7 +356,8 @@ fn backup_warnings(snapshot: &Snapshot, service: &Service) -> Option<String> {
             "WARNING: the volumes of service {name} are no longer backed up, because the service label \
              {SCHEDULE_LABEL} was removed; set it again to resume the backups"
         ))
-    } else if !ServiceBackup::is_requested(spec) && !restores || !is_pinned && may_declare_volumes() {
+    } else if !ServiceBackup::is_requested(spec) && !restores || !is_pinned && (may_declare_volumes() || has_host_paths)
+    {
         None
     } else if !is_pinned {
         Some(format!(

@@ -146,8 +146,9 @@ impl DryRun<'_> {
             }
         }
         if !step.is_empty() {
-            // The step was built from the state to which it applies, so it cannot conflict.
-            _ = self.store.apply(step);
+            self.check("stack", request.stack.clone(), |run| {
+                Ok(run.store.apply(step).map_err(|conflict| propose_failure(conflict.into()))?)
+            });
         }
     }
 

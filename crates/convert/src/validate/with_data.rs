@@ -33,7 +33,7 @@ impl DryRun<'_> {
         };
         if request.restores_data {
             self.check("stack", stack.clone(), |run| {
-                // A service that the rollback creates again must wait for the data too.
+                // The leader commits this while the stack is stopped. A service that it creates again must wait too.
                 if services_of(run.store.base(), stack).all(Service::is_stopped) {
                     apply(run, stop(&Vec::from_iter(services_of(&state, stack)), None, now)?)?;
                 }

@@ -1,8 +1,7 @@
-//! Chooses the moment to which `rollback --with-data` returns, and finds the restores that are still missing.
+//! Chooses the moment to which `rollback --with-data` returns.
 
 use crate::error::CommandError;
-use docker_api::{GoTime, Service, StackVersion, VersionBackup, VolumeOperation, VolumeRestoreRequest};
-use std::collections::BTreeMap;
+use docker_api::{StackVersion, VersionBackup};
 
 /// The code and the data of a stack just before a deployment.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -55,26 +54,6 @@ impl<'a> Moment<'a> {
             .last()
             .filter(|first| first != self)
     }
-
-    /// Returns one restore for each set of linked volumes, which have backups of the same time.
-    pub fn restores(&self) -> Vec<(String, VolumeRestoreRequest)> {
-        let mut by_time: BTreeMap<GoTime, (String, VolumeRestoreRequest)> = BTreeMap::new();
-        for (volume, backup) in &self.backup.volumes {
-            let request = VolumeRestoreRequest { backup: backup.id.clone(), ..VolumeRestoreRequest::default() };
-            by_time.entry(backup.time).or_insert((volume.clone(), request));
-        }
-        by_time.into_values().collect()
-    }
-}
-
-/// Returns true if an interrupted rollback has restored the backup already, and no service has run since. `operations`
-/// are those of the backup's volume, newest first.
-pub fn is_restored(backup_id: &str, operations: &[VolumeOperation], services: &[Service]) -> bool {
-    let Some(last) = operations.iter().find(|operation| operation.kind != "backup") else { return false };
-    let mut backups = last.volumes.iter().flat_map(|volume| &volume.backup);
-    (last.kind.as_str(), last.outcome.as_str()) == ("restore", "succeeded")
-        && backups.any(|backup| backup.id == backup_id)
-        && services.iter().all(|service| service.is_stopped && service.updated_at < last.phase_since)
 }
 
 #[cfg(test)]

@@ -133,6 +133,7 @@ impl<'a> Deployment<'a> {
             amended_record,
             backups: self.backups.clone(),
             restores_data: self.options.restores_data,
+            undoes_restore: self.options.undoes_restore,
             restores_secrets: self.options.restores_secrets,
             services: stack
                 .services

@@ -27,7 +27,7 @@ pub fn rollback<'a>(
     options: Options,
 ) -> LocalBoxFuture<'a, Result<Outcome, CommandError>> {
     Box::pin(async move {
-        // Such a rollback has several steps in one session.
+        // The user may have taken long to confirm such a rollback.
         if options.restores_data {
             session.refresh().await?;
         }

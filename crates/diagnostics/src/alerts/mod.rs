@@ -4,6 +4,7 @@
 //! [`AlertTracker`] stores an alert in [`model::AlertState`]. That state also serves as the outbox: each change to an
 //! alert is first committed to Raft, then sent, and then marked as delivered.
 
+mod backups;
 mod capacity;
 mod cluster;
 mod condition;

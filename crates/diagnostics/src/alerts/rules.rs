@@ -60,12 +60,16 @@ pub fn conditions(snapshot: &Snapshot, managers: &RaftGroup, delay: Duration, no
         let summary = certificate_health::describe(host, order, now);
         all.push(Condition { is_critical, ..Condition::new(AlertKind::CertificateFailing.key(host), summary, wait) });
     }
-    all.extend(backup("", backup_health::of_state(snapshot, now), delay));
+    all.extend(backup(None, backup_health::of_state(snapshot, now), delay));
     all.extend(repository_check(snapshot, delay));
+    all.extend(super::backups::conditions(snapshot, delay, now));
+    for name in snapshot.cluster().into_iter().flat_map(|cluster| cluster.backups.paths.keys()) {
+        all.extend(backup(Some(name), backup_health::of_data(snapshot, name, now), delay));
+    }
     // Skip volumes that no service uses. They are no longer backed up, so their alerts would never resolve.
     for volume in snapshot.volumes() {
         if volume.copies.iter().flat_map(|copy| &copy.services).any(|name| snapshot.service_named(name).is_some()) {
-            all.extend(backup(volume.id.as_str(), backup_health::of_volume(snapshot, volume, now), delay));
+            all.extend(backup(Some(&volume.id), backup_health::of_volume(snapshot, volume, now), delay));
             all.extend(drill(snapshot, volume, delay, now));
             all.extend(lost_writes::condition(snapshot, volume));
         }
@@ -88,7 +92,7 @@ fn of_node(snapshot: &Snapshot, node: &Node, delay: Duration, now: Timestamp) ->
         return None;
     }
     let engine = if has_lost_engine(node) { format!("; {}", StartFault::EngineDown) } else { String::new() };
-    let advice = engine + cluster::unlock_advice(snapshot, node);
+    let advice = engine + cluster::unlock_advice(snapshot, node) + &super::backups::restore_advice(snapshot, node, now);
     let summary = match node.status.message.as_str() {
         "" => format!("node {name} is down{advice}"),
         reason => format!("node {name} is down: {reason}{advice}"),
@@ -134,13 +138,13 @@ fn capacity(snapshot: &Snapshot, delay: Duration) -> Option<Condition> {
 }
 
 /// Returns the problem with the backups of a volume, or of the swarm's state if `volume` is empty.
-fn backup(volume: &str, health: BackupHealth, delay: Duration) -> Option<Condition> {
+fn backup(data: Option<&model::VolumeName>, health: BackupHealth, delay: Duration) -> Option<Condition> {
     let problem = match health {
         BackupHealth::Failed { error } => format!("failed: {error}"),
         BackupHealth::Overdue { .. } => "is overdue".to_owned(),
         BackupHealth::NotConfigured | BackupHealth::Pending | BackupHealth::Ok => return None,
     };
-    let object = if volume.is_empty() { "the swarm's state".to_owned() } else { format!("volume {volume}") };
+    let (volume, object) = data.map_or(("", "the swarm's state".to_owned()), |name| (name.as_str(), name.described()));
     Some(Condition::new(AlertKind::BackupFailing.key(volume), format!("the backup of {object} {problem}"), delay))
 }
 

@@ -274,5 +274,5 @@ fn data_risks(case: &Case<'_>) -> Vec<Finding> {
         let (first, rest) = risk.remedy.split_at(risk.remedy.ceil_char_boundary(1));
         Advice.finding(risk.check, "", &risk.message, &format!("{}{rest}.", first.to_uppercase()))
     };
-    protection::risks(case.snapshot, &mounts, case.now).into_iter().map(finding).collect()
+    protection::risks(case.snapshot, &mounts).into_iter().map(finding).collect()
 }

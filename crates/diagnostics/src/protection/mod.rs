@@ -1,18 +1,18 @@
 //! Tells whether the data of services would survive the loss of their servers.
 //!
-//! `mounts` lists the data, and says why backups omit some of it. `repository` examines the backups of the swarm's
+//! [`features::backup_scope`] says why backups omit some data. `repository` examines the backups of the swarm's
 //! state and the place of the repository. `stale_copies` describes the data that moves, restores and failovers leave.
 //! The results are [`Risk`]s. Unlike the condition of an alert, a risk is no failure, and a user may have accepted it.
 
-mod mounts;
 mod repository;
 pub mod stale_copies;
 #[cfg(test)]
 mod tests;
 
-pub use mounts::{DataMount, Omission, data_mounts};
+pub use features::backup_scope::{DataMount, Omission, data_mounts};
 pub use repository::state_backup_time;
 
+use crate::why::format::join_list;
 use compact::Collect;
 use control::alert_settings::AlertSettings;
 use features::backup_health::{self, BackupHealth};
@@ -50,16 +50,40 @@ pub enum Obstacle {
 }
 
 /// Returns the risks to the data in `mounts`.
-pub fn risks(snapshot: &Snapshot, mounts: &[DataMount], now: Timestamp) -> Vec<Risk> {
+pub fn risks(snapshot: &Snapshot, mounts: &[DataMount]) -> Vec<Risk> {
     let volumes = recorded(snapshot, mounts.iter());
     let mut all = Vec::new();
     if !snapshot.is_rehearsal() {
-        all.extend(mounts::risks(mounts));
-        all.extend(repository::missing_key(snapshot).or_else(|| repository::outdated_state(snapshot, &volumes, now)));
+        all.extend(omissions(mounts));
+        all.extend(long_freeze(snapshot, mounts));
+        all.extend(repository::missing_key(snapshot));
         all.extend(repository::own_disk(snapshot, &volumes));
     }
     all.extend(volumes.iter().filter_map(|volume| stale_copies::accumulation(snapshot, volume)).take(NAMED_MAX));
     all
+}
+
+/// Returns one risk for each reason for an omission that the user has not chosen.
+pub(crate) fn omissions(mounts: &[DataMount]) -> Vec<Risk> {
+    let risk = |omission: Omission| {
+        let omitted = mounts.iter().filter(|mount| mount.omission == Some(omission));
+        let places = Vec::from_iter(omitted.map(|mount| mount.source.to_string()).collect_set());
+        let message = format!("no scheduled backup includes {}", join_list(&places, "or", NAMED_MAX));
+        Some(Risk { check: "no-backup", message, remedy: omission.remedy()? })
+    };
+    mounts.iter().filter_map(|mount| mount.omission).collect_set().into_iter().filter_map(risk).collect()
+}
+
+fn long_freeze(snapshot: &Snapshot, mounts: &[DataMount]) -> Option<Risk> {
+    let frozen = mounts.iter().filter_map(|mount| Some((mount.status(snapshot)?.1.long_freeze?, &mount.source)));
+    frozen.max().map(|(time, source)| Risk {
+        check: "long-freeze",
+        message: format!(
+            "the last backup froze the writers of {source} for {} s, because no shorter freeze was enough",
+            time.as_secs()
+        ),
+        remedy: "schedule it for a quieter time, or give the service a backup command".into(),
+    })
 }
 
 /// Returns the risk that nobody learns of a problem.
@@ -77,15 +101,15 @@ pub fn recoverability(snapshot: &Snapshot, mounts: &[DataMount], now: Timestamp)
     needed().next().filter(|_| !snapshot.is_rehearsal())?;
     // A manual backup counts, although the volume has no schedule.
     let has_backup = |mount: &DataMount| {
-        let volume = mount.record(snapshot).filter(|_| matches!(mount.omission, None | Some(Omission::NoSchedule)));
-        volume.is_some_and(|volume| backup_health::of_volume(snapshot, volume, now) == BackupHealth::Ok)
+        let status = mount.status(snapshot).filter(|_| matches!(mount.omission, None | Some(Omission::NoSchedule)));
+        status.is_some_and(|(name, _)| backup_health::of_data(snapshot, &name, now) == BackupHealth::Ok)
     };
     let volumes = recorded(snapshot, needed());
     Some(if let Some(mount) = needed().find(|mount| !has_backup(mount)) {
         Err(Obstacle::Data(mount.source.clone()))
     } else if repository::own_disk(snapshot, &volumes).is_some() {
         Err(Obstacle::OwnDisk)
-    } else if !repository::has_current_state(snapshot, &volumes, now) {
+    } else if backup_health::of_state(snapshot, now) != BackupHealth::Ok {
         Err(Obstacle::State)
     } else if snapshot.cluster().is_some_and(|cluster| cluster.repository_check.last_failure.is_some()) {
         Err(Obstacle::Check)
@@ -117,11 +141,32 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
                 let time = chosen.or(last.into_iter().chain(at).min())?;
                 stale_copies::newer_than_backup(snapshot, operation, &volume.id, time)
             };
-            return volumes.iter().filter_map(newer).collect();
+            return volumes.iter().filter_map(newer).chain(changed_secrets(snapshot, operation)).collect();
         }
         _ => return Vec::new(),
     };
     risks.iter().flatten().map(Risk::to_string).collect()
+}
+
+/// Names the secrets of a restored stack that have changed since its backup.
+fn changed_secrets(snapshot: &Snapshot, restore: &VolumeOperation) -> Option<String> {
+    let time = restore.volumes.values().filter_map(|volume| Some(volume.backup.as_ref()?.time)).min()?;
+    let services = control::change::stop::services_of(snapshot, restore.restored_stack()?);
+    let used = services.flat_map(|service| service.spec.task.dependencies()).filter_map(|id| snapshot.dependency(&id));
+    let is_changed = |own: &model::Dependency| {
+        own.id.kind() == model::DependencyKind::Secret
+            && snapshot
+                .payload(&own.payload_id())
+                .is_some_and(|data| data.id.version > 1 && data.meta.created_at > time)
+    };
+    let names = Vec::from_iter(used.filter(is_changed).map(|own| own.spec.name.to_string()).collect_set());
+    (!names.is_empty()).then(|| {
+        format!(
+            "secret {} has changed since the backup, and keeps its new value; a database in the backup still expects its \
+             earlier password",
+            join_list(&names, "and", NAMED_MAX)
+        )
+    })
 }
 
 /// Returns the records of the volumes among the mounts.
@@ -140,7 +185,7 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Obstacle::Data(source) => write!(f, "{source} has no good backup"),
-            Obstacle::State => f.write_str("the swarm's state has no good backup as new as those of the volumes"),
+            Obstacle::State => f.write_str("the swarm's state has no good backup"),
             Obstacle::Check => f.write_str("the last check of the repository failed"),
             Obstacle::OwnDisk => f.write_str("the backups are on a node's own disk"),
         }

@@ -148,7 +148,13 @@ fn job_follows_its_run() {
 #[test]
 fn service_that_does_not_run_has_a_reason() {
     let state = |web: &Fixture| (web.at(1).health, web.at(1).inactivity);
-    let stop = |start: Option<StartOrder>| ServiceStop { at: STARTED, spec_version: 1, page: String::new(), start };
+    let stop = |start: Option<StartOrder>| ServiceStop {
+        cause: model::StopCause::User,
+        at: STARTED,
+        spec_version: 1,
+        page: String::new(),
+        start,
+    };
     let mut web = Fixture::new();
     web.service.progress.waits = Some(PendingChange { before: Some(Box::new(web.service.clone().into())) });
     assert_eq!(state(&web), (Health::Healthy, None));

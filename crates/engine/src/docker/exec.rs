@@ -69,6 +69,8 @@ impl Execs for DockerEngine {
     async fn exec_start(&self, exec: &str, start: ExecStart) -> Result<Option<ExecIo>, EngineError> {
         let version = self.client().await?.client_version();
         let size = start.size.filter(|_| start.tty && version >= CONSOLE_SIZE_MIN_VERSION);
+        // The runtime refuses to start a process in a container that a backup has frozen.
+        drop(self.freezes.write().await);
         let mut body = serde_json::json!({"Detach": start.detach, "Tty": start.tty});
         if let Some(size) = size {
             body["ConsoleSize"] = serde_json::json!([size.height, size.width]);

@@ -15,21 +15,23 @@ mod keeper;
 mod mark;
 mod probes;
 mod project_files;
+mod replacement;
 mod retired;
 mod threads;
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, label_filters, observe};
 use crate::volumes::{FreeSpace, check_volume_name, no_such_volume, unsupported_reason};
 use crate::{
-    DiskSpace, Engine as _, EngineError, NewBackup, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState,
-    VolumeUser, VolumeWork, Volumes,
+    DiskSpace, Engine as _, EngineError, RepositoryAccess, VolumeDirectory, VolumeSize, VolumeState, VolumeUser,
+    VolumeWork, Volumes,
 };
 use async_trait::async_trait;
 use bollard::models::{ContainerSummary as Listed, MountPoint, Volume, VolumeCreateRequest};
 use bollard::query_parameters as query;
 use compact::Collect;
-use model::{BackupInfo, BackupRetention, ClusterId, CopyPass, VolumeFailure, VolumeName};
-use restic::{BackupOptions, Restic, Subject};
+use model::{BackupPoint, DirectoryStep, Download, Expiry, NewPoint, SavedPoint, VolumeResponse};
+use model::{CopyPass, VolumeFailure, VolumeName};
+use restic::Restic;
 use seams::BoxStream;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -62,6 +64,10 @@ impl DockerEngine {
                 "cannot access the volumes of the remote Docker Engine at {address}; run Swarmlite on the engine's \
                  host and connect it to the engine's Unix socket"
             )));
+        }
+        // The first of these is an entry of the engine's root directory. Without them, the check below names the cause.
+        if let Some(dir) = self.find_engine_dirs().await?.first() {
+            return Ok(dir.with_file_name("volumes"));
         }
         let client = self.client().await?;
         let info = self.call_with_timeout("report system info", READ_TIMEOUT, client.info()).await?;
@@ -122,19 +128,12 @@ impl DockerEngine {
     /// this node.
     async fn readable_dir(&self, name: &VolumeName) -> Result<Option<PathBuf>, VolumeFailure> {
         self.volumes_dir().await?;
+        if let Some(path) = name.host_path() {
+            return replacement::resolve(self, path).await.map(Some);
+        }
         let volume = self.inspect_volume(name).await?.ok_or_else(|| no_such_volume(name))?;
         let Some(dir) = host_dir(&volume) else { return Ok(None) };
         blocking(&VolumeWork::default(), move |_| directories::resolve(&dir)).await.map(Some)
-    }
-
-    /// Returns the directory that a backup of the volume reads.
-    async fn backup_dir(&self, name: &VolumeName) -> Result<PathBuf, VolumeFailure> {
-        self.readable_dir(name).await?.ok_or_else(|| {
-            VolumeFailure::permanent(format!(
-                "cannot back up volume {name}: it uses a volume plugin or mounts a separate file system; back it up \
-                 with the tools of that storage"
-            ))
-        })
     }
 
     async fn list_all_containers(&self) -> Result<Vec<Listed>, EngineError> {
@@ -144,28 +143,47 @@ impl DockerEngine {
     }
 }
 
-/// Returns whether a container can write to a volume, or `None` if it does not use the volume.
-///
-/// A container that bind-mounts the volume's data directory also counts as a user of the volume. A container that mounts
-/// a parent directory does not count, because monitoring agents commonly mount the whole host.
-fn can_write(container: &Listed, volume: &Volume) -> Option<bool> {
-    let dir = host_dir(volume);
-    let is_of_volume = |mount: &&MountPoint| {
-        let source = Path::new(mount.source.as_deref().unwrap_or_default());
-        mount.name.as_ref() == Some(&volume.name) || dir.as_ref().is_some_and(|dir| source.starts_with(dir))
-    };
-    container.mounts.iter().flatten().filter(is_of_volume).map(|mount| mount.rw != Some(false)).max()
+/// The ways in which a container can mount the data of a volume or a host path.
+#[derive(Debug, Clone)]
+struct Target {
+    volume: Option<String>,
+    dir: Option<PathBuf>,
 }
 
-fn backup_options(backup: &NewBackup) -> BackupOptions {
-    let NewBackup { volume, swarm, time, pass, create_repository } = backup.clone();
-    BackupOptions { subject: Subject::Volume(volume), swarm, time, pass, create_repository }
+impl Target {
+    fn of(volume: &Volume) -> Target {
+        Target { volume: Some(volume.name.clone()), dir: host_dir(volume) }
+    }
+
+    /// Returns whether a container can write to the data, or `None` if it does not use it.
+    ///
+    /// A container that bind-mounts a volume's data directory also counts as a user of the volume. A container that mounts
+    /// a parent directory does not count, because monitoring agents commonly mount the whole host.
+    fn can_write(&self, container: &Listed) -> Option<bool> {
+        let is_of_data = |mount: &&MountPoint| {
+            let source = Path::new(mount.source.as_deref().unwrap_or_default());
+            mount.name.is_some() && mount.name == self.volume
+                || self.dir.as_ref().is_some_and(|dir| source.starts_with(dir))
+        };
+        container.mounts.iter().flatten().filter(is_of_data).map(|mount| mount.rw != Some(false)).max()
+    }
+}
+
+/// Returns the host directory that a user has bound as this volume.
+fn bound_dir(volume: &Volume) -> Option<String> {
+    let options = volume.options.clone().into_iter().collect_map();
+    model::Mount::bound_directory(&volume.driver, &options).filter(|_| adopted_dir(volume).is_none()).map(str::to_owned)
 }
 
 fn state_of(volume: Volume) -> VolumeState {
     let is_adopted = adopted_dir(&volume).is_some();
     let unsupported = unsupported(&volume).filter(|_| !is_adopted);
-    VolumeState { unsupported, is_adopted, labels: volume.labels.into_iter().collect_map() }
+    VolumeState {
+        unsupported,
+        is_adopted,
+        directory: bound_dir(&volume),
+        labels: volume.labels.into_iter().collect_map(),
+    }
 }
 
 /// Returns the adopted directory that the volume binds. The label alone proves nothing, because a user can set it.
@@ -183,9 +201,7 @@ fn host_dir(volume: &Volume) -> Option<PathBuf> {
     if unsupported(volume).is_none() {
         return Some(PathBuf::from(&volume.mountpoint));
     }
-    let is_bind = volume.options.get("o")?.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
-    let device = PathBuf::from(volume.options.get("device")?);
-    (volume.driver == "local" && is_bind && device.is_absolute()).then_some(device)
+    model::Mount::bound_directory(&volume.driver, &volume.options.clone().into_iter().collect_map()).map(PathBuf::from)
 }
 
 fn restic(access: RepositoryAccess<'_>) -> Restic {
@@ -195,6 +211,10 @@ fn restic(access: RepositoryAccess<'_>) -> Restic {
 #[async_trait]
 impl Volumes for DockerEngine {
     async fn volume(&self, name: &VolumeName) -> Result<Option<VolumeState>, VolumeFailure> {
+        if let Some(path) = name.host_path() {
+            let state = VolumeState { directory: Some(path.to_owned()), ..VolumeState::default() };
+            return Ok(self.readable_dir(name).await.ok().map(|_| state));
+        }
         Ok(self.inspect_volume(name).await?.map(state_of))
     }
 
@@ -275,7 +295,7 @@ impl Volumes for DockerEngine {
     async fn volume_users(&self, name: &VolumeName) -> Result<Vec<VolumeUser>, VolumeFailure> {
         let Some(volume) = self.inspect_volume(name).await? else { return Ok(Vec::new()) };
         let users = self.list_all_containers().await?.into_iter().filter_map(|listed| {
-            Some(VolumeUser { can_write: can_write(&listed, &volume)?, container: observe::summary(listed) })
+            Some(VolumeUser { can_write: Target::of(&volume).can_write(&listed)?, container: observe::summary(listed) })
         });
         Ok(users.filter(|user| !user.container.labels.contains_key(keeper::VOLUME_LABEL)).collect())
     }
@@ -287,7 +307,10 @@ impl Volumes for DockerEngine {
 
     async fn volume_measure(&self, name: &VolumeName, work: &VolumeWork) -> Result<VolumeSize, VolumeFailure> {
         let Some(dir) = self.readable_dir(name).await? else { return Ok(VolumeSize::default()) };
-        let measure = move |progress: &_| volume_sync::measure(&dir, progress).map_err(|e| sync_failure(&e));
+        let measure = move |progress: &_| match dir.metadata() {
+            Ok(file) if file.is_file() => Ok(volume_sync::Usage { bytes: file.len(), files: 1 }),
+            _ => volume_sync::measure(&dir, progress).map_err(|e| sync_failure(&e)),
+        };
         let usage = blocking(work, measure).await?;
         Ok(VolumeSize { bytes: usage.bytes, files: usage.files })
     }
@@ -364,61 +387,60 @@ impl Volumes for DockerEngine {
         .await
     }
 
-    async fn volume_back_up(
+    async fn save_point(
         &self,
         access: RepositoryAccess<'_>,
-        backup: &NewBackup,
+        point: &NewPoint,
         work: &VolumeWork,
-    ) -> Result<BackupInfo, VolumeFailure> {
-        let dir = self.backup_dir(&backup.volume).await?;
-        restic(access).backup(access.repository, backup_options(backup), &dir, work.counter()).await
-    }
-
-    async fn volume_back_up_frozen(
-        &self,
-        access: RepositoryAccess<'_>,
-        backups: &[NewBackup],
-        work: &VolumeWork,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
-        frozen::back_up(self, access, backups, work).await
+    ) -> Result<SavedPoint, VolumeFailure> {
+        frozen::save(self, access, point, work).await
     }
 
     async fn clean_up_frozen_backups(&self) -> Result<(), VolumeFailure> {
         frozen::clean_up(self).await
     }
 
-    async fn volume_backups(
+    async fn list_points(
         &self,
         access: RepositoryAccess<'_>,
-        name: &VolumeName,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
-        restic(access).list(access.repository, &Subject::Volume(name.clone())).await
+        volumes: &std::collections::BTreeSet<VolumeName>,
+    ) -> Result<Vec<BackupPoint>, VolumeFailure> {
+        restic(access).list_points(access.repository, volumes).await
     }
 
-    async fn volume_restore(
+    async fn download(
         &self,
         access: RepositoryAccess<'_>,
-        backup: &BackupInfo,
-        name: &VolumeName,
+        downloads: &[Download],
         work: &VolumeWork,
     ) -> Result<(), VolumeFailure> {
-        let dir = self.data_dir(name).await?;
-        let to_clear = dir.clone();
-        blocking(work, move |_| {
-            directories::remove_index(&to_clear)?;
-            volume_sync::clear(&to_clear).map_err(|e| sync_failure(&e))
-        })
-        .await?;
-        restic_writing(work, restic(access).restore(access.repository, backup, &dir, work.counter())).await
+        let mut dirs = Vec::new();
+        for Download { staging, directory, .. } in downloads {
+            let dir = match directory {
+                Some(directory) => replacement::staged_dir(self, directory, staging).await?,
+                None => self.data_dir(&staging.name).await?,
+            };
+            dirs.push(dir.clone());
+            blocking(work, move |_| {
+                directories::remove_index(&dir)?;
+                volume_sync::clear(&dir).map_err(|e| sync_failure(&e))
+            })
+            .await?;
+        }
+        let volumes = Vec::from_iter(
+            downloads.iter().zip(&dirs).map(|(own, dir)| (&own.stored, own.backup.id.as_str(), dir.as_path())),
+        );
+        restic_writing(work, restic(access).restore(access.repository, &volumes, work.counter())).await
     }
 
-    async fn volume_verify_backup(
+    async fn replace_directory(
         &self,
-        access: RepositoryAccess<'_>,
-        name: &VolumeName,
-        swarm: &ClusterId,
-    ) -> Result<(), VolumeFailure> {
-        restic(access).verify(access.repository, &Subject::Volume(name.clone()), swarm).await
+        directory: &str,
+        staging: &VolumeName,
+        step: DirectoryStep,
+        work: &VolumeWork,
+    ) -> Result<VolumeResponse, VolumeFailure> {
+        replacement::run(self, directory, staging, step, work).await
     }
 
     async fn probe_repository(
@@ -429,14 +451,7 @@ impl Volumes for DockerEngine {
         restic(access).probe(access.repository, create).await
     }
 
-    async fn volume_expire_backups(
-        &self,
-        access: RepositoryAccess<'_>,
-        name: &VolumeName,
-        swarm: &ClusterId,
-        retention: BackupRetention,
-        spared: &[model::Timestamp],
-    ) -> Result<(), VolumeFailure> {
-        restic(access).expire(access.repository, &Subject::Volume(name.clone()), swarm, retention, spared).await
+    async fn expire_points(&self, cache_dir: &Path, expiry: &Expiry) -> Result<(), VolumeFailure> {
+        Restic::new(cache_dir.to_owned()).expire(expiry).await
     }
 }

@@ -1,17 +1,14 @@
 //! In-memory backup repositories for the embedded engine.
 
-use crate::NewBackup;
 use compact::Collect;
-use model::{
-    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, RepositoryProbe, VolumeFailure, VolumeName,
-};
+use model::{BackupInfo, BackupRepository, RepositoryProbe, VolumeFailure, VolumeName};
+use model::{BackupPoint, Expiry, NewPoint, PointLabel};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The maximum number of backups in one repository. Beyond that, it is full.
 const MAX_BACKUPS: usize = 10_000;
-const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
 
 /// Backup repositories by location. Clones share their state, so several engines can use the same repositories.
 #[derive(Clone, Default)]
@@ -28,7 +25,7 @@ pub enum RepositoryFault {
     Full,
 }
 
-/// A backup in a [`BackupStorage`].
+/// The backup of one volume in a [`BackupStorage`]. Those of one point have the same ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBackup {
     /// The volume.
@@ -37,6 +34,8 @@ pub struct StoredBackup {
     pub info: BackupInfo,
     /// Whether the backup only uploads data in advance, to speed up the next backup. Such a backup is never restored.
     pub preliminary: bool,
+    /// The label of its point.
+    pub label: PointLabel,
     /// The simulated volume's content: the strings that were written to it.
     pub writes: Vec<String>,
 }
@@ -70,10 +69,9 @@ impl BackupStorage {
     pub(super) fn add(
         &self,
         repository: &BackupRepository,
-        new: &NewBackup,
-        writes: Vec<String>,
-        bytes: u64,
-    ) -> Result<BackupInfo, VolumeFailure> {
+        new: &NewPoint,
+        contents: BTreeMap<VolumeName, Vec<String>>,
+    ) -> Result<BackupPoint, VolumeFailure> {
         let mut storage = self.0.lock();
         storage.last_id += 1;
         let (id, is_full) = (format!("{:08x}{:056}", storage.last_id, 0), storage.fault == Some(RepositoryFault::Full));
@@ -81,34 +79,41 @@ impl BackupStorage {
         if is_full || backups.len() >= MAX_BACKUPS {
             return Err(VolumeFailure::permanent(format!("the backup repository {} is full", repository.location)));
         }
-        let info = BackupInfo {
-            id,
-            time: new.time,
-            swarm: new.swarm.to_string(),
-            bytes: Some(bytes),
-            files: 0,
-            is_on_own_disk: false,
+        let stored = |(volume, writes): (VolumeName, Vec<String>)| {
+            let bytes = Some(writes.iter().map(|write| write.len() as u64).sum());
+            let info = BackupInfo {
+                id: id.clone(),
+                time: new.time,
+                swarm: new.swarm.to_string(),
+                bytes,
+                ..BackupInfo::default()
+            };
+            StoredBackup { volume, info, preliminary: new.is_preliminary, label: new.label.clone(), writes }
         };
-        let preliminary = new.pass == BackupPass::Preliminary;
-        let stored = StoredBackup { volume: new.volume.clone(), info: info.clone(), preliminary, writes };
-        backups.insert(backups.partition_point(|backup| backup.info.time <= new.time), stored);
-        Ok(info)
+        let (added, at) =
+            (Vec::from_iter(contents.into_iter().map(stored)), backups.partition_point(|b| b.info.time <= new.time));
+        let point = point_of(&added);
+        backups.splice(at..at, added);
+        Ok(point)
     }
 
-    pub(super) fn list(
+    pub(super) fn list(&self, repository: &BackupRepository) -> Result<Vec<BackupPoint>, VolumeFailure> {
+        let mut storage = self.0.lock();
+        let points = storage.open(repository, false)?.chunk_by(|one, other| one.info.id == other.info.id);
+        Ok(points.filter(|backups| !backups[0].preliminary).map(point_of).collect())
+    }
+
+    pub(super) fn read(
         &self,
         repository: &BackupRepository,
+        id: &str,
         volume: &VolumeName,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
+    ) -> Result<Vec<String>, VolumeFailure> {
         let mut storage = self.0.lock();
-        let backups = storage.open(repository, false)?.iter();
-        Ok(backups.filter(|b| b.volume == *volume && !b.preliminary).map(|b| b.info.clone()).collect())
-    }
-
-    pub(super) fn read(&self, repository: &BackupRepository, id: &str) -> Result<Vec<String>, VolumeFailure> {
-        let mut storage = self.0.lock();
-        let found = storage.open(repository, false)?.iter().find(|b| b.info.id == id).map(|b| b.writes.clone());
-        found.ok_or_else(|| VolumeFailure::permanent(format!("the repository has no backup {id}")))
+        let found = storage.open(repository, false)?.iter().find(|b| b.info.id == id && b.volume == *volume);
+        found
+            .map(|b| b.writes.clone())
+            .ok_or_else(|| VolumeFailure::permanent(format!("the repository has no backup {id}")))
     }
 
     pub(super) fn probe(&self, repository: &BackupRepository, create: bool) -> Result<RepositoryProbe, VolumeFailure> {
@@ -118,35 +123,24 @@ impl BackupStorage {
 
     pub(super) fn expire(
         &self,
-        repository: &BackupRepository,
-        volume: &VolumeName,
-        swarm: &ClusterId,
-        retention: BackupRetention,
-        spared: &[model::Timestamp],
+        Expiry { repository, swarm, expired, verify, .. }: &Expiry,
     ) -> Result<(), VolumeFailure> {
         let mut storage = self.0.lock();
         let backups = storage.open(repository, false)?;
-        let is_affected = |backup: &StoredBackup| backup.volume == *volume && backup.info.swarm == swarm.as_str();
-        let restorable = backups.iter().rev().filter(|b| is_affected(b) && !b.preliminary);
-        let kept = kept_ids(&restorable.map(|b| &b.info).collect::<Vec<_>>(), retention);
-        let is_spared = |backup: &StoredBackup| !backup.preliminary && spared.contains(&backup.info.time);
-        backups.retain(|backup| !is_affected(backup) || is_spared(backup) || kept.contains(&backup.info.id));
+        if let Some(id) = verify.as_ref().filter(|id| backups.iter().all(|backup| backup.info.id != **id)) {
+            let missing = VolumeFailure::permanent(format!("backup {id} is missing; take a new backup"));
+            return Err(VolumeFailure { repository_damaged: true, ..missing });
+        }
+        backups.retain(|own| own.info.swarm != swarm.as_str() || !own.preliminary && !expired.contains(&own.info.id));
         Ok(())
     }
 }
 
-/// Returns the IDs of the backups to keep. This simulates `restic forget`, but with periods of fixed length. For
-/// example, a month is always 30 days rather than a calendar month.
-fn kept_ids(newest_first: &[&BackupInfo], retention: BackupRetention) -> BTreeSet<String> {
-    let last = if retention == BackupRetention::default() { usize::MAX } else { retention.last as usize };
-    let mut kept: BTreeSet<String> = newest_first.iter().take(last).map(|backup| backup.id.clone()).collect_set();
-    let BackupRetention { hourly, daily, weekly, monthly, yearly, .. } = retention;
-    for (count, hours) in [(hourly, 1), (daily, 24), (weekly, 7 * 24), (monthly, 30 * 24), (yearly, 365 * 24)] {
-        let mut last_of_each_period = newest_first.to_vec();
-        last_of_each_period.dedup_by_key(|backup| backup.time.0 / (hours * HOUR_NANOS));
-        kept.extend(last_of_each_period.iter().take(count as usize).map(|backup| backup.id.clone()));
-    }
-    kept
+fn point_of(backups: &[StoredBackup]) -> BackupPoint {
+    let Some(first) = backups.first() else { return BackupPoint::default() };
+    let info = BackupInfo { bytes: backups.iter().map(|backup| backup.info.bytes).sum(), ..first.info.clone() };
+    let volumes = backups.iter().map(|backup| (backup.volume.clone(), (backup.info.bytes, 0))).collect_map();
+    BackupPoint { info, volumes, label: first.label.clone() }
 }
 
 // === impl Storage ===

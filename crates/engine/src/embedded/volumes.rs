@@ -5,21 +5,19 @@
 //! host.
 
 use super::backups::BackupStorage;
+use model::{BackupPoint, Consistency, Download, Expiry, NewPoint, SavedPoint};
 
 use super::faults::EngineCall;
 use super::{EmbeddedEngine, State, summary};
 use crate::retirement::{no_such_entry, not_empty};
 use crate::volumes::{FreeSpace, no_such_volume, unsupported_reason};
 use crate::{
-    ContainerPhase, NewBackup, NewContainer, RepositoryAccess, VolumeDirectory, VolumePlace, VolumeSize, VolumeState,
-    VolumeUser, VolumeWork, Volumes,
+    ContainerPhase, NewContainer, RepositoryAccess, VolumeDirectory, VolumePlace, VolumeSize, VolumeState, VolumeUser,
+    VolumeWork, Volumes,
 };
 use async_trait::async_trait;
 use compact::Collect;
-use model::{
-    BackupInfo, BackupPass, BackupRetention, ClusterId, CopyPass, Mount, MountKind, RetiredVolume, Timestamp,
-    VolumeFailure, VolumeName,
-};
+use model::{CopyPass, Mount, MountKind, RetiredVolume, Timestamp, VolumeFailure, VolumeName};
 use seams::BoxStream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -72,7 +70,7 @@ impl VolumeTable {
             let unsupported = unsupported_reason(&mount.source, &mount.volume_driver, has_options);
             self.create(
                 &mount.source,
-                VolumeState { labels: mount.volume_labels.clone(), unsupported, is_adopted: false },
+                VolumeState { labels: mount.volume_labels.clone(), unsupported, directory: None, is_adopted: false },
             );
         }
     }
@@ -80,7 +78,10 @@ impl VolumeTable {
     /// Creates a volume that binds a host directory with these writes, unless the volume exists.
     pub(super) fn bind(&mut self, name: &str, path: &str, labels: &BTreeMap<String, String>, writes: Vec<String>) {
         if !self.by_name.contains_key(name) {
-            let record = self.create(name, VolumeState { labels: labels.clone(), is_adopted: true, unsupported: None });
+            let record = self.create(
+                name,
+                VolumeState { labels: labels.clone(), is_adopted: true, unsupported: None, directory: None },
+            );
             (record.bound, record.directory.writes) = (Some(path.to_owned()), writes);
         }
     }
@@ -441,74 +442,66 @@ impl Volumes for EmbeddedEngine {
         Ok(bytes)
     }
 
-    async fn volume_back_up(
+    async fn save_point(
         &self,
         access: RepositoryAccess<'_>,
-        backup: &NewBackup,
+        point: &NewPoint,
         work: &VolumeWork,
-    ) -> Result<BackupInfo, VolumeFailure> {
-        let writes = self.volume_call(|table| Ok(table.directory(&backup.volume)?.writes.clone())).await?;
-        self.simulate_transfer(&writes, work).await;
-        let bytes = size(&writes);
-        self.volume_call(|table| {
-            if backup.pass == BackupPass::Stopped && table.directory(&backup.volume)?.writes != writes {
-                return Err(VolumeFailure::permanent(
-                    "the volume changed during the backup; stop the containers that write to it, and try again",
-                ));
+    ) -> Result<SavedPoint, VolumeFailure> {
+        // One call reads all volumes, so no container can write in between.
+        let read = |table: &mut VolumeTable| {
+            let content = |name: &VolumeName| (name.clone(), table.directory(name).map(|own| own.writes.clone()));
+            Ok(point.volumes.keys().map(content).collect::<BTreeMap<_, _>>())
+        };
+        let (mut contents, mut problems) = (BTreeMap::new(), BTreeMap::new());
+        for (name, writes) in self.volume_call(read).await? {
+            match writes {
+                Ok(writes) => _ = contents.insert(name, writes),
+                Err(error) if point.label.stack.is_none() || point.volumes.len() == problems.len() + 1 => {
+                    return Err(error);
+                }
+                Err(error) => _ = problems.insert(name, error.message),
             }
-            table.backups.add(access.repository, backup, writes, bytes)
+        }
+        self.simulate_transfer(&contents.values().flatten().cloned().collect::<Vec<_>>(), work).await;
+        let mut label = point.label.clone();
+        label.missing.extend(problems.keys().map(VolumeName::described));
+        self.volume_call(|table| {
+            for (name, writes) in contents.iter().filter(|(name, _)| point.volumes[*name] == Consistency::Stopped) {
+                if table.directory(name)?.writes != *writes {
+                    return Err(VolumeFailure::permanent(
+                        "the volume changed during the backup; stop the containers that write to it, and try again",
+                    ));
+                }
+            }
+            let point = table.backups.add(access.repository, &NewPoint { label, ..point.clone() }, contents)?;
+            Ok(SavedPoint { point, problems, long_freeze: None })
         })
         .await
     }
 
-    async fn volume_back_up_frozen(
+    async fn list_points(
         &self,
         access: RepositoryAccess<'_>,
-        backups: &[NewBackup],
+        volumes: &std::collections::BTreeSet<VolumeName>,
+    ) -> Result<Vec<BackupPoint>, VolumeFailure> {
+        let mut points = self.volume_call(|table| table.backups.list(access.repository)).await?;
+        points.retain(|point| point.volumes.keys().any(|name| volumes.contains(name)));
+        Ok(points)
+    }
+
+    async fn download(
+        &self,
+        access: RepositoryAccess<'_>,
+        downloads: &[Download],
         work: &VolumeWork,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
-        // One call reads all volumes, so no container can write in between.
-        let read = |table: &mut VolumeTable| -> Result<Vec<Vec<String>>, VolumeFailure> {
-            backups.iter().map(|backup| Ok(table.directory(&backup.volume)?.writes.clone())).collect()
-        };
-        let mut saved = Vec::new();
-        for (backup, writes) in backups.iter().zip(self.volume_call(read).await?) {
+    ) -> Result<(), VolumeFailure> {
+        for Download { stored, backup, staging, .. } in downloads {
+            let writes = self.volume_call(|table| table.backups.read(access.repository, &backup.id, stored)).await?;
             self.simulate_transfer(&writes, work).await;
-            let bytes = size(&writes);
-            saved.push(self.volume_call(|table| table.backups.add(access.repository, backup, writes, bytes)).await?);
+            self.volume_call(|table| table.replace(&staging.name, writes).map(drop)).await?;
         }
-        Ok(saved)
-    }
-
-    async fn volume_backups(
-        &self,
-        access: RepositoryAccess<'_>,
-        name: &VolumeName,
-    ) -> Result<Vec<BackupInfo>, VolumeFailure> {
-        self.volume_call(|table| table.backups.list(access.repository, name)).await
-    }
-
-    async fn volume_restore(
-        &self,
-        access: RepositoryAccess<'_>,
-        backup: &BackupInfo,
-        name: &VolumeName,
-        work: &VolumeWork,
-    ) -> Result<(), VolumeFailure> {
-        let writes = self.volume_call(|table| table.backups.read(access.repository, &backup.id)).await?;
-        self.simulate_transfer(&writes, work).await;
-        self.volume_call(|table| table.replace(name, writes).map(drop)).await
-    }
-
-    async fn volume_verify_backup(
-        &self,
-        access: RepositoryAccess<'_>,
-        name: &VolumeName,
-        swarm: &ClusterId,
-    ) -> Result<(), VolumeFailure> {
-        let exists = self.volume_backups(access, name).await?.iter().any(|backup| backup.swarm == swarm.as_str());
-        let missing = VolumeFailure::permanent(format!("the backup of volume {name} is missing; take a new backup"));
-        if exists { Ok(()) } else { Err(VolumeFailure { repository_damaged: true, ..missing }) }
+        Ok(())
     }
 
     async fn probe_repository(
@@ -519,14 +512,7 @@ impl Volumes for EmbeddedEngine {
         self.volume_call(|table| table.backups.probe(access.repository, create)).await
     }
 
-    async fn volume_expire_backups(
-        &self,
-        access: RepositoryAccess<'_>,
-        name: &VolumeName,
-        swarm: &ClusterId,
-        retention: BackupRetention,
-        spared: &[model::Timestamp],
-    ) -> Result<(), VolumeFailure> {
-        self.volume_call(|table| table.backups.expire(access.repository, name, swarm, retention, spared)).await
+    async fn expire_points(&self, _cache_dir: &std::path::Path, expiry: &Expiry) -> Result<(), VolumeFailure> {
+        self.volume_call(|table| table.backups.expire(expiry)).await
     }
 }

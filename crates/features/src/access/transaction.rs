@@ -77,7 +77,11 @@ impl Scope<'_> {
     }
 
     fn check_backup(&self, backup: &VolumeOperation) -> Result<(), Denial> {
-        match backup.volumes.keys().all(|volume| self.may_mount(volume) && !self.is_foreign_volume(volume)) {
+        let is_own = |name: &VolumeName| match name.stack_and_path() {
+            Some((stack, _)) => self.has_stack(stack),
+            None => self.may_mount(name) && !self.is_foreign_volume(name),
+        };
+        match backup.volumes.keys().all(is_own) {
             true => Ok(()),
             false => Err(Denial::needs_admin("take a backup that includes a volume outside the granted stacks")),
         }

@@ -7,13 +7,14 @@
 
 use super::arrival::{self, Arrival};
 use super::staging::staging_name;
-use super::{damage, foreign, records, remove, repository_check};
+use super::{backup_result, damage, foreign, records, remove, repository_check, stack_switch};
 use compact::Collect;
 use control::eligibility::is_down;
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError;
 use control::volume_moves::Targets;
-use control::volume_moves::group::{Group, current_copies, locate, unfinished_tasks};
+use control::volume_moves::group::tasks_to_stop;
+use control::volume_moves::group::{Group, current_copies, locate};
 use model::OperationPhase::{
     Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Removing, Stopping,
 };
@@ -22,10 +23,12 @@ use model::{
     OperationPhase, OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName,
     VolumeOperation, VolumeOperationId,
 };
+use model::{PreviousData, StopCause};
 use seams::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
+use store::Draft;
 use store::{Snapshot, Transaction};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -59,8 +62,7 @@ const JOB_TIMEOUT: Duration = HOUR;
 /// The maximum length of a stored error, in characters.
 const ERROR_CHARS_MAX: usize = 2000;
 /// Appended to the error message when a restore keeps failing to replace the current copies.
-const CANCEL_HINT: &str = "; `swarmlite volume cancel` stops the attempts and lets the tasks start, even if only some \
-                           volumes are restored";
+const CANCEL_HINT: &str = "; `swarmlite volume cancel` stops the attempts, even if only some volumes are restored";
 
 /// The next thing to do for an operation.
 pub enum Step {
@@ -72,6 +74,8 @@ pub enum Step {
     Run,
     /// Take the volumes back, because the tasks do not run on the target for this reason.
     Return(String),
+    /// Pass the result of this [`model::PendingRollback::request`] to [`switch`].
+    RollBack(String),
 }
 
 /// The result of the requests of one phase.
@@ -85,8 +89,12 @@ pub struct PhaseResult {
     pub replaced: BTreeSet<VolumeName>,
     /// The location of the repository that received a backup.
     pub repository: String,
-    /// The backup of the swarm's state.
-    pub state_backup: Option<BackupInfo>,
+    /// The backup of the swarm's state, if one was attempted.
+    pub state_backup: Option<Result<BackupInfo, String>>,
+    /// The duration of a backup's freeze, if a short one was not enough.
+    pub long_freeze: Option<Duration>,
+    /// Whether the cleanup has pruned the repository.
+    pub has_pruned: bool,
     /// The checksum of the pushed images that were backed up with the swarm's state.
     pub images: u64,
     /// The version of the backup secret that a backup used.
@@ -121,9 +129,15 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
     } else if is_replacing_in_place(operation) {
         if let Some((_, error)) = operation.last_failure.as_ref().filter(|_| operation.failures >= ATTEMPTS_MAX) {
             let error = error.trim_end_matches(CANCEL_HINT);
+            let remedy = match operation.restored_stack() {
+                Some(stack) => format!(
+                    "the stack stays stopped until you restore it again, or run `swarmlite backup undo {stack}`"
+                ),
+                None => "run `swarmlite volume restore VOLUME` again".to_owned(),
+            };
             let reason = format!(
-                "canceled while replacing volume data, so the restore of {} may be incomplete; run \
-                 `swarmlite volume restore VOLUME` again. The last error was: {error}",
+                "canceled while replacing volume data, so the restore of {} may be incomplete; {remedy}. The last error \
+                 was: {error}",
                 operation.volumes.keys().map(VolumeName::as_str).collect::<Vec<_>>().join(", ")
             );
             return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
@@ -176,6 +190,9 @@ pub fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestam
     match operation.phase {
         Queued | Finished => Step::Wait(deadline),
         CleaningUp if super::queue::cleanup_must_wait(snapshot, operation) => Step::Wait(deadline),
+        Copying | Stopping if operation.restored_stack().is_some() && is_downloaded(operation) => {
+            next_common_step(snapshot, operation, now).unwrap_or(Step::Wait(deadline))
+        }
         Stopping if blocking_task(snapshot, operation).is_some() => Step::Wait(deadline),
         Stopping => {
             let phase = if matches!(operation.kind, OperationKind::Restore { .. }) { Activating } else { Finalizing };
@@ -190,6 +207,89 @@ pub fn next_step(snapshot: &Snapshot, operation: &VolumeOperation, now: Timestam
             retry_at.filter(|at| *at > now).map_or(Step::Run, Step::Wait)
         }
     }
+}
+
+fn is_downloaded(operation: &VolumeOperation) -> bool {
+    operation.live_passes > 0
+}
+
+/// Returns the step with which the leading operation of a stack's restore takes all into the next phase, once they are
+/// ready for it.
+fn next_common_step(snapshot: &Snapshot, lead: &VolumeOperation, now: Timestamp) -> Option<Step> {
+    let (batch, stack) = (stack_switch::batch(snapshot, lead), lead.restored_stack()?);
+    if batch.first()?.id != lead.id || !batch.iter().all(|other| is_downloaded(other)) {
+        return None;
+    }
+    if lead.phase == Stopping {
+        if batch.iter().any(|other| blocking_task(snapshot, other).is_some()) {
+            return None;
+        }
+        return Some(match &lead.details.rollback {
+            Some(rollback) => Step::RollBack(rollback.request.clone()),
+            None => Step::Commit(switch(snapshot, lead, Ok(Transaction::new(now)), now)),
+        });
+    }
+    if batch.iter().any(|other| running_job(snapshot, other).is_some()) {
+        return None;
+    }
+    let stop = stack_switch::stop_services(snapshot, stack, StopCause::Restore, |own| !own.is_stopped(), now);
+    let steps = advance_batch(snapshot, lead, stop, |state, other| proceed(state, other.clone(), Stopping, now));
+    Some(Step::Commit(
+        steps.map_or_else(|reason| abort(snapshot, lead, OperationOutcome::Failed(reason), now), |own| own.merged(now)),
+    ))
+}
+
+/// Lets all operations of a stack's restore replace their data. `code` is the rollback that goes with it, or its error.
+pub fn switch(
+    snapshot: &Snapshot,
+    lead: &VolumeOperation,
+    code: Result<Transaction, String>,
+    now: Timestamp,
+) -> Transaction {
+    let activate = |state: &Snapshot, other: &VolumeOperation| {
+        let (mut transaction, mut other) = (Transaction::new(now), other.clone());
+        require_same_context(state, &mut transaction, &other, &Group::of_operation(state, &other).unwrap_or_default());
+        other.details.rollback.iter_mut().for_each(|rollback| rollback.request.clear());
+        transaction.update(enter(other, Activating, now));
+        transaction
+    };
+    let switched = code.and_then(|code| advance_batch(snapshot, lead, code, activate)).and_then(|mut draft| {
+        // The stack must run for the leader to judge a rollback, so that also starts what a user has stopped.
+        let is_own = |own: &model::Service| {
+            lead.details.rollback.is_some() || stack_switch::stop_cause(own) == Some(StopCause::Restore)
+        };
+        let (state, stack) = (draft.snapshot(), lead.restored_stack().unwrap_or_default());
+        let mark = stack_switch::stop_services(&state, stack, StopCause::PartialRestore, is_own, now);
+        draft.apply(mark).map_err(|conflict| conflict.to_string())?;
+        let transaction = draft.merged(now);
+        transaction.encode().map(|_| transaction).map_err(|error| error.to_string())
+    });
+    switched.unwrap_or_else(|reason| abort(snapshot, lead, OperationOutcome::Failed(reason), now))
+}
+
+/// Applies `first`, and then a `step` for each operation of a stack's restore. Fails if one of them cannot proceed.
+fn advance_batch(
+    snapshot: &Snapshot,
+    lead: &VolumeOperation,
+    first: Transaction,
+    step: impl Fn(&Snapshot, &VolumeOperation) -> Transaction,
+) -> Result<Draft, String> {
+    let (batch, mut draft) = (stack_switch::batch(snapshot, lead), Draft::new(snapshot.clone()));
+    batch.iter().try_for_each(|other| verify(snapshot, other).map(drop))?;
+    draft.apply(first).map_err(|conflict| conflict.to_string())?;
+    for other in batch {
+        draft.apply(step(&draft.snapshot(), other)).map_err(|conflict| conflict.to_string())?;
+    }
+    Ok(draft)
+}
+
+/// Returns a task of a job that the operation would have to interrupt.
+fn running_job<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Option<&'a Task> {
+    let is_stopped =
+        |task: &Task| task.is_held_back() && snapshot.service(&task.service_id).is_some_and(|job| job.is_stopped());
+    let is_running_job =
+        |task: &&Task| task.job_iteration.is_some() && !is_stopped(task) && !is_on_lost_node(snapshot, task);
+    tasks_to_stop(snapshot, operation).map(AsRef::as_ref).find(is_running_job)
 }
 
 /// Returns the time limit of the current phase.
@@ -211,13 +311,16 @@ fn timeout(operation: &VolumeOperation) -> Duration {
 }
 
 /// Returns true while a restore is swapping its data into the current copies. Aborting at that point could leave some
-/// volumes restored and others not.
-fn is_replacing_in_place(operation: &VolumeOperation) -> bool {
-    operation.phase == Activating && operation.source == operation.target
+/// volumes restored and others not. The same holds on any node for the restore of a stack.
+pub fn is_replacing_in_place(operation: &VolumeOperation) -> bool {
+    operation.phase == Activating && (operation.source == operation.target || operation.restored_stack().is_some())
 }
 
 fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: bool) -> Option<OperationOutcome> {
     let failed = |reason: String| Some(OperationOutcome::Failed(reason));
+    if let Some(outcome) = stack_switch::reason_to_abort(snapshot, operation).filter(|_| operation.phase < Activating) {
+        return Some(outcome);
+    }
     let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
     for id in operation.source.iter().filter(|_| !is_restore).chain(&operation.target) {
         if snapshot.node(id).is_none() {
@@ -273,7 +376,8 @@ fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: 
 fn blocking_task<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Option<&'a Task> {
     let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
     let is_presumed = |task: &Task| is_restore && !task.should_run() && is_on_lost_node(snapshot, task);
-    unfinished_tasks(snapshot, operation).map(AsRef::as_ref).find(|task| !is_presumed(task))
+    let of_stack = || stack_switch::running_task(snapshot, operation.restored_stack()?);
+    tasks_to_stop(snapshot, operation).map(AsRef::as_ref).find(|task| !is_presumed(task)).or_else(of_stack)
 }
 
 pub(super) fn is_on_lost_node(snapshot: &Snapshot, task: &Task) -> bool {
@@ -306,15 +410,15 @@ pub fn complete(
             operation.live_passes += 1;
             if needs_another_pass(before, &operation) { Copying } else { Stopping }
         }
+        (OperationKind::Restore { .. }, Copying) if before.restored_stack().is_some() => {
+            operation.live_passes = 1;
+            Copying
+        }
         (OperationKind::Backup(BackupMethod::Stop) | OperationKind::Restore { .. }, Copying) => Stopping,
         (OperationKind::Move, Finalizing) => Activating,
         _ => return Some(succeed(snapshot, operation, result, now)),
     };
-    let is_stopped =
-        |task: &Task| task.is_held_back() && snapshot.service(&task.service_id).is_some_and(|job| job.is_stopped());
-    let is_running_job =
-        |task: &Task| task.job_iteration.is_some() && !is_stopped(task) && !is_on_lost_node(snapshot, task);
-    if let Some(job) = unfinished_tasks(snapshot, before).find(|task| phase == Stopping && is_running_job(task)) {
+    if let Some(job) = running_job(snapshot, before).filter(|_| phase == Stopping) {
         let minutes = JOB_TIMEOUT.as_secs() / 60;
         let reason = format!(
             "job task {} was still using the volume after {minutes} minutes; try again when it has finished",
@@ -380,7 +484,7 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
     if is_replacing_in_place(operation) || operation.source.is_none() && !is_restore {
         return Ok(Group::default());
     }
-    for name in operation.volumes.keys() {
+    for name in operation.volumes.keys().filter(|name| name.host_path().is_none()) {
         let volume = locate(snapshot, name);
         let at_source = current_copies(&volume).any(|copy| Some(&copy.node) == operation.source.as_ref());
         let mut others = current_copies(&volume).filter(|copy| Some(&copy.node) != operation.source.as_ref());
@@ -416,7 +520,8 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
             if is_restore { group.require_restorable(snapshot, source, target) } else { group.require_pinned() };
         pinned.map_err(|error| error.to_string())?;
         // A return takes the volumes to the node on which their services last ran, even if that node is drained.
-        if operation.details.undoes.is_none() {
+        // Host paths arrive only with the activation, so their target was checked at the start.
+        if operation.details.undoes.is_none() && operation.volumes.keys().all(|name| name.host_path().is_none()) {
             let targets = Targets::new(snapshot, &group, operation.source.as_ref(), VolumeOperation::holds_tasks);
             targets.validate(target).map_err(|error| error.to_string())?;
         }
@@ -425,7 +530,7 @@ fn verify<'a>(snapshot: &'a Snapshot, operation: &VolumeOperation) -> Result<Gro
 }
 
 /// Records the operation's effect, sets its outcome and releases its tasks, all in one transaction.
-fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult, now: Timestamp) -> Transaction {
+fn succeed(snapshot: &Snapshot, mut operation: VolumeOperation, result: &PhaseResult, now: Timestamp) -> Transaction {
     let group = match verify(snapshot, &operation) {
         Ok(group) => group,
         Err(reason) => return abort(snapshot, &operation, OperationOutcome::Failed(reason), now),
@@ -447,26 +552,31 @@ fn succeed(snapshot: &Snapshot, operation: VolumeOperation, result: &PhaseResult
     if operation.target.is_some() {
         require_same_context(snapshot, &mut transaction, &operation, &group);
         records::record_arrival(snapshot, &mut transaction, &operation, &result.replaced, now);
+        note_previous_data(&mut operation, result, |_| true);
         arrival::revive_services(snapshot, &mut transaction, &operation);
     } else if let OperationKind::Remove { copies, .. } = &operation.kind {
         operation.volumes.keys().for_each(|name| remove::finish(snapshot, &mut transaction, name, copies));
         phase = Finished;
     }
-    records::change_backup_status(snapshot, &mut transaction, &operation, |name, status| {
-        let of_volume = name.and_then(|name| operation.volumes.get(name)?.backup.clone());
-        status.last_success = of_volume.or_else(|| result.state_backup.clone());
-        let is_manual = operation.trigger == model::OperationTrigger::User && name.is_some() && snapshot.is_upgraded();
-        super::settings::record_manual(status, is_manual);
-        status.repository.clone_from(&result.repository);
-        status.last_failure = None;
-        status.images = result.images;
-        status.secret.clone_from(&result.secret);
-    });
+    backup_result::record(snapshot, &mut transaction, &mut operation, result);
     if result.has_marked {
         records::record_marks(&mut transaction, &operation);
     }
-    transaction.update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation, phase, now) });
     transaction
+        .update(VolumeOperation { outcome: Some(OperationOutcome::Succeeded), ..enter(operation.clone(), phase, now) });
+    stack_switch::release(snapshot, &operation, transaction)
+}
+
+/// Records what the undo of a stack's restore needs to know about the volumes that have been replaced.
+fn note_previous_data(
+    operation: &mut VolumeOperation,
+    result: &PhaseResult,
+    is_replaced: impl Fn(&VolumeName) -> bool,
+) {
+    let is_of_stack = operation.restored_stack().is_some();
+    for (name, volume) in operation.volumes.iter_mut().filter(|(name, _)| is_of_stack && is_replaced(name)) {
+        volume.previous = Some(if result.replaced.contains(name) { PreviousData::Kept } else { PreviousData::Empty });
+    }
 }
 
 /// Records a failed attempt at the current phase. Ends the operation if another attempt would not help.
@@ -553,13 +663,13 @@ fn abort_to(
         transaction.audit.extend(operation.volumes.keys().map(entry));
     }
     transaction.update(VolumeOperation { outcome: Some(outcome), ..enter(operation.clone(), phase, now) });
-    transaction
+    stack_switch::release(snapshot, operation, transaction)
 }
 
 /// Finishes an operation whose cleanup failed. The outcome stays, and `last_failure` reports the error. Staging volumes
 /// are recorded as replaced copies, so that the user can find and remove them.
 fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &str, now: Timestamp) -> Transaction {
-    let staged = operation.volumes.iter().filter(|(_, volume)| volume.staging.is_some());
+    let staged = operation.volumes.iter().filter(|(_, volume)| volume.staging.is_some() && volume.directory.is_none());
     let result = PhaseResult { replaced: staged.map(|(name, _)| name.clone()).collect_set(), ..PhaseResult::default() };
     let message = match operation.kind {
         OperationKind::Move | OperationKind::Restore { .. } => {
@@ -578,10 +688,16 @@ fn abandon_cleanup(snapshot: &Snapshot, operation: &VolumeOperation, reason: &st
 }
 
 /// Stores the finished operation, and records any data that remains on the target after a failure or cancellation.
-fn finish_cleanup(snapshot: &Snapshot, finished: VolumeOperation, result: &PhaseResult, now: Timestamp) -> Transaction {
+fn finish_cleanup(
+    snapshot: &Snapshot,
+    mut finished: VolumeOperation,
+    result: &PhaseResult,
+    now: Timestamp,
+) -> Transaction {
     let mut transaction = Transaction::new(now);
     if let Some(target) = finished.target.as_ref().filter(|_| finished.outcome != Some(OperationOutcome::Succeeded)) {
-        for name in result.activated.union(&result.replaced) {
+        let is_volume = |name: &&VolumeName| finished.volumes.get(*name).is_some_and(|own| own.directory.is_none());
+        for name in result.activated.union(&result.replaced).filter(is_volume) {
             let mut volume = records::read(snapshot, name);
             let staging = staging_name(&finished, name);
             if result.activated.contains(name) {
@@ -600,7 +716,13 @@ fn finish_cleanup(snapshot: &Snapshot, finished: VolumeOperation, result: &Phase
             records::remove_if_empty(snapshot, &mut transaction, name, &finished);
         }
     }
+    if finished.outcome != Some(OperationOutcome::Succeeded) && finished.source == finished.target {
+        note_previous_data(&mut finished, result, |name| result.activated.contains(name));
+    }
     damage::record_verification(snapshot, &mut transaction, &finished, result.verified_after);
+    if result.has_pruned && snapshot.is_upgraded() {
+        records::change_cluster(snapshot, &mut transaction, |cluster| cluster.backups.pruned_at = now);
+    }
     transaction.update(finished);
     transaction
 }
@@ -614,6 +736,9 @@ fn enter(mut operation: VolumeOperation, phase: OperationPhase, now: Timestamp) 
         operation.stopped_at = Some(now);
     } else if phase >= CleaningUp && operation.stopped_at.is_some() {
         operation.released_at.get_or_insert(now);
+    }
+    if phase >= CleaningUp {
+        operation.details.rollback.take_if(|rollback| !rollback.request.is_empty());
     }
     operation
 }

@@ -79,6 +79,7 @@ pub(super) fn awaited_services(snapshot: &Snapshot, operation: &VolumeOperation)
         && operation.source != operation.target
         && !is_down(operation.source.as_ref().and_then(|id| snapshot.node(id)))
         && operation.details.undoes.is_none()
+        && operation.restored_stack().is_none()
         && operation.details.restore_from == RestoreFrom::Backup;
     let running = unfinished_tasks(snapshot, operation).filter(|task| {
         can_return && task.node_id == operation.source && task.job_iteration.is_none() && is_running(task)

@@ -5,13 +5,14 @@
 //! otherwise.
 
 use super::revert::stale_nodes;
+use super::stack_backup::{StackData, backed_up_services};
 use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle};
 use super::{foreign, records, repository_check, settings};
 use crate::backed_up_images;
+use crate::backup_health::{self, schedules_of_path};
+use crate::backup_scope::{included_paths, status_of};
 use compact::{Collect, Sort};
-use control::backup_settings::{
-    BackupSchedule, ServiceBackup, SwarmBackup, credentials, require_writable, schedules_of,
-};
+use control::backup_settings::{BackupSchedule, ServiceBackup, SwarmBackup, schedules_of_volume};
 use control::eligibility::{down_since, is_down};
 use control::volume_location::on_node_loss;
 use control::volume_moves::group::{Group, current_copies, locate, used_copies, users};
@@ -40,6 +41,8 @@ const BACKUP_BACKOFF: Backoff = Backoff { initial: Duration::from_mins(2), max: 
 /// The maximum number of attempts for one scheduled backup. The retry delays add up to 30 minutes. That is long enough
 /// for restic (the backup tool) to discard a repository lock that a crashed node left behind.
 const BACKUP_ATTEMPTS_MAX: usize = 5;
+/// How long new data waits for its first backup. That leaves its deployment time to finish.
+const FIRST_BACKUP_DELAY: Duration = Duration::from_mins(10);
 /// The minimum time between the last scheduled backup of the swarm's state and one that a changed image causes.
 const IMAGE_BACKUP_INTERVAL: Duration = Duration::from_mins(1);
 /// A scheduled check that fails after this long is not retried, because each attempt delays all backups.
@@ -67,8 +70,8 @@ pub struct Scan<'a> {
 enum Due {
     /// The schedule has changed. Contains the new status to store.
     Reset(Box<BackupStatus>),
-    /// A scheduled time has passed, or the swarm's state needs a new backup because a volume was backed up or has
-    /// changed nodes, or the services use other pushed images.
+    /// A scheduled time has passed, or new data needs its first backup. The swarm's state also needs a backup if a volume
+    /// has changed nodes, or the services use other pushed images.
     Backup,
     /// The backup for the last scheduled time failed.
     Retry,
@@ -112,19 +115,6 @@ fn has_relocation(snapshot: &Snapshot, since: Timestamp, now: Timestamp) -> bool
             && operation.target != operation.source
             && operation.released_at.is_some_and(|at| since < at && at <= now)
     })
-}
-
-/// Returns true if a volume was backed up after the last attempt to back up the swarm's state, and no later than `now`.
-/// Its data may be useless without the secrets and configs of that time.
-fn has_unaccompanied_backup(snapshot: &Snapshot, state: &BackupStatus, now: Timestamp) -> bool {
-    let attempts = snapshot.volume_operations().filter(|operation| operation.kind == OperationKind::StateBackup);
-    let attempts = attempts.map(|operation| operation.meta.created_at);
-    let covered_until =
-        attempts.chain(state.last_success.as_ref().map(|backup| backup.time)).filter(|at| *at <= now).max();
-    let mut backups = snapshot.volumes().filter_map(|volume| volume.backup.last_success.as_ref());
-    backups.any(|backup| covered_until < Some(backup.time) && backup.time <= now)
-        && require_writable(snapshot).is_ok()
-        && credentials(snapshot).is_ok_and(|credentials| credentials.state_key.is_some())
 }
 
 impl Scan<'_> {
@@ -236,24 +226,104 @@ impl Scan<'_> {
             .find_map(|copy| {
                 let users = users(snapshot, stored, Some(&copy.node));
                 let services = Vec::from_iter(users.iter().map(|user| user.service.as_ref()));
-                Some((&copy.node, schedules_of(snapshot, &services).into_iter().next()?))
+                let stack = services.iter().find_map(|service| service.spec.labels.get(model::STACK_LABEL));
+                Some(((&copy.node, stack), schedules_of_volume(snapshot, name, &services).into_iter().next()?))
             })
             .unzip();
-        let due = self.due(schedule.as_ref(), &stored.backup, snapshot.operations_of(name))?;
-        if let Due::Reset(backup) = due {
+        let (node, stack) = node.unzip();
+        self.scheduled(snapshot, name, node, stack.flatten().map(String::as_str), schedule.as_ref())
+    }
+
+    /// Returns the next transaction for the scheduled backups of host paths, if one is due.
+    pub fn host_paths(&mut self, snapshot: &Snapshot) -> Option<Transaction> {
+        let paths = included_paths(snapshot, snapshot.services().map(AsRef::as_ref));
+        if snapshot.cluster()?.backups.paths.keys().any(|name| !paths.contains_key(name)) {
             let mut transaction = Transaction::new(self.now);
-            records::write(snapshot, &mut transaction, Volume { backup: *backup, ..records::read(snapshot, name) });
+            records::change_cluster(snapshot, &mut transaction, |own| {
+                own.backups.paths.retain(|name, _| paths.contains_key(name))
+            });
             return Some(transaction);
         }
+        paths.iter().find_map(|(name, node)| {
+            let (schedules, stack) = (schedules_of_path(snapshot, name), name.stack_and_path().map(|(stack, _)| stack));
+            self.scheduled(snapshot, name, Some(node), stack, schedules.first())
+        })
+    }
+
+    /// Returns the next transaction for the schedule of a volume or a host path.
+    fn scheduled(
+        &mut self,
+        snapshot: &Snapshot,
+        name: &VolumeName,
+        node: Option<&NodeId>,
+        stack: Option<&str>,
+        schedule: Option<&BackupSchedule>,
+    ) -> Option<Transaction> {
+        let status = status_of(snapshot, name).cloned().unwrap_or_default();
+        let due = self.due(schedule, &status, snapshot.operations_of(name));
+        if let Some(Due::Reset(reset)) = due {
+            let mut transaction = Transaction::new(self.now);
+            records::change_status(snapshot, &mut transaction, name, |status| *status = *reset);
+            return Some(transaction);
+        }
+        let is_new =
+            schedule.is_some() && status.last_success.is_none() && status.scheduled_until == status.scheduled_since;
+        let is_first = due.is_none() && is_new && self.is_due(status.scheduled_since.plus(FIRST_BACKUP_DELAY));
+        let due = due.or(is_first.then_some(Due::Backup))?;
+
+        let data = stack.zip(node).and_then(|(stack, node)| self.due_data(snapshot, stack, node, name, is_first));
+        let volumes = match data.as_ref().zip(node) {
+            Some((data, node)) => data.nodes.get(node)?.keys().cloned().collect_set(),
+            None => Group::of(snapshot, name, node).map_or_else(|_| [name.clone()].into(), |group| group.volumes),
+        };
         // A backup that is due waits for other operations instead of failing.
-        let volumes = Group::of(snapshot, name, node).map_or_else(|_| [name.clone()].into(), |group| group.volumes);
         require_idle(snapshot, &volumes).ok()?;
         let id = (self.new_id)();
-        let operation = plan_backup(snapshot, name, id.clone(), self.now).unwrap_or_else(|error| {
+        let planned = match (data, stack.zip(node)) {
+            (Some(data), Some((stack, node))) => data.backup(snapshot, stack, node, id.clone(), self.now),
+            _ => plan_backup(snapshot, name, id.clone(), self.now),
+        };
+        // Only the time that the user has chosen may stop tasks.
+        if is_first && !planned.as_ref().is_ok_and(|own| own.kind != OperationKind::Backup(BackupMethod::Stop)) {
+            return None;
+        }
+        let operation = planned.unwrap_or_else(|error| {
             let operation = new_operation(id, OperationKind::Backup(BackupMethod::Stop), &volumes, self.now);
             failed(VolumeOperation { source: node.cloned(), ..operation }, error.to_string())
         });
         self.start_scheduled(snapshot, operation, &due)
+    }
+
+    /// Returns the data of a stack that is saved together with `name`, if that is a part of it. The method `stop` causes
+    /// an outage, so such data takes part only when it is due itself.
+    fn due_data(
+        &mut self,
+        snapshot: &Snapshot,
+        stack: &str,
+        node: &NodeId,
+        name: &VolumeName,
+        is_first: bool,
+    ) -> Option<StackData> {
+        let services = backed_up_services(snapshot, stack).ok().filter(|_| snapshot.is_upgraded())?;
+        let mut data = StackData::of(snapshot, &services, false).ok()?;
+        let volumes = data.nodes.get_mut(node)?;
+        let linked = Group::of(snapshot, name, Some(node)).ok()?.volumes;
+        let mut is_due = |other: &VolumeName| {
+            let schedules = match snapshot.volume(other) {
+                Some(volume) => backup_health::schedules(snapshot, volume),
+                None => schedules_of_path(snapshot, other),
+            };
+            let status = status_of(snapshot, other);
+            let due = status.and_then(|status| self.due(schedules.first(), status, snapshot.operations_of(other)));
+            !is_first && matches!(due, Some(Due::Backup | Due::Retry))
+        };
+        let waiting = volumes
+            .extract_if(.., |other, method| *method == BackupMethod::Stop && !linked.contains(other) && !is_due(other));
+        let reason = "the method stop runs only on the schedule of its own service";
+        let waiting = Vec::from_iter(waiting.map(|(other, _)| (other.described(), reason.to_owned())));
+        let has_name = volumes.contains_key(name);
+        data.left_out.extend(waiting);
+        has_name.then_some(data)
     }
 
     /// Returns the next transaction for the scheduled backups of the swarm's state, if one is due.
@@ -265,8 +335,7 @@ impl Scan<'_> {
         // tasks with the stale copy on the old node.
         let is_outdated = schedule.is_some()
             && (has_relocation(snapshot, cluster.state_backup.scheduled_until, self.now)
-                || self.has_other_images(snapshot, &cluster.state_backup))
-            || has_unaccompanied_backup(snapshot, &cluster.state_backup, self.now);
+                || self.has_other_images(snapshot, &cluster.state_backup));
         let due = match self.due(schedule.as_ref(), &cluster.state_backup, history()) {
             None | Some(Due::Retry) if is_outdated => Due::Backup,
             due => due?,
@@ -341,7 +410,9 @@ impl Scan<'_> {
             .filter(|o| o.trigger == OperationTrigger::Schedule && o.meta.created_at >= status.scheduled_until)
             .collect();
         attempts.sort_compact_by_key(|operation| Reverse(operation.meta.created_at));
-        let has_failed = matches!(attempts.first()?.outcome, Some(OperationOutcome::Failed(_)));
+        let last = attempts.first()?;
+        let is_partial = !last.is_in_progress() && last.volumes.values().any(|volume| volume.problem.is_some());
+        let has_failed = is_partial || matches!(last.outcome, Some(OperationOutcome::Failed(_)));
         (has_failed && attempts.len() < BACKUP_ATTEMPTS_MAX && self.may_retry(&attempts, BACKUP_BACKOFF))
             .then_some(Due::Retry)
     }

@@ -79,7 +79,11 @@ pub fn foreign_backup<'a>(snapshot: &Snapshot, backups: &'a [BackupInfo]) -> Opt
 
 /// Fails if this swarm's backups may be those of a volume that started empty, while the real data is in the backups of
 /// a swarm that was lost. A swarm that took a backup after the volume's creation only shares the repository.
-fn require_no_hidden_backup(snapshot: &Snapshot, volume: &Volume, backups: &[BackupInfo]) -> Result<(), String> {
+pub(super) fn require_no_hidden_backup(
+    snapshot: &Snapshot,
+    volume: &Volume,
+    backups: &[BackupInfo],
+) -> Result<(), String> {
     let (own, foreign): (Vec<_>, Vec<_>) = backups.iter().partition(|backup| is_own(snapshot, backup));
     let (foreign, later): (Vec<_>, Vec<_>) = foreign.into_iter().partition(|b| b.time < volume.meta.created_at);
     let running = later.iter().map(|backup| &backup.swarm).collect_set();

@@ -60,8 +60,8 @@ pub fn to_verify(snapshot: &Snapshot, operation: &VolumeOperation) -> Option<u64
 /// Returns true if no backup of one of the operation's volumes has been read back since the repository was damaged.
 pub fn is_unverified(snapshot: &Snapshot, operation: &VolumeOperation) -> bool {
     let damage = || snapshot.cluster()?.backup_damage_in(&SwarmBackup::of(snapshot)?.location);
-    let mut volumes = operation.volumes.keys().filter_map(|name| snapshot.volume(name));
-    damage().is_some_and(|damage| volumes.any(|volume| volume.backup.verified_after != damage.number))
+    let mut statuses = operation.volumes.keys().filter_map(|name| crate::backup_scope::status_of(snapshot, name));
+    damage().is_some_and(|damage| statuses.any(|status| status.verified_after != damage.number))
 }
 
 /// Records that a cleanup has found all of the repository's files, and has read the operation's backups.
@@ -79,16 +79,10 @@ pub(super) fn record_verification(
     if damage.needs_check && !damage.is_repaired {
         return;
     }
-    // The state is backed up right after a volume, and would otherwise end the alert about that volume's damage.
+    // A scheduled backup of the state would otherwise end the alert about the damage of a volume's backup.
     let is_automatic_state =
         operation.kind == OperationKind::StateBackup && operation.trigger != OperationTrigger::User;
     damage.is_repaired |= !is_automatic_state || snapshot.volumes().all(|volume| volume.backup.last_success.is_none());
-    if operation.kind == OperationKind::StateBackup {
-        changed.state_backup.verified_after = number;
-    } else {
-        records::change_backup_status(snapshot, transaction, operation, |_, status| status.verified_after = number);
-    }
-    if changed != **cluster {
-        transaction.update(changed);
-    }
+    records::change_backup_status(snapshot, transaction, operation, |_, status| status.verified_after = number);
+    records::change_cluster(snapshot, transaction, |cluster| cluster.backup_damage = changed.backup_damage);
 }

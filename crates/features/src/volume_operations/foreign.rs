@@ -24,7 +24,7 @@ pub type Corrections = BTreeMap<VolumeName, BTreeMap<NodeId, CopyOrigin>>;
 
 /// Returns the volumes to look for on each node before a move, restore or removal.
 pub fn questions(snapshot: &Snapshot, operation: &VolumeOperation) -> BTreeMap<NodeId, BTreeSet<VolumeName>> {
-    let own = || operation.volumes.keys().cloned().collect_set();
+    let own = || operation.volumes.keys().filter(|name| name.host_path().is_none()).cloned().collect_set();
     if let OperationKind::Remove { copies, .. } = &operation.kind {
         return copies.iter().map(|(node, _)| (node.clone(), own())).collect_map();
     }

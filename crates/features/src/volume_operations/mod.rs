@@ -6,6 +6,9 @@
 //! of the operation and of the records that it changes. A delayed, duplicated or lost transaction is therefore
 //! harmless. After a move, `arrival` waits for the tasks to run, and takes the volumes back if they do not.
 //!
+//! A whole stack has one backup (`stack_backup`) or restore (`stack_restore`, `stack_switch`) for each node with its data.
+//! These treat its host paths [like volumes](model::VolumeName::of_path), although no record lists them.
+//!
 //! The driver is `control_drivers::volume_operations`. [`control::volume_moves`] groups the volumes and chooses their
 //! target. `diagnostics` explains operations in `why::volumes`, and predicts them in `dry_run::moves`.
 
@@ -13,7 +16,10 @@ pub mod advance;
 pub mod arrival;
 mod automatic;
 mod backup_choice;
+mod backup_result;
+mod batch;
 pub mod damage;
+pub mod expiry;
 pub mod foreign;
 pub mod hidden_data;
 pub mod queue;
@@ -22,6 +28,9 @@ pub(crate) mod remove;
 pub mod repository_check;
 mod revert;
 pub mod settings;
+pub mod stack_backup;
+pub mod stack_restore;
+mod stack_switch;
 pub mod staging;
 mod staleness;
 mod start;
@@ -30,6 +39,7 @@ pub mod undelete;
 pub use advance::cancel;
 pub use arrival::arriving_tasks;
 pub use backup_choice::{backup_name, choose_backups, foreign_backup, make_times_distinct};
+pub use batch::Batch;
 pub use records::RESTORED_WITHOUT_SERVICE;
 pub use remove::{Removal, start_remove};
 pub use revert::{start_revert, start_revert_to_deleted};

@@ -42,6 +42,10 @@ pub fn admit(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let is_unsized =
         |o: &VolumeOperation| o.phase == OperationPhase::Preparing && matches!(o.kind, OperationKind::Restore { .. });
     let has_room = |operation: &VolumeOperation| {
+        // The operations of a stack's restore wait for each other, so none may wait here once the first runs.
+        if active.iter().any(|other| operation.details.batch.contains(&other.id)) {
+            return true;
+        }
         let rivals = || active.iter().filter(|other| is_for_copy(operation) || !is_for_copy(other));
         let transfers = |node: &NodeId| rivals().filter(|o| transfer_nodes(snapshot, o).any(|n| n == node)).count();
         // Any other restore interrupts the cleanup.
@@ -150,7 +154,7 @@ pub fn prune(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
 
 /// Returns true if no record, task or stack copy refers to the volume.
 fn is_gone(snapshot: &Snapshot, name: &VolumeName) -> bool {
-    snapshot.volume(name).is_none()
+    crate::backup_scope::status_of(snapshot, name).is_none()
         && snapshot.tasks_mounting(name).next().is_none()
         && snapshot.cluster().is_none_or(|c| c.stack_copies.values().all(|copy| !copy.volumes.contains_key(name)))
 }

@@ -30,8 +30,11 @@ pub(crate) fn read(snapshot: &Snapshot, name: &VolumeName) -> Volume {
     observe(snapshot, name, Evidence::Started)
 }
 
-/// Stores a record that was derived from [`read`].
+/// Stores a record that was derived from [`read`]. A host path has none.
 pub(crate) fn write(snapshot: &Snapshot, transaction: &mut Transaction, volume: Volume) {
+    if volume.id.host_path().is_some() {
+        return;
+    }
     // Between the read and this write, a task could start and end on a node that the record does not list. This write
     // would then make the record newer than the task. `observe` ignores ended tasks that are older than the record, so
     // the copy on the task's node would never be recorded. To prevent this, require the unstarted tasks that could
@@ -144,7 +147,9 @@ pub(super) fn record_arrival(
     let Some(target) = &operation.target else { return };
     for (name, progress) in &operation.volumes {
         let mut volume = relocated(snapshot, name, operation.source.as_ref(), target, operation.meta.created_at);
-        exchange(snapshot, &mut volume, target, &staging_name(operation, name), replaced.contains(name), now);
+        // The previous content of a host directory stays in a directory too, so it is no stale copy.
+        let has_replaced_data = replaced.contains(name) && progress.directory.is_none();
+        exchange(snapshot, &mut volume, target, &staging_name(operation, name), has_replaced_data, now);
         note_parting(snapshot, &mut volume, now);
         staleness::record(snapshot, &read(snapshot, name), &mut volume, operation, now);
         let is_foreign = |backup| snapshot.cluster().is_some_and(|cluster| !cluster.has_in_history(backup));
@@ -153,6 +158,26 @@ pub(super) fn record_arrival(
         }
         write(snapshot, transaction, volume);
     }
+    if operation.source != operation.target {
+        let services = control::volume_location::with_paths_on(snapshot, operation.volumes.keys(), Some(target));
+        services.into_iter().for_each(|service| _ = transaction.update(service));
+    }
+}
+
+/// Changes the cluster object, which the transaction may have changed already.
+pub(super) fn change_cluster(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    change: impl FnOnce(&mut model::Cluster),
+) {
+    for earlier in &mut transaction.changes {
+        if let Change::Put(Object::Cluster(cluster)) = earlier {
+            return change(Arc::make_mut(cluster));
+        }
+    }
+    let Some(mut cluster) = snapshot.cluster().map(|cluster| cluster.as_ref().clone()) else { return };
+    change(&mut cluster);
+    transaction.update(cluster);
 }
 
 /// Records the [marks](Volume::marks) that a successful backup has left on its source.
@@ -259,28 +284,35 @@ pub(super) fn change_backup_status(
     operation: &VolumeOperation,
     change: impl Fn(Option<&VolumeName>, &mut BackupStatus),
 ) {
-    match (&operation.kind, snapshot.cluster()) {
-        (OperationKind::Backup(_), _) => {
+    match &operation.kind {
+        OperationKind::Backup(_) => {
             for name in operation.volumes.keys() {
-                let mut volume = read(snapshot, name);
-                let is_first = volume.backup.last_success.is_none() && volume.first_data == FirstData::Unknown;
-                change(Some(name), &mut volume.backup);
-                if is_first && volume.backup.last_success.is_some() {
-                    volume.first_data = FirstData::New;
-                }
-                write(snapshot, transaction, volume);
+                change_status(snapshot, transaction, name, |status| change(Some(name), status));
             }
         }
-        (OperationKind::StateBackup, Some(cluster)) => {
-            let mut cluster = cluster.as_ref().clone();
-            change(None, &mut cluster.state_backup);
-            transaction.update(cluster);
-        }
-        (OperationKind::RepositoryCheck { .. }, Some(cluster)) => {
-            let mut cluster = cluster.as_ref().clone();
-            change(None, &mut cluster.repository_check);
-            transaction.update(cluster);
+        OperationKind::StateBackup => change_cluster(snapshot, transaction, |own| change(None, &mut own.state_backup)),
+        OperationKind::RepositoryCheck { .. } => {
+            change_cluster(snapshot, transaction, |own| change(None, &mut own.repository_check));
         }
         _ => {}
     }
+}
+
+/// Changes the backup status of a volume or a host path.
+pub(super) fn change_status(
+    snapshot: &Snapshot,
+    transaction: &mut Transaction,
+    name: &VolumeName,
+    change: impl FnOnce(&mut BackupStatus),
+) {
+    if name.host_path().is_some() {
+        return change_cluster(snapshot, transaction, |own| change(own.backups.paths.entry(name.clone()).or_default()));
+    }
+    let mut volume = read(snapshot, name);
+    let is_first = volume.backup.last_success.is_none() && volume.first_data == FirstData::Unknown;
+    change(&mut volume.backup);
+    if is_first && volume.backup.last_success.is_some() {
+        volume.first_data = FirstData::New;
+    }
+    write(snapshot, transaction, volume);
 }

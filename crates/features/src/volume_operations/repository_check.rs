@@ -57,11 +57,12 @@ pub fn require_last_backups(
 ) -> Result<(), VolumeFailure> {
     let listed = listed.iter().map(|(volume, backup)| (volume.as_ref(), &backup.swarm, backup.time)).collect_set();
     let in_use = snapshot.volumes().filter(|volume| !used_copies(snapshot, volume).is_empty());
-    let state = snapshot.cluster().map(|cluster| (None, &cluster.state_backup));
+    let paths = snapshot.cluster().into_iter().flat_map(|own| &own.backups.paths).map(|(name, own)| (Some(name), own));
+    let state = paths.chain(snapshot.cluster().map(|cluster| (None, &cluster.state_backup)));
     for (volume, status) in in_use.map(|volume| (Some(&volume.id), &volume.backup)).chain(state) {
         let Some(last) = status.last_success.as_ref().filter(|_| status.repository == location) else { continue };
         if !listed.contains(&(volume, &last.swarm, last.time)) {
-            let subject = volume.map_or("the swarm's state".to_owned(), |name| format!("volume {name}"));
+            let subject = volume.map_or("the swarm's state".to_owned(), VolumeName::described);
             let message = format!(
                 "the repository no longer has the last backup of {subject}; find out what deleted it, such as a rule \
                  of the storage, run `swarmlite backup run`, and then `swarmlite backup check`"
@@ -70,6 +71,14 @@ pub fn require_last_backups(
         }
     }
     Ok(())
+}
+
+/// Records the newest backup of a swarm that was restored from this one, unless that is known already.
+pub fn record_successor(snapshot: &Snapshot, successor: Option<BackupInfo>, now: Timestamp) -> Option<Transaction> {
+    let is_news = snapshot.is_upgraded() && snapshot.cluster()?.backups.successor != successor;
+    let mut transaction = is_news.then(|| Transaction::new(now))?;
+    records::change_cluster(snapshot, &mut transaction, |cluster| cluster.backups.successor = successor);
+    Some(transaction)
 }
 
 /// Returns the work of the next scheduled check. After damage it reads all data, because the success of another part

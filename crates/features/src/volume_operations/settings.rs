@@ -6,11 +6,11 @@ use model::{BackupMethod, BackupRetention, BackupStatus, Service, Timestamp, Vol
 use std::time::Duration;
 use store::Snapshot;
 
-/// Returns the backup method for the group's volumes. If its services disagree, a backup command takes
+/// Returns the backup method for data that these services share. If they disagree, a backup command takes
 /// precedence over `live`, `live` over `stop`, and `stop` over `freeze`.
-pub(super) fn method(snapshot: &Snapshot, group: &Group<'_>) -> Result<BackupMethod, String> {
+pub(super) fn method(snapshot: &Snapshot, services: &[&std::sync::Arc<Service>]) -> Result<BackupMethod, String> {
     let mut choice = MethodChoice::Default;
-    for service in &group.services {
+    for service in services {
         let settings = ServiceBackup::read(&service.spec)?;
         if let Some(command) = settings.command {
             return Ok(BackupMethod::Command { service: service.spec.name.clone(), command });
@@ -33,7 +33,8 @@ const MANUAL_BACKUPS_MAX: usize = 1000;
 /// Returns the times of the volume's backups that `rollback --with-data` would need, and of its recent manual ones.
 pub fn spared_backups(snapshot: &Snapshot, volume: &VolumeName) -> Vec<Timestamp> {
     let of_versions = snapshot.deployment_backups().filter(|(name, _)| *name == volume).map(|(_, backup)| backup.time);
-    of_versions.chain(snapshot.volume(volume).into_iter().flat_map(|own| own.backup.manual.iter().copied())).collect()
+    let manual = crate::backup_scope::status_of(snapshot, volume).into_iter().flat_map(|status| &status.manual);
+    of_versions.chain(manual.copied()).collect()
 }
 
 /// Updates [`BackupStatus::manual`] after a backup. Retention runs only then.
@@ -44,31 +45,53 @@ pub(super) fn record_manual(status: &mut BackupStatus, is_manual: bool) {
     status.manual.drain(..status.manual.len().saturating_sub(MANUAL_BACKUPS_MAX));
 }
 
-/// Merges the retention policies of the group's services: a backup is kept if any policy keeps it. If any service has
-/// backup labels, the services without them are ignored. If the group has no services, every backup is kept.
+/// Merges the retention policies of the services whose data a backup has: a backup is kept if any policy keeps it. If any
+/// service has backup labels, the services without them are ignored. Without services, every backup is kept.
 ///
 /// # Errors
 /// Fails if a service's backup labels are invalid.
 pub fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
     let has_labels = |service: &Service| ServiceBackup::is_requested(&service.spec);
     let any_has_labels = group.services.iter().any(|service| has_labels(service));
-    let keep_all = BackupRetention::default();
-    let mut kept = keep_all;
-    for service in group.services.iter().filter(|service| has_labels(service) || !any_has_labels) {
-        let own = ServiceBackup::read(&service.spec)?.retention;
-        if own == keep_all {
-            return Ok(keep_all);
+    let deciding = group.services.iter().filter(|service| has_labels(service) || !any_has_labels);
+    let policies: Result<Vec<_>, _> =
+        deciding.map(|own| ServiceBackup::read(&own.spec).map(|own| own.retention)).collect();
+    Ok(policies?.into_iter().reduce(union).unwrap_or_default())
+}
+
+/// Returns the policy for the points of a backup: one that keeps whatever the policy of any of its volumes keeps.
+///
+/// # Errors
+/// Fails if a service's backup labels are invalid.
+pub fn retention_of_points(snapshot: &Snapshot, operation: &model::VolumeOperation) -> Result<BackupRetention, String> {
+    let (mut seen, mut merged) = (std::collections::BTreeSet::new(), None);
+    for name in operation.volumes.keys() {
+        if seen.insert(name.clone()) {
+            let mut group = Group::of(snapshot, name, operation.source.as_ref()).map_err(|error| error.to_string())?;
+            group
+                .services
+                .extend(control::volume_location::path_writers(snapshot, name).into_iter().map(|(own, _)| own));
+            let own = retention(&group)?;
+            merged = Some(merged.map_or(own, |others| union(others, own)));
+            seen.extend(group.volumes);
         }
-        kept = BackupRetention {
-            last: kept.last.max(own.last),
-            hourly: kept.hourly.max(own.hourly),
-            daily: kept.daily.max(own.daily),
-            weekly: kept.weekly.max(own.weekly),
-            monthly: kept.monthly.max(own.monthly),
-            yearly: kept.yearly.max(own.yearly),
-        };
     }
-    Ok(kept)
+    Ok(merged.unwrap_or_default())
+}
+
+fn union(one: BackupRetention, other: BackupRetention) -> BackupRetention {
+    let keep_all = BackupRetention::default();
+    if one == keep_all || other == keep_all {
+        return keep_all;
+    }
+    BackupRetention {
+        last: one.last.max(other.last),
+        hourly: one.hourly.max(other.hourly),
+        daily: one.daily.max(other.daily),
+        weekly: one.weekly.max(other.weekly),
+        monthly: one.monthly.max(other.monthly),
+        yearly: one.yearly.max(other.yearly),
+    }
 }
 
 /// Returns whether a backup may create the repository at `location`. It may only if no successful backup to that
@@ -76,7 +99,8 @@ pub fn retention(group: &Group<'_>) -> Result<BackupRetention, String> {
 /// lost, or it is a local directory that the nodes do not share.
 pub fn may_create_repository(snapshot: &Snapshot, location: &str) -> bool {
     let used = |status: &BackupStatus| status.last_success.is_some() && status.repository == location;
-    !snapshot.volumes().any(|volume| used(&volume.backup)) && !snapshot.cluster().is_some_and(|c| used(&c.state_backup))
+    !snapshot.volumes().any(|volume| used(&volume.backup))
+        && !snapshot.cluster().is_some_and(|c| used(&c.state_backup) || c.backups.paths.values().any(used))
 }
 
 #[cfg(test)]

@@ -3,11 +3,13 @@
 //! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
 //! otherwise. Volumes that the same task mounts are linked: one operation handles them together.
 
+use super::stack_backup::is_excluded;
 use super::{foreign, records, settings};
 use compact::Collect;
 use control::backup_settings::{credentials, require_writable};
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
+use control::volume_moves::choose_target;
 use control::volume_moves::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
 use control::volume_moves::{Targets, require_no_bound_paths, require_reachable};
 use model::{
@@ -149,7 +151,7 @@ pub(crate) fn start_backup_for_copy(
 /// operation. A backup does not stop a job, but waits for it.
 pub(crate) fn stopped_by_backup_for_copy(snapshot: &Snapshot, name: &VolumeName) -> BTreeSet<ServiceName> {
     let Ok((source, group)) = backup_source(snapshot, name) else { return BTreeSet::new() };
-    if !settings::method(snapshot, &group).is_ok_and(|method| stops_for_copy(&method)) {
+    if !settings::method(snapshot, &group.services).is_ok_and(|method| stops_for_copy(&method)) {
         return BTreeSet::new();
     }
     let tasks = group.volumes.iter().flat_map(|volume| snapshot.tasks_mounting(volume));
@@ -186,7 +188,7 @@ pub(super) fn plan_backup(
     credentials(snapshot).map_err(Invalid)?;
     require_reachable(snapshot, &source.node, host(&source))
         .map_err(|reason| Conflict(format!("cannot back up volume {name}: {reason}")))?;
-    let kind = OperationKind::Backup(settings::method(snapshot, &group).map_err(Invalid)?);
+    let kind = OperationKind::Backup(settings::method(snapshot, &group.services).map_err(Invalid)?);
     Ok(VolumeOperation { source: Some(source.node), ..new_operation(id, kind, &group.volumes, now) })
 }
 
@@ -298,7 +300,12 @@ pub fn start_restore_with(
             .map(|()| target)
             .map_err(|reason| Conflict(format!("cannot restore volume {name}: {reason}, or choose another node"))),
         Some(target) => targets.validate(&target).map(|()| target),
-        None => targets.choose(&failed_targets(snapshot, name)),
+        None => {
+            // The volumes of a Compose project meet on one node, even if they are restored one by one.
+            let failed = Vec::from_iter(snapshot.operations_of(name).filter(|other| other.error().is_some()));
+            let with_project = source.and_then(|source| choose_target(snapshot, &group, source, &failed).ok());
+            with_project.map_or_else(|| targets.choose(&failed_targets(snapshot, name)), Ok)
+        }
     }?;
     group.require_restorable(snapshot, source, &target)?;
     if node.is_none() {
@@ -314,6 +321,14 @@ pub fn start_restore_with(
         operation
             .volumes
             .retain(|v, _| v == name || !is_kept(snapshot, v) || snapshot.volume(v).is_some_and(has_backup));
+    }
+    // A linked volume that is excluded from backups keeps its data, or else starts empty.
+    for excluded in group.volumes.iter().filter(|linked| *linked != name && is_excluded(&group, linked)) {
+        if source == Some(&target) {
+            operation.volumes.remove(excluded);
+        } else {
+            backup_names.entry(excluded.clone()).or_insert(None);
+        }
     }
     operation.details.backup_names = backup_names;
     operation.details.backup_id = backup_id.map(|prefix| (name.clone(), prefix.to_ascii_lowercase()));
@@ -352,7 +367,7 @@ pub(super) fn plan_state_backup(
     id: VolumeOperationId,
     now: Timestamp,
 ) -> Result<VolumeOperation, OperationError> {
-    // A request queues behind the leader's own backup, which follows every backup of a volume.
+    // A request queues behind a scheduled backup.
     let mut requested = snapshot.volume_operations().filter(|o| o.trigger == OperationTrigger::User);
     if let Some(other) = requested.find(|o| o.kind == OperationKind::StateBackup && o.is_in_progress()) {
         return Err(Conflict(format!(
@@ -443,8 +458,9 @@ pub(super) fn require_idle(snapshot: &Snapshot, volumes: &BTreeSet<VolumeName>) 
     for name in volumes {
         if let Some(other) = snapshot.operations_of(name).find(|other| !other.has_result()) {
             return Err(Conflict(format!(
-                "volume {name} has an unfinished {} operation ({}); wait until it has finished, or try \
+                "{} has an unfinished {} operation ({}); wait until it has finished, or try \
                  `swarmlite volume cancel {name}`",
+                name.described(),
                 other.kind.as_str(),
                 other.id
             )));

@@ -9,7 +9,7 @@ use control_drivers::volume_operations::{ChannelLease, VolumeExecutor};
 use dispatcher::{ExecCalls, Relay};
 use features::volume_operations::repository_check::require_last_backups;
 use model::{
-    BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, DataChannel, NodeId, Timestamp, VolumeCall,
+    BackupInfo, BackupRepository, BackupRetention, ClusterId, DataChannel, NodeId, Timestamp, VolumeCall,
     VolumeFailure, VolumeResponse,
 };
 use restic::{BackupOptions, Restic, Subject};
@@ -17,6 +17,7 @@ use rpc::volume_data::DataRelay;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use store::StoreClient as _;
+use store::{Snapshot, Transaction};
 
 /// A manager's [`VolumeExecutor`].
 pub(crate) struct ManagerExecutor {
@@ -80,12 +81,16 @@ impl VolumeExecutor for ManagerExecutor {
         let state = self.source.read_state().await.map_err(not_created)?;
         let file = self.source.encrypt(state.clone(), &key).await.map_err(not_created)?;
         let swarm = self.history_id()?;
-        let options =
-            BackupOptions { subject: Subject::SwarmState, swarm, time, pass: BackupPass::Live, create_repository };
-        let of_images = BackupOptions { subject: Subject::Images, ..options.clone() };
-        let backup = restic.backup_bytes(repository, options, &file).await?;
+        let options = BackupOptions { swarm, time, create_repository };
+        let ancestors = state.cluster().into_iter().flat_map(|cluster| &cluster.backup_history.ancestors);
+        let ancestors = Vec::from_iter(ancestors.map(|(id, _)| id));
+        let (backup, has_images) = restic.backup_state(repository, &options, &ancestors, &file).await?;
         drop(file);
-        self.images.back_up(restic, repository, of_images, &state).await.map_err(|error| VolumeFailure {
+        // One empty backup follows the removal of the last image, so that the earlier backups can expire.
+        if !has_images && state.images().next().is_none() {
+            return Ok(backup);
+        }
+        self.images.back_up(restic, repository, options, &state).await.map_err(|error| VolumeFailure {
             message: format!("the state was saved, but not all pushed images: {error}"),
             ..error
         })?;
@@ -96,23 +101,18 @@ impl VolumeExecutor for ManagerExecutor {
         &self,
         repository: &BackupRepository,
         retention: BackupRetention,
+        prune: bool,
     ) -> Result<(), VolumeFailure> {
-        let (swarm, now) = (self.history_id()?, Timestamp::from_unix(self.source.env.clock.unix_now()));
-        let backups = self.restic()?.list(repository, &Subject::SwarmState).await?;
-        // The retention policy would keep such a backup instead of the newer ones.
-        if let Some(backup) = backups.iter().find(|backup| backup.swarm == swarm.as_str() && backup.is_dated_after(now))
-        {
-            tracing::warn!(
-                "backup {} of the swarm's state is dated in the future, so old backups are kept; correct the managers' \
-                 clocks, or, if they are correct now, remove that backup with `restic forget`",
-                backup.id
-            );
-            return self
-                .restic()?
-                .expire(repository, &Subject::SwarmState, &swarm, BackupRetention::default(), &[])
-                .await;
-        }
-        self.restic()?.expire(repository, &Subject::SwarmState, &swarm, retention, &[]).await
+        let now = Timestamp::from_unix(self.source.env.clock.unix_now());
+        self.restic()?.expire_states(repository, &self.history_id()?, retention, prune, now).await
+    }
+
+    async fn find_successor(&self, repository: &BackupRepository) -> Result<Option<BackupInfo>, VolumeFailure> {
+        self.restic()?.successor(repository, &self.history_id()?).await
+    }
+
+    fn roll_back(&self, snapshot: &Snapshot, request: &str, now: Timestamp) -> Result<Transaction, String> {
+        api::pending_rollback(snapshot, request, &*self.source.env.rand, now)
     }
 
     async fn check_repository(&self, repository: &BackupRepository, part: u8, parts: u8) -> Result<(), VolumeFailure> {

@@ -14,12 +14,11 @@ use features::backed_up_images;
 use images::{CHUNK_BYTES, ImageError, ImagePeer as _, Repository};
 use model::{BackupInfo, BackupRepository, Digest, Image, VolumeFailure};
 use raft::RaftView;
-use restic::{BackupOptions, Restic, Subject};
+use restic::{BackupOptions, Restic};
 use seams::{Backoff, Disk, RetryLog};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use store::{Snapshot, StoreClient as _};
 use tokio::sync::watch;
@@ -72,14 +71,7 @@ impl ImageBackups {
         state: &Snapshot,
     ) -> Result<(), VolumeFailure> {
         let _working = self.working.lock().await;
-        let swarm = options.swarm.clone();
-        // One empty backup follows the removal of the last image, so that the earlier backups can expire.
-        if state.images().next().is_none() {
-            let earlier = restic.list(repository, &Subject::Images).await?;
-            if earlier.iter().rfind(|backup| backup.swarm == swarm.as_str()).is_none_or(|backup| backup.files == 0) {
-                return Ok(());
-            }
-        }
+
         // A swarm that was just restored may not have its images yet.
         if let Err(error) = self.recover(restic, repository, state).await {
             tracing::debug!(%error, "failed to download pushed images before their backup");
@@ -98,17 +90,17 @@ impl ImageBackups {
                 drop(self.link(manifest, &mut linked).await);
             }
         }
-        let saved = restic.backup(repository, options, &self.work_dir, &AtomicU64::new(0)).await;
+        let saved = restic.backup_images(repository, options, &self.work_dir).await;
         // If this fails, `run` repeats it.
         drop(self.disk.remove_dir(&self.work_dir).await);
-        saved?;
+        let saved = saved?;
         // restic does not upload what it believes to be there, so a backup can refer to damaged data.
         let is_in_doubt = state.cluster().is_some_and(|cluster| {
             let damage = cluster.backup_damage_in(&repository.location);
             damage.is_some_and(|damage| damage.number != cluster.state_backup.verified_after)
         });
         if is_in_doubt {
-            restic.verify(repository, &Subject::Images, &swarm).await?;
+            restic.verify(repository, &saved.id).await?;
         }
         match &unavailable[..] {
             [] => Ok(()),
@@ -197,7 +189,7 @@ impl ImageBackups {
         if self.lacking(&wanted).await?.is_empty() {
             return Ok(());
         }
-        let mut backups = restic.list(repository, &Subject::Images).await?;
+        let mut backups = restic.list_images(repository).await?;
         backups.retain(|backup| cluster.has_in_history(backup) && backup.files > 0);
         // A restored state can be of any age. Its images are in the backups around the last one that it records.
         let last = cluster.state_backup.last_success.as_ref().map(|backup| backup.time).unwrap_or_default();

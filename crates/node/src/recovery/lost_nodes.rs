@@ -64,9 +64,21 @@ pub(crate) fn forget(
         if state.is_of_stack_copy(service) {
             tx.remove(&service.id, service.meta.version);
         } else {
-            note_host_paths(&state, service, &mut recovery);
+            let is_saved = |path: &str| {
+                let is_wanted = !control::backup_settings::ServiceBackup::excludes(
+                    service,
+                    &model::DataSource::Bind(path.to_owned()),
+                );
+                let names = stack_of(service)
+                    .into_iter()
+                    .flat_map(|stack| control::volume_location::names_of_path(stack, path));
+                is_wanted && names.into_iter().any(|name| backed_up.contains(&name))
+            };
+            let lost_paths = service.spec.task.data_binds().filter(|path| !is_saved(path)).collect_set();
+            note_host_paths(&state, service, &lost_paths, &mut recovery);
             note_unpinned_volumes(&state, service, &mut recovery);
-            tx.update(prepare_service(&state, Service::clone(service), &successors, &mut recovery));
+            let waits = bound_paths(&state, service).iter().any(|path| lost_paths.contains(path.as_str()));
+            tx.update(prepare_service(&state, Service::clone(service), waits, &successors, &mut recovery));
         }
     }
     if let Some(cluster) = state.cluster() {
@@ -180,9 +192,9 @@ fn replace_volumes(state: &Snapshot, volumes: BTreeMap<VolumeName, Option<Volume
     }
 }
 
-fn note_host_paths(state: &Snapshot, service: &Service, recovery: &mut Recovery) {
+fn note_host_paths(state: &Snapshot, service: &Service, lost: &BTreeSet<&str>, recovery: &mut Recovery) {
     let (name, bound) = (&service.spec.name, bound_paths(state, service));
-    for path in service.spec.task.data_binds().collect_set() {
+    for &path in lost {
         let consequence = if bound.iter().any(|own| own == path) {
             recovery.waiting.insert(name.clone());
             format!("The service waits for it; `swarmlite service why {name}` has the remedies.")
@@ -212,11 +224,18 @@ fn list(constraints: &[Constraint]) -> String {
     Vec::from_iter(constraints.iter().map(ToString::to_string)).join(",")
 }
 
-fn prepare_service(state: &Snapshot, mut service: Service, hosts: &Successors, recovery: &mut Recovery) -> Service {
+/// `waits` tells whether the service needs a host path that has no backup.
+fn prepare_service(
+    state: &Snapshot,
+    mut service: Service,
+    waits: bool,
+    hosts: &Successors,
+    recovery: &mut Recovery,
+) -> Service {
     service.progress.data.project_node = None;
     let name = service.spec.name.clone();
     let constraints = service.spec.task.placement.as_ref().map_or(&[][..], |placement| &placement.constraints);
-    if !constraints.is_empty() && !bound_paths(state, &service).is_empty() {
+    if !constraints.is_empty() && waits {
         // With any constraint, the scheduler would assume that the user has copied the files.
         recovery.notes.push(format!(
             "Service {name} no longer has the constraints `{}`, so that it does not start without its host paths. Copy \
@@ -256,7 +275,9 @@ fn prepare_cluster(state: &Snapshot, mut cluster: Cluster, hosts: &Successors, r
     for node in state.nodes() {
         node.manager.iter().for_each(|manager| cluster.retire_raft_id(manager.raft_id, &node.id));
     }
-    for status in [&mut cluster.state_backup, &mut cluster.repository_check] {
+    for status in
+        [&mut cluster.state_backup, &mut cluster.repository_check].into_iter().chain(cluster.backups.paths.values_mut())
+    {
         if !status.schedule.is_empty() {
             status.scheduled_until = recovery.started_at;
         }

@@ -60,10 +60,41 @@ pub(super) fn plan(
         let is_kept = !matches!(fate, Fate::Empty | Fate::Dropped);
         records.insert(name.clone(), is_kept.then(|| without_old_hosts(volume, recovery)));
     }
+    recovery.projects = projects(state, backed_up, successors, &recovery.volumes);
     // A node runs only a few restores at a time, so the longest ones start first.
     let bytes = |lost: &LostVolume| state.volume(&lost.name)?.backup.last_success.as_ref()?.bytes;
     recovery.volumes.sort_compact_by_key(|lost| Reverse(bytes(lost)));
     records
+}
+
+/// Returns the Compose projects that are restored as a whole: those with backups of host paths, and those whose data was on
+/// one node. The volumes of the others stay apart.
+fn projects(
+    state: &Snapshot,
+    backed_up: &BTreeSet<VolumeName>,
+    hosts: &Successors,
+    lost: &[LostVolume],
+) -> BTreeMap<String, String> {
+    let mut nodes: BTreeMap<&str, BTreeSet<&model::NodeId>> = BTreeMap::new();
+    for volume in lost {
+        let services = state.volume(&volume.name).map(|record| services_of(state, record)).unwrap_or_default();
+        for stack in services
+            .into_iter()
+            .filter(|own| own.progress.data.is_compose)
+            .filter_map(|own| own.spec.labels.get(STACK_LABEL))
+        {
+            nodes.entry(stack).or_default().insert(&volume.node);
+        }
+    }
+    nodes.retain(|_, nodes| nodes.len() == 1);
+    let paths = features::backup_scope::host_paths(state, state.services().map(AsRef::as_ref));
+    for (name, node) in paths.iter().filter(|(name, _)| backed_up.contains(*name)) {
+        nodes.entry(name.stack_and_path().unwrap_or_default().0).or_default().insert(node);
+    }
+    nodes
+        .into_iter()
+        .filter_map(|(stack, nodes)| Some((stack.to_owned(), hosts.host_of(nodes.first()?).to_owned())))
+        .collect_map()
 }
 
 fn services_of<'a>(state: &'a Snapshot, volume: &Volume) -> Vec<&'a Service> {
@@ -79,7 +110,9 @@ fn fate(state: &Snapshot, volume: &Volume, services: &[&Service], backed_up: &BT
         group.is_ok_and(|group| !group.volumes.is_disjoint(backed_up))
     };
     let is_disposable = |service: &&Service| {
-        on_node_loss(state, service) == OnNodeLoss::StartEmpty || ServiceBackup::is_opted_out(&service.spec)
+        on_node_loss(state, service) == OnNodeLoss::StartEmpty
+            || ServiceBackup::is_opted_out(&service.spec)
+            || ServiceBackup::excludes(service, &model::DataSource::Volume(volume.id.clone()))
     };
     if services.is_empty() {
         if has_backup && current_copies(volume).next().is_some() { Fate::Unused } else { Fate::Dropped }

@@ -4,6 +4,7 @@
 //! may have taken writes since, is therefore never restored again.
 
 use super::requests::{self, POLL_INTERVAL, get, is_conflict, post, unless_removed, update};
+use super::requests::{PROGRESS_INTERVAL, progress};
 use crate::context::Context;
 use deploy::CommandError;
 use docker_api::client::{ClientError, decode, escape};
@@ -11,8 +12,10 @@ use docker_api::{
     ClusterInfo, GoTime, Node, PushedImage, RebalanceRequest, SecretOrConfig, Service, SwarmVolume, VolumeOperation,
     VolumeRestoreRequest,
 };
+use docker_api::{StackRestore, StackRestoreRequest};
 use model::{LostVolume, OnNodeLoss, Recovery};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -20,13 +23,11 @@ const VOLUMES: &str = "/swarmlite/volumes";
 const OPERATIONS: &str = "/swarmlite/volume-operations";
 /// How long the services wait for their pushed images. The download continues afterward.
 const IMAGE_TIMEOUT: Duration = Duration::from_mins(5);
-/// The interval at which the progress of the restores is reported.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The outcome of the restores.
 #[derive(Debug, Default)]
 pub struct Data {
-    /// The restored volumes, each with the time of its backup.
+    /// Describes the restored volumes and host paths, each with the time of its backup.
     pub restored: Vec<(String, GoTime)>,
     /// Describes each volume that could not be restored.
     pub failures: Vec<String>,
@@ -54,13 +55,18 @@ pub async fn restore(ctx: &dyn Context, recovery: &Recovery) -> Result<Data, Com
     if !get::<SecretOrConfig>(ctx, &record).await?.spec.labels.contains_key(Recovery::FINISHED_LABEL) {
         let nodes: Vec<Node> = get(ctx, "/nodes").await?;
         apply_labels(ctx, recovery, &nodes).await?;
-        let rejections = start_restores(ctx, recovery, &nodes).await?;
-        (failures, ()) = futures::try_join!(wait_for_restores(ctx, recovery, &rejections), wait_for_images(ctx))?;
+        let restores = async {
+            let projects = restore_projects(ctx, recovery, &nodes).await?;
+            let rejections = start_restores(ctx, recovery, &nodes, &projects.volumes).await?;
+            Ok((wait_for_restores(ctx, recovery, &rejections, &projects.volumes).await?, projects.failures))
+        };
+        let ((of_volumes, of_projects), ()) = futures::try_join!(restores, wait_for_images(ctx))?;
+        failures = of_volumes.into_iter().chain(of_projects.values().cloned()).collect();
         drop_lost_copies(ctx, recovery).await?;
         if failures.is_empty() {
             restore_policies(ctx, recovery).await?;
         }
-        start_services(ctx, recovery, nodes.len()).await?;
+        start_services(ctx, recovery, nodes.len(), &of_projects).await?;
         if failures.is_empty() {
             let finish = |mut config: SecretOrConfig| {
                 config.spec.labels.insert(Recovery::FINISHED_LABEL.into(), "true".into());
@@ -72,11 +78,16 @@ pub async fn restore(ctx: &dyn Context, recovery: &Recovery) -> Result<Data, Com
     // The state was restored without its operations, so the first restore of each volume is that of the recovery.
     let operations: Vec<VolumeOperation> = get(ctx, OPERATIONS).await?;
     let restores = || operations.iter().rev().filter(|own| own.kind == "restore" && own.outcome == "succeeded");
-    let restored = recovery.volumes.iter().filter_map(|lost| {
-        let volume = restores().flat_map(|own| &own.volumes).find(|volume| volume.name == lost.name.as_str())?;
-        Some((volume.name.clone(), volume.backup.as_ref()?.time))
-    });
-    Ok(Data { restored: restored.collect(), failures })
+    let mut restored = BTreeMap::new();
+    for volume in restores().flat_map(|own| &own.volumes) {
+        let name = if volume.host_path.is_empty() {
+            format!("volume {}", volume.name)
+        } else {
+            format!("host path {}", volume.host_path)
+        };
+        volume.backup.iter().for_each(|backup| _ = restored.entry(name.clone()).or_insert(backup.time));
+    }
+    Ok(Data { restored: restored.into_iter().collect(), failures })
 }
 
 /// Gives the nodes the labels of those that they replace, and adapts the choice of the proxy nodes.
@@ -108,14 +119,68 @@ async fn set_swarm_label(ctx: &dyn Context, key: &str, value: Option<&str>) -> R
     Ok(update(ctx, "/swarm", set).await?)
 }
 
-/// Starts all restores, which the leader runs in parallel as far as it can. Returns the errors by volume.
+/// The outcome of the restores of whole projects.
+#[derive(Default)]
+struct Projects {
+    /// The error of each project that has failed.
+    failures: BTreeMap<String, String>,
+    /// The volumes of those projects. None is restored on its own, because its code would then start on a part of the data.
+    volumes: BTreeSet<String>,
+}
+
+/// Restores the lost data of each project from one point. The leader runs these in parallel as far as it can.
+async fn restore_projects(ctx: &dyn Context, recovery: &Recovery, nodes: &[Node]) -> Result<Projects, CommandError> {
+    let (mut started, earlier): (_, Vec<VolumeOperation>) = (Vec::new(), get(ctx, OPERATIONS).await?);
+    for (stack, host) in &recovery.projects {
+        let running =
+            earlier.iter().filter(|own| own.stack == *stack && own.kind == "restore" && own.outcome.is_empty());
+        let mut operations = Ok(Vec::from_iter(running.cloned()));
+        if operations.as_ref().is_ok_and(Vec::is_empty) {
+            let node = nodes.iter().find(|node| node.description.hostname == *host).map(|node| node.id.clone());
+            let sent = StackRestoreRequest {
+                node: node.unwrap_or_default(),
+                is_lost_only: true,
+                ..StackRestoreRequest::default()
+            };
+            let path = format!("/swarmlite/stacks/{}/restore", escape(stack));
+            let response: Result<StackRestore, _> = deploy::backup::request(ctx, "POST", &path, &[], Some(&sent)).await;
+            operations = response.map(|response| response.operations);
+        }
+        for operation in operations.iter().flatten() {
+            let node = operation.target.as_ref().map_or("", |node| &node.hostname);
+            ctx.step(&format!("Restoring stack {stack} on {node}"))?;
+            operation.warnings.iter().for_each(|warning| ctx.warn(&format!("Warning: {warning}")));
+        }
+        started.push((stack, operations));
+    }
+    let mut projects = Projects::default();
+    for (stack, operations) in started {
+        let outcome = async {
+            for operation in operations? {
+                requests::wait(ctx, operation).await?;
+            }
+            Ok::<_, CommandError>(())
+        };
+        if let Err(error) = outcome.await {
+            projects
+                .failures
+                .insert(stack.clone(), format!("stack {stack} was not restored, and stays stopped: {error}"));
+            let own = recovery.volumes.iter().filter(|lost| lost.group.split('/').next() == Some(stack));
+            projects.volumes.extend(own.map(|lost| lost.name.to_string()));
+        }
+    }
+    Ok(projects)
+}
+
+/// Starts the restores of the other volumes, except `skipped`. Returns the errors by volume.
 async fn start_restores<'a>(
     ctx: &dyn Context,
     recovery: &'a Recovery,
     nodes: &[Node],
+    skipped: &BTreeSet<String>,
 ) -> Result<BTreeMap<&'a str, String>, CommandError> {
     let mut rejections = BTreeMap::new();
-    for lost in &recovery.volumes {
+    for lost in recovery.volumes.iter().filter(|lost| !skipped.contains(lost.name.as_str())) {
         // The restore of a linked volume includes this one.
         let volumes: Vec<SwarmVolume> = get(ctx, VOLUMES).await?;
         if pending(&volumes, lost).is_none_or(|volume| running_operation(volume).is_some()) {
@@ -164,6 +229,7 @@ async fn wait_for_restores(
     ctx: &dyn Context,
     recovery: &Recovery,
     rejections: &BTreeMap<&str, String>,
+    skipped: &BTreeSet<String>,
 ) -> Result<Vec<String>, CommandError> {
     let mut next_report = Instant::now() + PROGRESS_INTERVAL;
     loop {
@@ -176,7 +242,7 @@ async fn wait_for_restores(
                 let reason = rejections.get(volume.name.as_str()).or(last).filter(|reason| !reason.is_empty());
                 format!("volume {} was not restored: {}", volume.name, reason.map_or("it was canceled", String::as_str))
             };
-            return Ok(lost.into_iter().map(failure).collect());
+            return Ok(lost.into_iter().filter(|own| !skipped.contains(&own.name)).map(failure).collect());
         }
         if Instant::now() >= next_report {
             next_report = Instant::now() + PROGRESS_INTERVAL;
@@ -186,14 +252,6 @@ async fn wait_for_restores(
             }
         }
         sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn progress(operation: &VolumeOperation) -> String {
-    match (&operation.last_failure, operation.done_bytes.zip(operation.total_bytes)) {
-        (Some(failure), _) => format!("retrying: {}", failure.error),
-        (None, Some((done, total))) => format!("{} of {}", text::size::unsigned(done), text::size::unsigned(total)),
-        (None, None) => operation.phase.clone(),
     }
 }
 
@@ -245,10 +303,22 @@ async fn restore_policies(ctx: &dyn Context, recovery: &Recovery) -> Result<(), 
     set_swarm_label(ctx, OnNodeLoss::POLICY_LABEL, recovery.swarm_policy.as_deref()).await
 }
 
-async fn start_services(ctx: &dyn Context, recovery: &Recovery, nodes: usize) -> Result<(), CommandError> {
+/// Starts the services, except those of the `failed` projects.
+async fn start_services(
+    ctx: &dyn Context,
+    recovery: &Recovery,
+    nodes: usize,
+    failed: &BTreeMap<String, String>,
+) -> Result<(), CommandError> {
     ctx.step("Starting the services")?;
-    let stacks = recovery.stopped_stacks.iter().map(|stack| format!("stacks/{}", escape(stack)));
-    for path in recovery.stopped_services.iter().map(|name| format!("services/{name}")).chain(stacks) {
+    let stacks = recovery.stopped_stacks.iter().filter(|stack| !failed.contains_key(*stack));
+    let stacks = stacks.map(|stack| format!("stacks/{}", escape(stack)));
+    let all: Vec<Service> = get(ctx, "/services").await?;
+    let may_start = |service: &&Service| {
+        recovery.stopped_services.iter().any(|name| name.as_str() == service.spec.name)
+            && service.spec.labels.get(model::STACK_LABEL).is_none_or(|stack| !failed.contains_key(stack))
+    };
+    for path in all.iter().filter(may_start).map(|service| format!("services/{}", service.id)).chain(stacks) {
         unless_removed(post(ctx, &format!("/swarmlite/{path}/start"), &serde_json::json!({})).await)?;
     }
     // The stopped tasks were placed while the first manager was the only node.
@@ -270,6 +340,21 @@ async fn start_services(ctx: &dyn Context, recovery: &Recovery, nodes: usize) ->
 pub async fn back_up(ctx: &dyn Context, recovery: &Recovery) -> Result<Vec<String>, CommandError> {
     let mut failures = Vec::new();
     let started_at = i128::from(recovery.started_at.0);
+    let volumes: Vec<SwarmVolume> = get(ctx, VOLUMES).await?;
+    let operations: Vec<VolumeOperation> = get(ctx, OPERATIONS).await?;
+    let is_scheduled = |own: &docker_api::OperationVolume| {
+        !own.host_path.is_empty()
+            || volumes.iter().any(|volume| volume.name == own.name && !volume.backup.schedule.is_empty())
+    };
+    for stack in recovery.projects.keys() {
+        let last = operations.iter().find(|own| own.stack == *stack && own.outcome == "succeeded");
+        if last.is_some_and(|own| own.kind == "restore" && own.volumes.iter().all(is_scheduled)) {
+            ctx.step(&format!("Backing up stack {stack}"))?;
+            if let Err(error) = requests::back_up_stack(ctx, stack).await {
+                failures.push(format!("the backup of stack {stack} failed: {error}"));
+            }
+        }
+    }
     for lost in &recovery.volumes {
         let volumes: Vec<SwarmVolume> = get(ctx, VOLUMES).await?;
         let Some(volume) = volumes.iter().find(|volume| volume.name == lost.name.as_str()) else { continue };

@@ -32,6 +32,16 @@ id=$(timeout 60 swarmlite config ls --quiet --filter "name=$1") || fail "its man
 [ -z "$id" ] || timeout 60 swarmlite config inspect --format '{{json .}}' "$1"
 "#;
 
+/// Takes a machine out of a rehearsal, and deletes the volumes that the arguments name.
+const END_REHEARSAL: &str = r#"
+    swarmlite swarm leave --force >/dev/null || fail "it cannot leave the earlier rehearsal"
+    for volume; do
+        docker volume inspect "$volume" >/dev/null 2>&1 || continue
+        docker ps --all --quiet --filter "volume=$volume" | xargs -r docker rm --force >/dev/null
+        docker volume rm "$volume" >/dev/null || fail "cannot delete volume $volume of the earlier rehearsal"
+    done
+"#;
+
 /// The user's choices.
 pub struct Options<'a> {
     /// The text of the recovery file.
@@ -128,6 +138,17 @@ impl<'a> Machines<'a> {
         let survey = Survey::new(ctx, destinations, source, None).await?;
         let mut machines = Machines { options, survey, recovery: None };
         machines.recognize().await.map_err(with_advice(UNCHANGED))?;
+        // A rehearsal tests the repository as it is today, so it never continues an earlier one.
+        if let Some(earlier) = machines.recovery.take_if(|earlier| earlier.is_rehearsal) {
+            let volumes = Vec::from_iter(earlier.volumes.iter().map(|lost| lost.name.as_str()));
+            let Survey { machines: all, facts, .. } = &machines.survey;
+            // The first machine has the record, which a repetition needs, so it leaves last.
+            for (machine, _) in all.iter().zip(facts).rev().filter(|(_, facts)| facts.membership().is_some()) {
+                machine.report(ctx, "removing the earlier rehearsal")?;
+                machine.run("remove the earlier rehearsal", END_REHEARSAL, &volumes, b"").await?;
+            }
+            machines.survey.inspect_again(ctx).await?;
+        }
         Ok(machines)
     }
 

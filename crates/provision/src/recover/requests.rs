@@ -11,6 +11,8 @@ use tokio::time::{Instant, sleep};
 
 /// The interval at which the swarm is asked for its progress.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which the progress of an operation is reported.
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a request is repeated.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause before a request is repeated.
@@ -67,11 +69,38 @@ pub(super) async fn update<T: DeserializeOwned, S: Serialize>(
 /// Starts a backup once no other operation is in its way, and waits for its outcome. The leader limits its duration.
 pub(super) async fn back_up(ctx: &dyn Context, path: &str) -> Result<(), CommandError> {
     let start = async || decode(path, &ctx.client().post(path, &[], &serde_json::json!({})).await?);
-    let mut operation: VolumeOperation = retry(|error| error.is_transient() || is_conflict(error), start).await?;
-    let mut is_reported = false;
+    wait(ctx, retry(|error| error.is_transient() || is_conflict(error), start).await?).await
+}
+
+/// Like [`back_up`], for a whole stack. Data that backups leave out is no failure of the recovery.
+pub(super) async fn back_up_stack(ctx: &dyn Context, stack: &str) -> Result<(), CommandError> {
+    let (path, query) = ("/swarmlite/backup/run", [("stack", stack.to_owned())]);
+    let start = async || decode(path, &ctx.client().post(path, &query, &serde_json::json!({})).await?);
+    let run: docker_api::BackupRun = retry(ClientError::is_transient, start).await?;
+    // An operation that is in the way can only be the scheduled backup.
+    for operation in run.operations.into_iter().chain(run.waits_for) {
+        wait(ctx, operation).await?;
+    }
+    Ok(())
+}
+
+pub(super) fn progress(operation: &VolumeOperation) -> String {
+    match (&operation.last_failure, operation.done_bytes.zip(operation.total_bytes)) {
+        (Some(failure), _) => format!("retrying: {}", failure.error),
+        (None, Some((done, total))) => format!("{} of {}", text::size::unsigned(done), text::size::unsigned(total)),
+        (None, None) => operation.phase.clone(),
+    }
+}
+
+/// Waits for the outcome of an operation. The leader limits its duration.
+pub(super) async fn wait(ctx: &dyn Context, mut operation: VolumeOperation) -> Result<(), CommandError> {
+    let (mut is_reported, mut next_report) = (false, Instant::now() + PROGRESS_INTERVAL);
     while operation.outcome.is_empty() {
-        if let Some(failure) = operation.last_failure.filter(|_| !std::mem::replace(&mut is_reported, true)) {
-            ctx.warn(&format!("The backup is being retried, also if you press Ctrl-C: {}", failure.error));
+        if let Some(failure) = operation.last_failure.as_ref().filter(|_| !std::mem::replace(&mut is_reported, true)) {
+            ctx.warn(&format!("The {} is being retried, also if you press Ctrl-C: {}", operation.kind, failure.error));
+        } else if Instant::now() >= next_report && !operation.stack.is_empty() {
+            next_report = Instant::now() + PROGRESS_INTERVAL;
+            ctx.step(&format!("Stack {}: {}", operation.stack, progress(&operation)))?;
         }
         sleep(POLL_INTERVAL).await;
         operation = get(ctx, &format!("/swarmlite/volume-operations/{}", operation.id)).await?;

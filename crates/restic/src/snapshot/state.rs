@@ -1,7 +1,7 @@
 //! Finds and downloads a swarm's state for a host that is in no swarm yet. Neither takes a lock, so the repository stays
 //! unchanged.
 
-use super::{BYTES, Snapshot, VOLUME, unescape};
+use super::{BYTES, Snapshot};
 use crate::error::{Cause, Error};
 use crate::process::Settings;
 use crate::{Restic, STATE_FILE, Subject, version};
@@ -14,9 +14,8 @@ impl Restic {
         let result = async {
             let session = self.session(repository)?;
             version(&session).await?.require_supported()?;
-            let listed = session.run(&["snapshots", "--json", "--no-lock", "--tag=swarmlite"], Settings::default());
-            let complete = Snapshot::parse_list(&listed.await?)?.into_iter().filter(|snapshot| snapshot.is_complete);
-            Ok(complete.filter_map(|snapshot| Some((subject(&snapshot)?, snapshot.info(BYTES)))).collect())
+            let complete = crate::snapshots(&session).await?.into_iter().filter(|snapshot| snapshot.is_complete);
+            Ok(complete.flat_map(|snapshot| contents(&snapshot)).collect())
         };
         result.await.map_err(|error: Error| error.into_failure(repository))
     }
@@ -31,7 +30,7 @@ impl Restic {
     ) -> Result<PathBuf, VolumeFailure> {
         let include = format!("--include=/{STATE_FILE}");
         let args = ["restore", "--json", "--no-lock", "--target=.", &include, "--", &backup.id];
-        let settings = Settings { dir: Some(empty_dir), ..Settings::default() };
+        let settings = Settings { dirs: &[crate::sandbox::Place::root(empty_dir)], ..Settings::default() };
         let result = async { self.session(repository)?.run(&args, settings).await };
         result.await.map(|_| empty_dir.join(STATE_FILE)).map_err(|error| {
             let repository_damaged = error.cause == Cause::Damaged || error.reports_missing_file;
@@ -40,10 +39,10 @@ impl Restic {
     }
 }
 
-fn subject(snapshot: &Snapshot) -> Option<Subject> {
-    match snapshot.values(VOLUME).next() {
-        Some(name) => String::from_utf8(unescape(name)?).ok()?.parse().ok().map(Subject::Volume),
-        None if snapshot.has("swarm-state") => Some(Subject::SwarmState),
-        None => snapshot.has("swarm-images").then_some(Subject::Images),
-    }
+fn contents(snapshot: &Snapshot) -> Vec<(Subject, BackupInfo)> {
+    let point = snapshot.point(true);
+    let volumes = point.volumes.keys().filter_map(|name| Some((Subject::Volume(name.clone()), point.backup_of(name)?)));
+    let others = [(super::STATE, Subject::SwarmState), (super::IMAGES, Subject::Images)];
+    let others = others.into_iter().filter(|(tag, _)| snapshot.has(tag));
+    volumes.chain(others.map(|(_, subject)| (subject, snapshot.info(BYTES)))).collect()
 }

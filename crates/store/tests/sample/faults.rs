@@ -28,7 +28,13 @@ fn add_probe_results(state: &mut RouteDnsState) {
 
 fn add_stop_and_command(service: &mut Service) {
     let (at, start, of) = (Timestamp(97), Some(StartOrder::AfterDependencies), service.spec.name.clone());
-    service.progress.stop = Some(Box::new(ServiceStop { at, spec_version: 2, page: "Back soon".into(), start }));
+    service.progress.stop = Some(Box::new(ServiceStop {
+        cause: model::StopCause::User,
+        at,
+        spec_version: 2,
+        page: "Back soon".into(),
+        start,
+    }));
     service.progress.resumed_at = Some(at);
     service.progress.one_off =
         Some(Box::new(OneOffJob { of, is_attached: true, expires_at: at, is_overdue: true, task: ONE_OFF }));

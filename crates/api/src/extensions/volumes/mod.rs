@@ -8,6 +8,7 @@ pub(crate) mod plan;
 pub(crate) mod records;
 pub(crate) mod restore_plan;
 pub(crate) mod retired;
-pub(crate) mod scope;
 pub(crate) mod setup;
+pub(crate) mod stack_backup;
+pub(crate) mod stack_restore;
 pub(crate) mod unrecorded;

@@ -73,12 +73,7 @@ pub(crate) async fn start_backup(api: &Api, name: &str) -> Result<Reply, Failure
 /// `POST /swarmlite/volumes/{id}/restore`
 pub(crate) async fn start_restore(api: &Api, mut request: Request, name: &str) -> Result<Reply, Failure> {
     let sent: VolumeRestoreRequest = request.json().await?;
-    // Go clients send the zero time for a field that is not set.
-    let at = sent.at.filter(|at| !at.is_zero()).map(|at| {
-        let out_of_range = |_| Failure::bad_request(format_args!("invalid time {at}: use a year from 1970 to 2500"));
-        u64::try_from(at.unix_ns()).map(Timestamp).map_err(out_of_range)
-    });
-    let at = at.transpose()?;
+    let at = optional_time(sent.at)?;
     start(api, |state, id, now| {
         let (volume, node) = (lookup::volume_name(state, name)?, optional_node(state, &sent.node)?);
         let backup_id = (!sent.backup.is_empty()).then(|| sent.backup.clone());
@@ -173,7 +168,16 @@ pub(super) async fn start(
     Ok(json_with(StatusCode::ACCEPTED, &shown))
 }
 
-fn optional_node(state: &Snapshot, target: &str) -> Result<Option<NodeId>, Failure> {
+/// Go clients send the zero time for a field that is not set.
+pub(super) fn optional_time(time: Option<docker_api::GoTime>) -> Result<Option<Timestamp>, Failure> {
+    let convert = |at: docker_api::GoTime| {
+        let out_of_range = |_| Failure::bad_request(format_args!("invalid time {at}: use a year from 1970 to 2500"));
+        u64::try_from(at.unix_ns()).map(Timestamp).map_err(out_of_range)
+    };
+    time.filter(|at| !at.is_zero()).map(convert).transpose()
+}
+
+pub(super) fn optional_node(state: &Snapshot, target: &str) -> Result<Option<NodeId>, Failure> {
     (!target.is_empty()).then(|| lookup::node(state, target).map(|node| node.id.clone())).transpose()
 }
 

@@ -4,12 +4,11 @@ use super::node_queries;
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
-use control::backup_settings;
 use convert::lookup;
 use docker_api::{Failure, SwarmVolume};
 use features::access::Purpose;
 use futures::future::join;
-use model::{NodeId, Volume, VolumeName, VolumeRequest, VolumeResponse};
+use model::{NodeId, Volume, VolumeName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +16,6 @@ use store::Snapshot;
 
 /// The number of finished operations that an inspected volume shows.
 const RECENT_OPERATIONS_MAX: usize = 10;
-/// The time that a node has to list the backups in the repository.
-const LIST_BACKUPS_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time that a node has to report a volume's labels. It also measures the volume.
 const LABELS_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -91,31 +88,19 @@ async fn describe(
 pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<Reply, Failure> {
     let state = api.read_for(request, Purpose::Diagnosis).await?;
     let volume = lookup::volume_name(&state, name)?;
-    let failure = |status, reason: &str| {
-        Failure::new(status, format_args!("cannot list the backups of volume {volume}: {reason}"))
+    let points = super::stack_backup::points(api, &state, [volume.clone()].into()).await?;
+    let mut backups = model::BackupPoint::backups_in(&points, &volume);
+    features::volume_operations::make_times_distinct(&mut backups);
+    let show = |backup| docker_api::VolumeBackup {
+        foreign: state.cluster().is_some_and(|cluster| !cluster.has_in_history(backup)),
+        ..convert::volume_backup(backup)
     };
-    let repository = backup_settings::credentials(&state).map_err(|reason| failure(400, &reason))?.repository;
-    let node = listing_node(api, &state, &volume)
-        .ok_or_else(|| failure(409, "no ready node runs a release that supports backups; start or upgrade a node"))?;
-    let list = VolumeRequest::ListBackups { volume: volume.clone(), repository };
-    let reason = match node_queries::call(api, &state, &node, list, LIST_BACKUPS_TIMEOUT).await {
-        Ok(VolumeResponse::Backups(mut backups)) => {
-            features::volume_operations::make_times_distinct(&mut backups);
-            let show = |backup| docker_api::VolumeBackup {
-                foreign: state.cluster().is_some_and(|cluster| !cluster.has_in_history(backup)),
-                ..convert::volume_backup(backup)
-            };
-            return Ok(json(&backups.iter().map(show).collect::<Vec<_>>()));
-        }
-        Ok(_) => "unexpected response; check that the node runs the same Swarmlite release".to_owned(),
-        Err(reason) => reason,
-    };
-    Err(failure(502, &format!("node {}: {reason}", node_queries::hostname(&state, &node))))
+    Ok(json(&backups.iter().map(show).collect::<Vec<_>>()))
 }
 
 /// Selects the node that reads the repository. The first choice is a node with a current copy of the volume, because
 /// such a node needs restic and repository access anyway. The next choices are this node, and then any available node.
-fn listing_node(api: &Api, state: &Snapshot, volume: &VolumeName) -> Option<NodeId> {
+pub(super) fn listing_node(api: &Api, state: &Snapshot, volume: &VolumeName) -> Option<NodeId> {
     let copies = state.volume(volume).into_iter().flat_map(|volume| &volume.copies);
     let current = copies.filter(|copy| !copy.services.is_empty()).map(|copy| copy.node.clone());
     let preferred = current.chain(api.deps().swarm.local().node_id).filter_map(|id| state.node(&id));

@@ -9,16 +9,10 @@ use diagnostics::protection::stale_copies::newer_than_backup;
 use docker_api::{DryRunReport, Failure};
 use engine::staging::{inodes_needed, space_needed};
 use features::volume_operations::{backup_name, choose_backups, foreign};
-use futures::{StreamExt as _, TryStreamExt as _, future, stream};
-use model::{BackupInfo, CopyOrigin, NodeId, VolumeName, VolumeOperation, VolumeRequest, VolumeResponse, VolumeUsage};
+use futures::{StreamExt as _, TryStreamExt as _, future};
+use model::{BackupInfo, CopyOrigin, NodeId, VolumeName, VolumeOperation, VolumeUsage};
 use std::collections::BTreeMap;
-use std::time::Duration;
 use store::Snapshot;
-
-/// The time that the target has to list the backups of one volume. It is shorter than the CLI's timeout.
-const LIST_TIMEOUT: Duration = Duration::from_secs(45);
-/// The maximum number of volumes whose backups are listed at a time.
-const CONCURRENT_LISTS_MAX: usize = 4;
 
 /// Returns the report for a restore that a user requested. Fails if a volume has no suitable backup.
 pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperation) -> Result<DryRunReport, Failure> {
@@ -26,7 +20,7 @@ pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperat
     let (names, to) = (Vec::from_iter(operation.volumes.keys().cloned()), hostname(state, target));
     let (existing, backups, on_target, obstacles) = future::join4(
         find_on_target(api, state, operation, target),
-        choose(api, state, operation, target),
+        choose(api, state, operation),
         node_queries::inspect(api, state, target, names.clone(), true, MEASURE_TIMEOUT),
         start_obstacles(api, state, operation, target),
     )
@@ -83,30 +77,17 @@ pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperat
     Ok(DryRunReport { changes: true, objects, ends, warnings, ..Default::default() })
 }
 
-/// Asks the target for the backups, and chooses among them as the restore would.
+/// Chooses among the backups as the restore would.
 async fn choose(
     api: &Api,
     state: &Snapshot,
     operation: &VolumeOperation,
-    target: &NodeId,
 ) -> Result<BTreeMap<VolumeName, BackupInfo>, Failure> {
     let repository = credentials(state).map_err(Failure::bad_request)?.repository;
-    let mut calls = Vec::new();
-    for name in operation.volumes.keys() {
-        let Some(stored) = backup_name(operation, name) else { continue };
-        let request = VolumeRequest::ListBackups { volume: stored.clone(), repository: repository.clone() };
-        calls.push(async move {
-            let reason = match node_queries::call(api, state, target, request, LIST_TIMEOUT).await {
-                Ok(VolumeResponse::Backups(backups)) => return Ok((name.clone(), backups)),
-                Ok(_) => "unexpected response; check that the node runs the same Swarmlite release".to_owned(),
-                Err(reason) => reason,
-            };
-            let node = hostname(state, target);
-            Err(Failure::new(502, format!("cannot list the backups of volume {stored}: node {node}: {reason}")))
-        });
-    }
-    let listed: BTreeMap<VolumeName, Vec<BackupInfo>> =
-        stream::iter(calls).buffered(CONCURRENT_LISTS_MAX).try_collect().await?;
+    let stored = || operation.volumes.keys().filter_map(|name| Some((name, backup_name(operation, name)?)));
+    let points = super::stack_backup::points(api, state, stored().map(|(_, stored)| stored.clone()).collect()).await?;
+    let listed =
+        stored().map(|(name, stored)| (name.clone(), model::BackupPoint::backups_in(&points, stored))).collect();
     choose_backups(state, operation, &repository.location, listed, api.now()).map_err(|e| Failure::new(404, e.message))
 }
 

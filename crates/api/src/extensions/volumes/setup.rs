@@ -57,7 +57,11 @@ pub(crate) async fn prepare(api: &Api, request: Request) -> Result<Reply, Failur
         return Err(failed(&state, &node, &error.message, &advice));
     }
     let recovery_file = Secret(setup.recovery_file().to_text());
-    Ok(json(&BackupPreparation { missing, credentials: setup.values, recovery_file }))
+    let host_paths = match setup.policy(labels::POLICY_BACKUP_HOST_PATHS) {
+        "on" => super::stack_backup::host_path_sizes(api, &state).await,
+        _ => Vec::new(),
+    };
+    Ok(json(&BackupPreparation { missing, credentials: setup.values, recovery_file, host_paths }))
 }
 
 /// `POST /swarmlite/backup/setup`

@@ -1,12 +1,12 @@
-//! The `backup run`, `backup ls` and `backup restore` commands, which act on all data of a stack.
+//! The `backup run`, `ls`, `restore` and `undo` commands, which act on all data of a stack.
 
-use crate::client::ClientError;
 use crate::commands::ShowArgs;
 use crate::commands::project_files::{project_name, required_project_name};
 use crate::commands::volume::backups::{parse_time, selecting_time};
 use crate::commands::volume::operation::Output;
-use crate::commands::volume::stack_backup::back_up_all;
-use crate::commands::volume::stack_restore::{confirm, request_plan, restore_together, show_plans};
+use crate::commands::volume::operation::running_tasks;
+use crate::commands::volume::stack_backup::back_up;
+use crate::commands::volume::stack_restore::{confirm, follow};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::{ago, lowercase_first, whole_seconds};
@@ -14,11 +14,11 @@ use crate::format::view::{Row, TableView, row};
 use crate::format::{short_id, size};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use deploy::backup::points::{self, Point, Restore};
+use deploy::backup::request;
 use deploy::project::short_name;
 use deploy::stack_name;
-use docker_api::{BackupScope, VolumeRestoreRequest};
-use std::collections::BTreeSet;
+use docker_api::client::escape;
+use docker_api::{BackupPoint, StackRestore, StackRestoreRequest};
 
 /// Arguments of `backup run`.
 #[derive(Args, Debug)]
@@ -57,36 +57,57 @@ pub(crate) struct RestoreArgs {
     stack: Option<String>,
 }
 
+/// Arguments of `backup undo`.
+#[derive(Args, Debug)]
+pub(crate) struct UndoArgs {
+    /// Do not prompt before replacing data
+    #[arg(short, long)]
+    force: bool,
+    /// Stack name (default: the Compose project in this directory)
+    #[arg(value_parser = stack_name)]
+    stack: Option<String>,
+}
+
 const VIEW: TableView = TableView {
-    table: "{{.Time}}\t{{.Created}}\t{{.Size}}\t{{.Volumes}}\t{{.Swarm}}",
+    table: "{{.Time}}\t{{.Created}}\t{{.Size}}\t{{.Volumes}}\t{{.Swarm}}\t{{.Version}}\t{{.Missing}}",
     quiet: "{{.Time}}",
-    headers: &[("Time", "TIME"), ("Created", "CREATED"), ("Size", "SIZE"), ("Volumes", "VOLUMES"), ("Swarm", "SWARM")],
+    headers: &[
+        ("Time", "TIME"),
+        ("Created", "CREATED"),
+        ("Size", "SIZE"),
+        ("Volumes", "VOLUMES"),
+        ("Swarm", "SWARM"),
+        ("Version", "VERSION"),
+        ("Missing", "MISSING"),
+    ],
 };
 
 pub(super) async fn run(ctx: &Context, args: &RunArgs) -> Result<(), CliError> {
-    back_up_all(ctx, project_name(ctx, args.stack.as_deref()).await?.as_deref(), &mut Output::new(args.quiet)).await
+    back_up(ctx, project_name(ctx, args.stack.as_deref()).await?.as_deref(), &mut Output::new(args.quiet))
+        .await
+        .map(drop)
 }
 
-/// Lists the points in time to which the stack's data can return, oldest first.
+/// Lists the points to which the stack's data can return, oldest first.
 pub(super) async fn list(ctx: &Context, args: &ListArgs) -> Result<(), CliError> {
     let stack = required_project_name(ctx, args.stack.as_deref()).await?;
-    let scope = deploy::backup::scope(ctx, Some(&stack)).await?;
-    let backups = deploy::backup::list(ctx, &scope).await?;
-    let points = points::points(&backups);
-    let times = Vec::from_iter(points.iter().map(Point::time));
-    let rows = points.iter().enumerate().map(|(index, point)| {
-        let volumes = BTreeSet::from_iter(point.backups.iter().map(|b| short_name(&stack, &b.volume)));
+    let path = format!("/swarmlite/stacks/{}/backups", escape(&stack));
+    let points: Vec<BackupPoint> = request(ctx, "GET", &path, &[], None::<&()>).await?;
+    let times = Vec::from_iter(points.iter().map(|point| point.backup.time));
+    let rows = points.iter().enumerate().map(|(index, BackupPoint { backup, volumes, version, missing, .. })| {
         row! {
             "Time": selecting_time(&times, index),
-            "Created": ago(point.time(), ctx.now()),
-            "Size": point.size().map_or("N/A".to_owned(), size::unsigned),
-            "Volumes": Vec::from_iter(volumes).join(", "),
-            "Swarm": point.other_swarm().map_or("this swarm".to_owned(), |id| format!("other ({})", short_id(id))),
+            "Created": ago(backup.time, ctx.now()),
+            "Size": backup.size.map_or("N/A".to_owned(), size::unsigned),
+            "Volumes": Vec::from_iter(volumes.iter().map(|name| short_name(&stack, name))).join(", "),
+            "Swarm": if backup.foreign { format!("other ({})", short_id(&backup.swarm_id)) } else { "this swarm".to_owned() },
+            "Version": if *version == 0 { String::new() } else { version.to_string() },
+            "Missing": missing.join(", "),
         }
     });
     ctx.list(&VIEW, &rows.collect::<Vec<Row>>(), args.flags.format.as_deref(), args.flags.quiet)?;
     if points.is_empty() {
-        ctx.note(no_backups(&stack, &scope));
+        ctx.note(format_args!("The repository has no backups of stack {stack}: run `swarmlite backup run {stack}`."));
     }
     Ok(())
 }
@@ -94,66 +115,51 @@ pub(super) async fn list(ctx: &Context, args: &ListArgs) -> Result<(), CliError>
 pub(super) async fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), CliError> {
     let at = args.at.as_ref().map(|text| parse_time(text, ctx.now())).transpose().map_err(CliError::Text)?;
     let stack = required_project_name(ctx, args.stack.as_deref()).await?;
-    let scope = deploy::backup::scope(ctx, Some(&stack)).await?;
-    let backups = deploy::backup::list(ctx, &scope).await?;
-    let points = points::points(&backups);
-    let point = points::select(&points, at).ok_or_else(|| match points.first() {
-        None => CliError::Text(no_backups(&stack, &scope)),
-        Some(oldest) => CliError::text(format!(
-            "stack {stack} has no backup from that time or earlier: the oldest is from {}; see `swarmlite backup ls`",
-            whole_seconds(oldest.time())
-        )),
-    })?;
-    let plan = point.restore(&scope, &backups);
-    if at.is_none() && point.other_swarm().is_none() {
-        require_no_hidden_backups(ctx, &stack, &points, &plan).await?;
-    }
-    let (time, age) = (whole_seconds(point.time()), lowercase_first(&ago(point.time(), ctx.now())));
-    ctx.line(format_args!("Restoring the data of stack {stack} to {time} ({age}):"))?;
-    let output = &mut Output::new(false);
-    show_plans(ctx, &plan.requests, output).await?;
-    for name in &plan.without_backup {
-        ctx.line(format_args!("  volume {name}: stays as it is, because it has no backup from that time or earlier"))?;
-    }
-    scope.omitted.iter().try_for_each(|mount| ctx.line(format_args!("  {}: stays as it is", mount.name)))?;
-    if let Some(swarm) = point.other_swarm() {
-        ctx.note(format_args!("Warning: another swarm ({}) took these backups", short_id(swarm)));
-    }
-    if plan.requests.len() > 1 && scope.restore_node.is_empty() {
-        ctx.note("Warning: no single node can run all services with these volumes, so they stay on several");
-    }
-    if !args.force {
-        let question = format!("This replaces the data of stack {stack}. The current data stays as stale copies.");
-        confirm(ctx, &question, "--force").await?;
-    }
-    restore_together(ctx, &stack, &plan.requests, output).await
+    replace_data(ctx, &stack, StackRestoreRequest { at, ..StackRestoreRequest::default() }, args.force).await
 }
 
-/// Fails if the manager finds that this swarm's newest backups may be those of volumes that started empty.
-async fn require_no_hidden_backups(
+pub(super) async fn undo(ctx: &Context, args: &UndoArgs) -> Result<(), CliError> {
+    let stack = required_project_name(ctx, args.stack.as_deref()).await?;
+    let sent = StackRestoreRequest { is_undo: true, ..StackRestoreRequest::default() };
+    let plan = send(ctx, &stack, &StackRestoreRequest { is_dry_run: true, ..sent.clone() }).await?;
+    let Some(version) = plan.version else { return replace_data(ctx, &stack, sent, args.force).await };
+    ctx.line(format_args!(
+        "Returning stack {stack} to version {version}, and to its data of {}.",
+        whole_seconds(plan.time)
+    ))?;
+    if !args.force {
+        confirm(ctx, &consequence(&stack), "--force").await?;
+    }
+    crate::commands::stack::deploy::undo_rollback(ctx, &stack, version).await
+}
+
+async fn send(ctx: &Context, stack: &str, sent: &StackRestoreRequest) -> Result<StackRestore, CliError> {
+    request(ctx, "POST", &format!("/swarmlite/stacks/{}/restore", escape(stack)), &[], Some(sent)).await
+}
+
+fn consequence(stack: &str) -> String {
+    format!("This replaces the data of stack {stack}. The current data is kept.")
+}
+
+/// Shows a restore, asks unless `is_confirmed`, and follows it.
+async fn replace_data(
     ctx: &Context,
     stack: &str,
-    points: &[Point<'_>],
-    plan: &Restore,
+    mut sent: StackRestoreRequest,
+    is_confirmed: bool,
 ) -> Result<(), CliError> {
-    let Some(other) = points.iter().rfind(|point| point.other_swarm().is_some()) else { return Ok(()) };
-    for (volume, request) in &plan.requests {
-        let newest = VolumeRestoreRequest { backup: String::new(), ..request.clone() };
-        if let Err(CliError::Client(ClientError::Daemon { status: 404, .. })) = request_plan(ctx, volume, &newest).await
-        {
-            return Err(CliError::text(format!(
-                "this swarm's backups of volume {volume} may lack the data of an earlier swarm: choose a time from \
-                 `swarmlite backup ls {stack}`, such as the other swarm's last with --at {}\nNothing was changed.",
-                whole_seconds(other.time())
-            )));
-        }
+    let output = &mut Output::new(false);
+    output.before = running_tasks(ctx).await;
+    let mut restore = send(ctx, stack, &StackRestoreRequest { is_dry_run: !is_confirmed, ..sent.clone() }).await?;
+    let (time, age) = (whole_seconds(restore.time), lowercase_first(&ago(restore.time, ctx.now())));
+    ctx.line(format_args!("Restoring the data of stack {stack} to {time} ({age}):"))?;
+    restore.changes.iter().try_for_each(|line| ctx.line(format_args!("  {line}")))?;
+    output.warn(ctx, &restore.warnings);
+    if !is_confirmed {
+        confirm(ctx, &consequence(stack), "--force").await?;
+        // Another backup may have been taken meanwhile.
+        sent.at = Some(restore.time);
+        restore = send(ctx, stack, &sent).await?;
     }
-    Ok(())
-}
-
-fn no_backups(stack: &str, scope: &BackupScope) -> String {
-    match scope.groups.is_empty() {
-        true => format!("Stack {stack} has no volumes that backups cover: see `swarmlite status {stack}`."),
-        false => format!("The repository has no backups of stack {stack}: run `swarmlite backup run {stack}`."),
-    }
+    follow(ctx, stack, restore.operations, output).await
 }

@@ -3,7 +3,7 @@
 use super::absolute;
 use crate::commands::swarm::unlock;
 use crate::commands::volume::operation::Output;
-use crate::commands::volume::stack_backup::back_up_all;
+use crate::commands::volume::stack_backup::back_up;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::{CliError, EXIT_INTERRUPTED, until_interrupted};
 use crate::format::count;
@@ -40,8 +40,8 @@ struct Destination {
 
 pub(super) async fn setup(ctx: &Context, args: &SetupArgs) -> Result<(), CliError> {
     let path = until_interrupted(configure(ctx, args)).await?;
-    ctx.line("\nBacking up all volumes and the swarm's state")?;
-    let backup = back_up_all(ctx, None, &mut Output::new(false)).await;
+    ctx.line("\nBacking up all data and the swarm's state")?;
+    let backup = back_up(ctx, None, &mut Output::new(false)).await.map(drop);
     ctx.line(format_args!(
         "\nThe recovery file is {0}.\nKeep a copy of it elsewhere, such as in a password manager: nothing can be \
          restored without it.\nIf all servers are lost, run `swarmlite recover {0} HOST…`.",
@@ -66,6 +66,7 @@ async fn configure(ctx: &Context, args: &SetupArgs) -> Result<PathBuf, CliError>
     if !prepared.missing.is_empty() {
         return Err(missing(&prepared.missing));
     }
+    list_host_paths(ctx, &prepared.host_paths)?;
     let time = write_time(&path, existing.as_ref(), &swarm, &prepared.credentials)?;
     if time == WriteTime::BeforeSetup {
         write(ctx, &path, &prepared.recovery_file).await?;
@@ -85,6 +86,20 @@ async fn configure(ctx: &Context, args: &SetupArgs) -> Result<PathBuf, CliError>
         ctx.note(format_args!("Warning: {} is in a Git checkout; never commit it", path.display()));
     }
     Ok(path)
+}
+
+fn list_host_paths(ctx: &Context, paths: &[docker_api::HostPathSize]) -> Result<(), CliError> {
+    if paths.is_empty() {
+        return Ok(());
+    }
+    ctx.line("Backups include these host paths:")?;
+    for docker_api::HostPathSize { stack, path, size } in paths {
+        ctx.line(format_args!(
+            "  {path} of {stack} ({})",
+            size.map_or("size unknown".to_owned(), text::size::unsigned)
+        ))?;
+    }
+    ctx.line("To leave one out, name it in its service's label swarmlite.backup.exclude.")
 }
 
 fn report(ctx: &Context, repository: &str, response: &BackupSetupResponse) -> Result<(), CliError> {

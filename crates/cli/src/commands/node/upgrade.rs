@@ -1,9 +1,10 @@
 //! The `node upgrade` command.
 
+use crate::client::ClientError;
 use crate::commands::plan::{EXIT_CHANGES, PlanFlag};
 use crate::commands::provisioning::SourceFlags;
 use crate::commands::volume::operation::Output;
-use crate::commands::volume::stack_backup::back_up_state;
+use crate::commands::volume::operation::Started;
 use crate::context::Context;
 use crate::error::CliError;
 use clap::Args;
@@ -35,11 +36,15 @@ pub(super) async fn run(ctx: &Context, args: &UpgradeArgs) -> Result<(), CliErro
 
 /// Backs up the swarm's state if the swarm has backups, because no earlier release opens the upgraded state.
 async fn back_up(ctx: &Context) -> Result<(), CliError> {
-    if !deploy::backup::scope(ctx, None).await.is_ok_and(|scope| scope.has_state_key == Some(true)) {
-        ctx.note("Warning: the upgrade takes no backup of the swarm's state; see `swarmlite backup setup`");
-        return Ok(());
-    }
-    back_up_state(ctx, &mut Output::new(false)).await.inspect_err(|_| {
-        ctx.note("No node was upgraded, because the backup of the swarm's state has failed:");
-    })
+    let output = &mut Output::new(false);
+    let result = match Started::post(ctx, "/swarmlite/backup/upload", &serde_json::json!({}), output).await {
+        // The swarm has no repository, or no key for its state.
+        Err(CliError::Client(ClientError::Daemon { status: 400, .. })) => {
+            ctx.note("Warning: the upgrade takes no backup of the swarm's state; see `swarmlite backup setup`");
+            return Ok(());
+        }
+        Err(error) => Err(error),
+        Ok(started) => started.wait(ctx, output).await.map(drop),
+    };
+    result.inspect_err(|_| ctx.note("No node was upgraded, because the backup of the swarm's state has failed:"))
 }

@@ -12,7 +12,7 @@ pub(super) fn format(recovery: &Recovery, data: &Data, sites: &Sites, manager: &
     let age =
         |name: &str, time: GoTime| format!("{name}\t{}\t{}", whole_seconds(time), lowercase_first(&ago(time, now)));
     let state = age("the swarm's state", GoTime::from_unix_ns(recovery.state_time.0));
-    let volumes = data.restored.iter().map(|(name, time)| age(&format!("volume {name}"), *time));
+    let volumes = data.restored.iter().map(|(name, time)| age(name, *time));
     let mut paragraphs = vec![table("The data is from these backups:", volumes.chain([state]))];
     paragraphs.extend(recovery.notes.iter().cloned());
     if sites.needs_encryption {

@@ -37,6 +37,7 @@ use with_data::{DataRollback, ShownBackup};
 
 /// The `State` of `--format json` if the command has failed for another reason than the outcome of its version.
 const ERROR_STATE: &str = "error";
+const DEFAULT_TIMEOUT: &str = "10m";
 
 /// Arguments of `stack deploy`.
 #[derive(Args, Debug)]
@@ -118,7 +119,7 @@ struct DeployFlags {
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait for a service that makes no progress, for a running job, and for the data of a copy
-    #[arg(long, default_value = "10m", value_parser = opts::duration, value_name = "duration")]
+    #[arg(long, default_value = DEFAULT_TIMEOUT, value_parser = opts::duration, value_name = "duration")]
     timeout: GoDuration,
     /// Suppress progress output
     #[arg(short, long)]
@@ -245,6 +246,26 @@ pub(crate) async fn rollback(ctx: &Context, args: &ProjectArgs<RollbackArgs>) ->
     let mut invocation = Invocation::new(ctx, &args.flags.flags, DeploymentPolicy::DEPLOY, args.format.is_some());
     let result = invocation.rollback(&args.flags, args.stack.as_deref()).await;
     invocation.print_json(ctx, result)
+}
+
+/// Returns to `version`, and to the data that a rollback with data has replaced.
+pub(crate) async fn undo_rollback(ctx: &Context, stack: &str, version: u64) -> Result<(), CliError> {
+    let timeout = opts::duration(DEFAULT_TIMEOUT).map_err(CliError::text)?;
+    let flags = DeployFlags {
+        plan: PlanFlag { plan: false },
+        detach: None,
+        release_data: Vec::new(),
+        wait: true,
+        timeout,
+        quiet: false,
+    };
+    let mut invocation = Invocation::new(ctx, &flags, DeploymentPolicy::DEPLOY, false);
+    stack.clone_into(&mut invocation.report.progress.stack);
+    let options = Options { restores_data: true, undoes_restore: true, ..invocation.options() };
+    let session = invocation.open("Rolling back", stack).await?;
+    let outcome = with_data::roll_back(ctx, &session, stack, version, options, false).await?;
+    drop(session);
+    invocation.finish(stack, outcome).await
 }
 
 // === impl UserImages ===

@@ -24,6 +24,7 @@ pub(super) fn operation_name(operation: &VolumeOperation) -> String {
 fn subject(operation: &VolumeOperation) -> String {
     let names: Vec<&str> = operation.volumes.iter().map(|volume| volume.name.as_str()).collect();
     match names[..] {
+        _ if !operation.stack.is_empty() => format!("stack {}", operation.stack),
         [] if operation.kind == "repository-check" => "the backup repository".to_owned(),
         [] => "the swarm's state".to_owned(),
         [name] => format!("volume {name}"),
@@ -45,6 +46,8 @@ pub(super) fn phase(operation: &VolumeOperation) -> String {
         ),
         ("queued", _) => "Waiting for other volume operations to finish".to_owned(),
         ("preparing", "move") => format!("Preparing node {target}"),
+        ("preparing", "restore") if !operation.stack.is_empty() => format!("Preparing node {target}"),
+        ("stopping", "restore") if !operation.stack.is_empty() => "Stopping the stack".to_owned(),
         ("preparing" | "copying", "restore") if !operation.method.is_empty() => format!("Preparing node {target}"),
         ("preparing", "restore") => format!("Selecting the backup and preparing node {target}"),
         ("preparing", _) if operation.method == "command" => "Running the backup command".to_owned(),
@@ -71,6 +74,9 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     let (source, target) = (hostname(operation.source.as_ref()), hostname(operation.target.as_ref()));
     let mut lines = match operation.kind.as_str() {
         "move" => vec![format!("Moved {subject} from node {source} to node {target}.")],
+        "restore" if operation.method == "stale-copy" && !operation.stack.is_empty() => {
+            vec![format!("Returned {subject} to its earlier data on node {target}.")]
+        }
         "restore" if operation.method == "stale-copy" && volumes.iter().flat_map(all_copies).any(|c| c.foreign) => {
             vec![
                 format!("Switched {subject} to the selected data on node {target}."),
@@ -103,6 +109,14 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     if let Some(held) = operation.hold_duration.filter(|_| volumes.iter().any(|volume| !volume.services.is_empty())) {
         lines.push(format!("The tasks were stopped for {}.", GoDuration(held.0 - held.0 % 1_000_000)));
     }
+    let directories =
+        operation.volumes.iter().filter(|volume| !volume.directory.is_empty() && operation.method.is_empty());
+    lines.extend(directories.map(|volume| {
+        let (path, id) = (&volume.directory, &operation.id);
+        format!(
+            "Any previous content of {path} stays beside or inside it, in a directory whose name ends with {id:.8}."
+        )
+    }));
     // Only a move or a restore has a target, and only these leave stale copies.
     if operation.target.is_some() {
         lines.extend(volumes.iter().filter_map(stale_copies));

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const OPERATIONS_PATH: &str = "/swarmlite/volume-operations";
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request is repeated while the daemon is unreachable or the swarm has no leader.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to wait for the cleanup once the outcome is known.
@@ -48,14 +48,13 @@ pub(crate) struct WaitFlags {
 /// An operation that the swarm has accepted.
 pub(crate) struct Started {
     operation: VolumeOperation,
-    /// The swarm's tasks from before the operation, if they are known.
-    before: Option<Vec<Task>>,
 }
 
 /// What a command shows of its operations.
 pub(crate) struct Output {
     quiet: bool,
-    awaits_tasks: bool,
+    /// The swarm's tasks from before the operations, if they are known.
+    pub(crate) before: Option<Vec<Task>>,
     /// The warnings so far.
     warnings: BTreeSet<String>,
 }
@@ -64,17 +63,20 @@ pub(crate) struct Output {
 
 impl Started {
     /// Starts an operation with a `POST` request.
-    pub(crate) async fn post(ctx: &Context, path: &str, body: &impl Serialize) -> Result<Started, CliError> {
-        // If the daemon cannot answer, the request that starts the operation has the more useful error.
-        let wanted = opts::filters_query(&[("desired-state".to_owned(), "running".to_owned())]);
-        let before = ctx.client.get("/tasks", &wanted).await.ok();
+    pub(crate) async fn post(
+        ctx: &Context,
+        path: &str,
+        body: &impl Serialize,
+        output: &mut Output,
+    ) -> Result<Started, CliError> {
+        output.before = running_tasks(ctx).await;
         let response = ctx.client.post(path, &[], body).await?;
-        Ok(Started { operation: decode(&format!("POST {path}"), &response)?, before })
+        Ok(Started { operation: decode(&format!("POST {path}"), &response)? })
     }
 
     /// Waits for the operation, prints its outcome, and returns its last state.
     pub(crate) async fn wait(self, ctx: &Context, output: &mut Output) -> Result<VolumeOperation, CliError> {
-        wait_with_tasks(ctx, self.operation, output, self.before.as_deref()).await
+        wait_with_tasks(ctx, self.operation, output).await
     }
 }
 
@@ -83,17 +85,7 @@ impl Started {
 impl Output {
     /// Returns the output of a command that also waits until the stopped tasks run again.
     pub(crate) fn new(quiet: bool) -> Output {
-        Output { quiet, awaits_tasks: true, warnings: BTreeSet::new() }
-    }
-
-    /// Returns the output of a command that keeps the services stopped.
-    pub(crate) fn without_tasks(quiet: bool) -> Output {
-        Output { awaits_tasks: false, ..Output::new(quiet) }
-    }
-
-    /// Continues this output in a command that now keeps the services stopped.
-    pub(crate) fn for_stopped_services(&self) -> Output {
-        Output { warnings: self.warnings.clone(), ..Output::without_tasks(self.quiet) }
+        Output { quiet, before: None, warnings: BTreeSet::new() }
     }
 
     /// Prints the warnings that have not been printed yet.
@@ -105,7 +97,7 @@ impl Output {
 
 impl From<VolumeOperation> for Started {
     fn from(operation: VolumeOperation) -> Started {
-        Started { operation, before: None }
+        Started { operation }
     }
 }
 
@@ -115,21 +107,19 @@ pub(super) async fn start(ctx: &Context, path: &str, body: &impl Serialize, flag
         let response = ctx.client.post(path, &[], body).await?;
         return wait(ctx, decode(&format!("POST {path}"), &response)?, flags).await.map(drop);
     }
-    Started::post(ctx, path, body).await?.wait(ctx, &mut Output::new(flags.quiet)).await.map(drop)
+    let output = &mut Output::new(flags.quiet);
+    Started::post(ctx, path, body, output).await?.wait(ctx, output).await.map(drop)
 }
 
-/// Returns the operations of a volume, or all operations for an empty name. The newest is first.
-pub(crate) async fn list(ctx: &Context, volume: &str) -> Result<Vec<VolumeOperation>, ClientError> {
-    get_with_retries(ctx, OPERATIONS_PATH, &[("volume", volume.to_owned())]).await
+/// Returns the tasks that should run. If the daemon cannot answer, the request that follows has the more useful error.
+pub(crate) async fn running_tasks(ctx: &Context) -> Option<Vec<Task>> {
+    ctx.client.get("/tasks", &opts::filters_query(&[("desired-state".to_owned(), "running".to_owned())])).await.ok()
 }
 
-/// Waits for the volume's operation, whatever its outcome. Returns false if none is in progress.
-pub(crate) async fn wait_until_idle(ctx: &Context, volume: &str) -> Result<bool, CliError> {
-    let Some(mut other) = list(ctx, volume).await?.into_iter().find(|other| other.outcome.is_empty()) else {
-        return Ok(false);
-    };
+/// Waits for an operation that another command has started, whatever its outcome.
+pub(crate) async fn wait_for_other(ctx: &Context, mut other: VolumeOperation) -> Result<(), CliError> {
     ctx.line(format_args!("Waiting for the {} that is in progress", describe::operation_name(&other)))?;
-    until_interrupted(follow(ctx, &mut other, None)).await.map(|()| true)
+    until_interrupted(follow(ctx, &mut other, None)).await
 }
 
 /// Like [`start`], for an operation that has no volumes and no parameters.
@@ -149,16 +139,31 @@ pub(super) async fn wait(
         output.warn(ctx, &started.warnings);
         return ctx.line(&started.id).map(|()| started);
     }
-    wait_with_tasks(ctx, started, output, None).await
+    wait_with_tasks(ctx, started, output).await
 }
 
-/// Waits for an operation and prints its outcome. If it stopped tasks, also waits until they run again. `before` has
-/// the swarm's tasks from before the operation, if they are known.
+/// Waits for an operation and prints its outcome. If it stopped tasks, also waits until they run again.
 async fn wait_with_tasks(
+    ctx: &Context,
+    operation: VolumeOperation,
+    output: &mut Output,
+) -> Result<VolumeOperation, CliError> {
+    let operation = wait_for_outcome(ctx, operation, output).await?;
+    until_interrupted(report_success(ctx, &operation, output)).await?;
+    operation.missing.iter().for_each(|gap| ctx.note(format_args!("Not backed up: {gap}")));
+    let name = describe::operation_name(&operation);
+    match (&operation.missing[..], operation.state_error.as_str()) {
+        ([], "") => Ok(operation),
+        ([], error) => Err(CliError::text(format!("the {name} lacks the swarm's state: {error}"))),
+        _ => Err(CliError::text(format!("the {name} lacks some of its data"))),
+    }
+}
+
+/// Shows the progress of an operation, and returns its last state if it succeeds.
+pub(super) async fn wait_for_outcome(
     ctx: &Context,
     mut operation: VolumeOperation,
     output: &mut Output,
-    before: Option<&[Task]>,
 ) -> Result<VolumeOperation, CliError> {
     output.warn(ctx, &operation.warnings);
     let columns = || terminal::size().map_or(DEFAULT_COLUMNS, |[_, columns]| usize::from(columns));
@@ -181,7 +186,7 @@ async fn wait_with_tasks(
             ));
             followed
         }
-        "succeeded" => until_interrupted(report_success(ctx, &operation, before, output)).await.and(followed),
+        "succeeded" => followed,
         "canceled" => Err(CliError::text(format!("the {name} was canceled"))),
         _ => {
             let failure = CliError::text(format!("the {name} failed: {}", operation.error));
@@ -190,7 +195,7 @@ async fn wait_with_tasks(
             }
             ctx.note(failure);
             let back = get_with_retries(ctx, &format!("{OPERATIONS_PATH}/{}", operation.return_id), &[]).await?;
-            Box::pin(wait_with_tasks(ctx, back, output, before)).await.and(Err(CliError::Silent(1)))
+            Box::pin(wait_with_tasks(ctx, back, output)).await.and(Err(CliError::Silent(1)))
         }
     }?;
     Ok(operation)
@@ -234,11 +239,13 @@ async fn follow(
 ) -> Result<(), CliError> {
     let (started, mut decided_at) = (Instant::now(), None);
     loop {
-        let is_shown = operation.phase != "queued" || started.elapsed() >= QUEUE_NOTICE_DELAY;
+        let is_shown = (operation.phase != "queued" || started.elapsed() >= QUEUE_NOTICE_DELAY)
+            && (operation.stack.is_empty() || operation.outcome.is_empty());
         if let Some(progress) = progress.as_mut().filter(|_| is_shown) {
             ctx.out(&progress.update(operation))?;
         }
-        if operation.phase == "finished" {
+        // The cleanup after a stack's operation has nothing that a user would wait for.
+        if operation.phase == "finished" || !operation.stack.is_empty() && !operation.outcome.is_empty() {
             return Ok(());
         }
         if !operation.outcome.is_empty() && decided_at.get_or_insert_with(Instant::now).elapsed() > CLEANUP_TIMEOUT {
@@ -273,14 +280,10 @@ pub(crate) async fn get_with_retries<T: DeserializeOwned>(
     }
 }
 
-async fn report_success(
-    ctx: &Context,
-    operation: &VolumeOperation,
-    before: Option<&[Task]>,
-    output: &Output,
-) -> Result<(), CliError> {
+async fn report_success(ctx: &Context, operation: &VolumeOperation, output: &Output) -> Result<(), CliError> {
     let mut volumes: Vec<SwarmVolume> = Vec::new();
-    for volume in operation.volumes.iter().filter(|_| operation.kind != "remove") {
+    for volume in operation.volumes.iter().filter(|own| own.host_path.is_empty() && node_of_tasks(operation).is_some())
+    {
         volumes.push(get_with_retries(ctx, &path(&volume.name), &[]).await?);
     }
     describe::success(operation, &volumes, ctx.now()).iter().try_for_each(|line| ctx.line(line))?;
@@ -291,12 +294,22 @@ async fn report_success(
         let context = if operation.kind == "backup" { "old backups were not deleted: " } else { "" };
         ctx.note(format_args!("Warning: {context}{}", failure.error));
     }
-    let Some(node) = node_of_tasks(operation).filter(|_| output.awaits_tasks) else { return Ok(()) };
+    let Some(node) = node_of_tasks(operation) else { return Ok(()) };
     let copies = volumes.iter().flat_map(|volume| &volume.copies).filter(|copy| copy.node.id == node.id);
     let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.services).collect_set();
+    wait_for_services(ctx, names.into_iter(), operation, output).await
+}
+
+/// Waits until the services that the operation has stopped run again.
+pub(super) async fn wait_for_services(
+    ctx: &Context,
+    names: impl Iterator<Item = &String>,
+    operation: &VolumeOperation,
+    output: &Output,
+) -> Result<(), CliError> {
     let deadline = Instant::now() + TASK_START_TIMEOUT;
     for name in names {
-        let waiting = wait_for_service(ctx, name, operation, before, output.quiet);
+        let waiting = wait_for_service(ctx, name, operation, output.before.as_deref(), output.quiet);
         tokio::time::timeout_at(deadline, waiting).await.map_err(|_| {
             CliError::text(format!(
                 "the {} succeeded, but service {name} is not running after {}; run `swarmlite service why {name}`",
@@ -377,7 +390,10 @@ async fn wait_for_service(
 
 /// Returns the service's slots that have a running task on one of the operation's nodes.
 fn running_slots(tasks: &[Task], service_id: &str, operation: &VolumeOperation) -> Vec<u64> {
-    let is_on_node = |task: &Task| operation.source.iter().chain(&operation.target).any(|node| node.id == task.node_id);
+    let is_on_node = |task: &Task| {
+        !operation.stack.is_empty()
+            || operation.source.iter().chain(&operation.target).any(|node| node.id == task.node_id)
+    };
     let running = tasks.iter().filter(|task| task.service_id == service_id && is_running(task) && is_on_node(task));
     running.map(|task| task.slot).collect()
 }

@@ -1,94 +1,41 @@
-//! The steps that `backup restore` and `rollback --with-data` share.
+//! Shows the progress of a stack's restore, for `backup restore`, `backup undo` and `rollback --with-data`.
 
-use crate::client::escape;
-use crate::commands::volume;
-use crate::commands::volume::operation::{Output, Started};
+use super::operation::{self, Output};
 use crate::context::Context;
-use crate::error::{CliError, until_interrupted};
+use crate::error::CliError;
 use crate::terminal;
 use deploy::Context as _;
-use docker_api::{DryRunReport, PlanEnd, Service, StopRequest, VolumeRestoreRequest};
+use docker_api::{GoDuration, Service, VolumeOperation};
+use tokio::time::Instant;
 
-/// Restores, each with the volume to which it is addressed.
-type Requests = [(String, VolumeRestoreRequest)];
-
-fn path(volume: &str) -> String {
-    format!("{}/restore", volume::path(volume))
-}
-
-pub(crate) async fn request_plan(
-    ctx: &Context,
-    volume: &str,
-    request: &VolumeRestoreRequest,
-) -> Result<DryRunReport, CliError> {
-    deploy::plan::request(ctx, &path(volume), &[], request, &[]).await
-}
-
-/// Prints what the restores replace. Fails if one of them would, so that no part of the data returns alone.
-pub(crate) async fn show_plans(ctx: &Context, requests: &Requests, output: &mut Output) -> Result<(), CliError> {
-    for (volume, request) in requests {
-        let report = plan_restore(ctx, volume, request).await?;
-        report.objects.iter().try_for_each(|line| ctx.line(format_args!("  {line}")))?;
-        output.warn(ctx, &report.warnings);
-    }
-    Ok(())
-}
-
-/// Returns the plan of a restore. Fails if the restore would.
-pub(crate) async fn plan_restore(
-    ctx: &Context,
-    volume: &str,
-    request: &VolumeRestoreRequest,
-) -> Result<DryRunReport, CliError> {
-    let report = request_plan(ctx, volume, request).await?;
-    if report.end() != PlanEnd::Settled {
-        let causes = report.warnings.join("\n");
-        return Err(CliError::text(format!("cannot restore volume {volume}:\n{causes}\nNothing was changed.")));
-    }
-    Ok(report)
-}
-
-/// Like [`restore_all`], but keeps the stack stopped until all its data is back. Each restore on its own restarts its
-/// services, which would then write to data of two different times.
-pub(crate) async fn restore_together(
+/// Waits for the operations of a restore, and until the stack runs again. Prints the outage and the way back.
+pub(crate) async fn follow(
     ctx: &Context,
     stack: &str,
-    requests: &Requests,
+    operations: Vec<VolumeOperation>,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    if requests.len() == 1 {
-        return restore_all(ctx, requests, output).await;
+    let mut ended = Vec::new();
+    for operation in operations {
+        ended.push(operation::wait_for_outcome(ctx, operation, output).await?);
     }
+    let released_at = Instant::now();
+    for operation in &ended {
+        super::describe::success(operation, &[], ctx.now()).iter().try_for_each(|line| ctx.line(line))?;
+    }
+    ctx.line(format_args!("The replaced data is kept. To return to it, run `swarmlite backup undo {stack}`."))?;
     let services: Vec<Service> = deploy::list_in_stack(ctx, "/services", stack).await?;
-    let (stopped, running): (Vec<_>, Vec<_>) =
-        services.iter().filter(|service| service.one_off_of.is_empty()).partition(|service| service.is_stopped);
-    // A stack starts in the order of its dependencies, but would also start the services that the user has stopped.
-    let targets = match stopped.is_empty() {
-        true => vec![format!("stacks/{}", escape(stack))],
-        false => running.iter().map(|service| format!("services/{}", service.id)).collect(),
-    };
-    let post = async |verb: &str| {
-        for target in &targets {
-            ctx.client.post(&format!("/swarmlite/{target}/{verb}"), &[], &StopRequest::default()).await?;
-        }
-        Ok::<_, CliError>(())
-    };
-    let steps = async {
-        ctx.line(format_args!("Stopping stack {stack}"))?;
-        post("stop").await?;
-        restore_all(ctx, requests, &mut output.for_stopped_services()).await?;
-        if running.is_empty() {
-            return ctx.line(format_args!("The stack stays stopped until you run `swarmlite stack start {stack}`."));
-        }
-        ctx.line(format_args!("Starting stack {stack}"))?;
-        post("start").await
-    };
-    until_interrupted(steps).await.inspect_err(|_| {
-        ctx.note(format_args!(
-            "The restore has not finished, and stack {stack} may be stopped. Run the same command again, and then \
-             `swarmlite stack start {stack}`."
-        ));
-    })
+    let (stopped, started): (Vec<_>, Vec<_>) =
+        services.iter().filter(|own| own.one_off_of.is_empty()).partition(|own| own.is_stopped);
+    if started.is_empty() && !stopped.is_empty() {
+        return ctx.line(format_args!("The stack stays stopped until you run `swarmlite stack start {stack}`."));
+    }
+    let Some(lead) = ended.first() else { return Ok(()) };
+    operation::wait_for_services(ctx, started.iter().map(|service| &service.spec.name), lead, output).await?;
+    let held = ended.iter().filter_map(|operation| operation.hold_duration?.to_std()).max().unwrap_or_default();
+    let tenths = (held + released_at.elapsed()).as_millis().div_ceil(100);
+    let outage = GoDuration(i64::try_from(tenths * 100_000_000).unwrap_or(i64::MAX));
+    ctx.line(format_args!("The restore interrupted stack {stack} for {outage}."))
 }
 
 /// Fails unless the user agrees in a terminal. `flag` skips the question.
@@ -102,27 +49,4 @@ pub(crate) async fn confirm(ctx: &Context, consequence: &str, flag: &str) -> Res
         "y" | "yes" => Ok(()),
         _ => Err(CliError::text("not confirmed\nNothing was changed.")),
     }
-}
-
-/// Starts all restores, so that they finish even if this command does not, and waits for them.
-pub(crate) async fn restore_all(ctx: &Context, requests: &Requests, output: &mut Output) -> Result<(), CliError> {
-    let mut started = Vec::new();
-    for (volume, request) in requests {
-        started.push((volume, Started::post(ctx, &path(volume), request).await));
-    }
-    let mut failed = Vec::new();
-    for (volume, started) in started {
-        match async { started?.wait(ctx, output).await }.await {
-            Ok(_) => {}
-            Err(error @ CliError::Silent(_)) => return Err(error),
-            Err(error) => {
-                ctx.note(error);
-                failed.push(volume.as_str());
-            }
-        }
-    }
-    if failed.is_empty() {
-        return Ok(());
-    }
-    Err(CliError::text(format!("the restore is incomplete: see the errors above for {}", failed.join(", "))))
 }

@@ -21,7 +21,7 @@ impl Attempt<'_> {
     /// backup or a move would pass its data off as the newest.
     pub(super) async fn mark_source(&self) -> Outcome {
         let source = self.source()?;
-        for volume in self.operation.volumes.keys().cloned() {
+        for volume in self.operation.volumes.keys().filter(|name| name.host_path().is_none()).cloned() {
             let expected = self.snapshot.volume(&volume).and_then(|record| record.marks.get(source).copied());
             let (expected, next) = (expected.unwrap_or_default(), self.operation.meta.created_at);
             self.call(source, VolumeRequest::Mark { volume, expected, next }).await?;

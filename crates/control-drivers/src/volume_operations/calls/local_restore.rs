@@ -17,7 +17,7 @@ impl Attempt<'_> {
         result: &mut PhaseResult,
     ) -> Outcome {
         let target = self.target()?;
-        for (name, copy) in copies {
+        for (name, copy) in copies.iter().filter(|(name, _)| name.host_path().is_none()) {
             if let Some(directory) = self.directory(target, name, copy) {
                 self.require_directory(target, directory).await?;
             }
@@ -25,11 +25,16 @@ impl Attempt<'_> {
                 self.ensure_bound(target, name).await?;
             }
         }
-        let found = self.inspect(target, copies.values().cloned().collect(), true).await?;
+        let in_engine = copies.iter().filter(|(name, _)| name.host_path().is_none());
+        let found = self.inspect(target, in_engine.map(|(_, copy)| copy.clone()).collect(), true).await?;
         let mut renamed = BTreeMap::new();
         for ((name, copy), volume) in copies.iter().zip(result.volumes.values_mut()) {
-            // An empty volume leaves no stale copy, so staging creates one.
-            if backup_name(self.operation, name).is_none() {
+            // A host path on another node is used as it is.
+            if name.host_path().is_some() && volume.directory.is_none() {
+                continue;
+            }
+            // An empty volume leaves no stale copy, so staging creates one. A host directory has a staging directory.
+            if backup_name(self.operation, name).is_none() || volume.directory.is_some() {
                 volume.bytes = Some(0);
                 renamed.insert(name.clone(), VolumeUsage::default());
                 continue;

@@ -71,6 +71,12 @@ pub(super) fn describe(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
             data.display()
         )));
     }
+    identify(data)
+}
+
+/// Returns a directory's ID and whether it is empty.
+pub(super) fn identify(data: &Path) -> Result<VolumeDirectory, VolumeFailure> {
+    let metadata = fs::symlink_metadata(data).map_err(failed("access", data))?;
     // The ID uses the inode number but not the device number, which can change at a reboot. A later directory can reuse
     // the inode number, so the ID also includes the creation time if the file system records it.
     let created = match rustix::fs::statx(CWD, data, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BTIME) {

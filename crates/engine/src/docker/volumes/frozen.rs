@@ -1,107 +1,107 @@
-//! The backup method `freeze`: saves linked volumes as a power cut at one moment would have left them.
+//! Saves a point: volumes and host paths as a power cut at one moment would have left them.
 //!
-//! A volume that is in use is copied to the node's disk. Its writers are paused only for the last pass of that copy, and
-//! restic uploads the copy afterward. [`Way`] has the alternatives for a volume that is idle or does not fit. No snapshot
-//! becomes restorable until those of all volumes are known to be consistent.
+//! Data that is in use is copied to the node's disk. Its writers are frozen only for the last pass of that copy, and
+//! restic uploads everything afterward, in one run. [`Way`] has the alternatives for data that is idle or does not fit.
+//! The snapshot becomes restorable only once it is known to be consistent.
 //!
-//! **Invariant: a freeze ends at most two seconds after its time limit**, whatever happens to the request, the repository,
-//! the daemon or the engine (see [`watchdog`]).
+//! **Invariant: a freeze ends at its time limit**, whatever happens to the request, the daemon or the engine (see
+//! [`watchdog`]). **It never waits for the repository.**
 
+mod change_times;
 mod claim;
 mod copies;
 mod freeze;
+mod part;
 mod plan;
+mod redis;
 mod watchdog;
 
 use super::probes::MountTable;
 use super::threads::blocking;
-use super::{backup_options, directories, restic};
+use super::{directories, restic};
 use crate::docker::changed_files::saved::Companions;
 use crate::docker::{DockerEngine, Endpoint};
-use crate::volumes::no_such_volume;
-use crate::{EngineError, NewBackup, RepositoryAccess, VolumeSize, VolumeWork};
-use bollard::models::Volume;
+use crate::{EngineError, RepositoryAccess, VolumeSize, VolumeWork};
 use copies::Copies;
-use freeze::{Breach, Freeze};
-use futures::future::maybe_done;
-use model::{BackupInfo, Timestamp, VolumeFailure, VolumeName};
-use plan::{Facts, Way};
-use restic::{Survey, Upload};
+use freeze::{Breach, Freeze, Writer};
+use model::{Consistency, NewPoint, SavedPoint, VolumeFailure, VolumeName};
+use part::Part;
+use plan::Way;
+use restic::{SaveError, Upload};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 use volume_sync::Pass;
 
-/// The end of every error about a volume that this method cannot save.
+/// The end of every error about a volume that a freeze cannot save.
 const OTHER_METHODS: &str = "give the service a backup command or the label swarmlite.backup.method=stop";
-
 const DISK_FULL: &str = "the disk became too full to keep the backup's temporary copy; free some space";
 
-/// One backup of linked volumes.
+/// The work on one point.
 struct Backup<'a> {
     engine: &'a DockerEngine,
     work: &'a VolumeWork,
     /// See [`claim::AREA`].
     area: PathBuf,
+    upload: Upload,
+    request: &'a NewPoint,
+    requested_at: Instant,
+    /// The data that is still to be saved.
     parts: Vec<Part>,
-    /// The leader's time at the request, and when that arrived.
-    requested: (Timestamp, Instant),
+    problems: BTreeMap<VolumeName, String>,
     /// Whether the repository is a directory, which can be on the disk of the copies.
     may_share_disk: bool,
     /// `None` until the ways of the parts are chosen.
     copies: Option<Copies>,
-}
-
-/// The backup of one volume.
-struct Part {
-    name: VolumeName,
-    dir: PathBuf,
-    upload: Upload,
-    /// The state of the directory that restic is to read.
-    survey: Survey,
-    facts: Facts,
-    /// Whether its change times also reveal writes through `mmap`.
-    shows_all_writes: bool,
-    way: Way,
-    /// The reason why it is not copied.
-    obstacle: Option<String>,
-    /// Whether the freeze found companions of its single file, or `None` if no container has that file.
-    has_companions: Option<bool>,
-    saved: Option<BackupInfo>,
+    /// The number of freezes that were too short for the present parts.
+    too_short: usize,
+    long_freeze: Option<Duration>,
 }
 
 /// The reason why an attempt has failed. A number is the position of a part.
 enum Setback {
     /// The freeze was too short.
+    TooShort,
+    /// No freeze would be long enough.
     TooSlow,
-    /// The container with this name has started, stopped or resumed during the freeze.
-    Container(String),
-    Changed(usize),
+    /// This writer has started, stopped or resumed during the freeze.
+    Container(Writer),
+    Changed(Vec<usize>),
     /// The part cannot be copied, for this reason.
     NoCopy(usize, String),
+    /// The part cannot be saved at all.
+    Unsaved(usize, String),
     /// Another attempt in this request would not help.
     Failed(VolumeFailure),
 }
 
-/// See [`crate::Volumes::volume_back_up_frozen`].
-pub(super) async fn back_up(
+/// See [`crate::Volumes::save_point`].
+pub(super) async fn save(
     engine: &DockerEngine,
     access: RepositoryAccess<'_>,
-    backups: &[NewBackup],
+    request: &NewPoint,
     work: &VolumeWork,
-) -> Result<Vec<BackupInfo>, VolumeFailure> {
-    let requested = (backups.first().map(|backup| backup.time).unwrap_or_default(), Instant::now());
-    let may_share_disk = access.repository.location.starts_with('/');
+) -> Result<SavedPoint, VolumeFailure> {
+    let (requested_at, location) = (Instant::now(), &access.repository.location);
     let area = engine.volumes_dir().await?.with_file_name(claim::AREA);
     clean_up(engine).await?;
-    let (mut parts, mut volumes) = (Vec::new(), Vec::new());
-    for backup in backups {
-        parts.push(Part::open(engine, access, backup).await?);
-        volumes.push(engine.inspect_volume(&backup.volume).await?.ok_or_else(|| no_such_volume(&backup.volume))?);
-    }
-    let mut backup = Backup { engine, work, area, parts, requested, may_share_disk, copies: None };
-    let result = backup.run(&volumes).await;
+    let upload = restic(access).begin_upload(access.repository, request).await?;
+    let mut backup = Backup {
+        engine,
+        work,
+        area,
+        upload,
+        request,
+        requested_at,
+        parts: Vec::new(),
+        problems: BTreeMap::new(),
+        may_share_disk: location.starts_with('/'),
+        copies: None,
+        too_short: 0,
+        long_freeze: None,
+    };
+    let result = backup.run(location).await;
     if let Err(error) = backup.remove_copies().await {
         tracing::warn!("failed to delete the temporary copy of a backup (retrying): {error}");
     }
@@ -118,16 +118,6 @@ pub(super) async fn clean_up(engine: &DockerEngine) -> Result<(), VolumeFailure>
     thawed.and(copies::remove_abandoned(&area).await)
 }
 
-/// Saves the volumes that restic reads in place in this way. Returns the first one that has changed meanwhile.
-async fn save_in_place(parts: &mut [Part], way: Way, work: &VolumeWork) -> Result<Option<usize>, VolumeFailure> {
-    for (position, part) in parts.iter_mut().enumerate() {
-        if part.way == way && !part.save(work).await? {
-            return Ok(Some(position));
-        }
-    }
-    Ok(None)
-}
-
 /// Does all that must happen during the freeze.
 async fn capture(
     engine: &DockerEngine,
@@ -135,18 +125,12 @@ async fn capture(
     copies: &Copies,
     companions: &[Companions],
 ) -> Result<(), Setback> {
-    for (position, part) in parts.iter_mut().enumerate() {
-        match part.way {
-            Way::Watch => {}
-            Way::Hold => part.survey = part.upload.survey(&part.dir).await?,
-            Way::Copy => {
-                copies.update(position, &part.dir, Pass::Final).await.map_err(Setback::of_copy(position))?;
-                part.has_companions = match companions.iter().find(|found| found.volume == part.name.as_str()) {
-                    Some(found) => Some(engine.capture_companions(found, &copies.archive(position)).await?),
-                    None => None,
-                };
-            }
-        }
+    for (position, part) in parts.iter_mut().enumerate().filter(|(_, part)| part.way == Way::Copy) {
+        copies.update(position, &part.dir, Pass::Final).await.map_err(Setback::of_copy(position))?;
+        part.has_companions = match companions.iter().find(|found| found.volume == part.name.as_str()) {
+            Some(found) => Some(engine.capture_companions(found, &copies.archive(position)).await?),
+            None => None,
+        };
     }
     Ok(())
 }
@@ -154,88 +138,107 @@ async fn capture(
 // === impl Backup ===
 
 impl Backup<'_> {
-    async fn run(&mut self, volumes: &[Volume]) -> Result<Vec<BackupInfo>, VolumeFailure> {
-        self.reach_consistency(volumes).await?;
-        for (position, part) in self.parts.iter_mut().enumerate() {
-            let (Way::Copy, Some(copies)) = (part.way, &self.copies) else { continue };
-            if let Some(has_archive) = part.has_companions {
-                copies.install_companions(position, has_archive).await?;
-            }
-            // The copy's files have new inodes and change times, so restic reads all of them.
-            part.survey = part.upload.survey(&copies.data(position)).await?;
-            let is_unchanged = tokio::select! {
-                biased;
-                saved = part.save(self.work) => saved?,
-                // The next attempt measures the room again.
-                () = copies.space_runs_out() => return Err(VolumeFailure::transient(DISK_FULL)),
-            };
-            if !is_unchanged {
-                let (name, dir) = (&part.name, self.area.display());
-                let message = format!("the temporary copy of volume {name} was changed; let no program write to {dir}");
-                return Err(VolumeFailure::permanent(message));
-            }
-        }
-        let mut confirmed = Vec::new();
-        for part in &self.parts {
-            if let Some(saved) = &part.saved {
-                confirmed.push(part.upload.confirm(saved).await?);
-            }
-        }
-        Ok(confirmed)
-    }
-
-    /// Repeats attempts until every volume has a copy or a snapshot of the same moment.
-    async fn reach_consistency(&mut self, volumes: &[Volume]) -> Result<(), VolumeFailure> {
-        let (mut too_short, mut cause) = (0, String::new());
+    async fn run(&mut self, repository: &str) -> Result<SavedPoint, VolumeFailure> {
+        self.open_parts(repository).await?;
         for _ in 0..plan::ATTEMPTS_MAX {
-            let Some(limit) = plan::freeze_limit(too_short) else { break };
-            cause = match self.attempt(volumes, limit).await {
-                Ok(()) => return Ok(()),
-                Err(Setback::Failed(failure)) => return Err(failure),
-                Err(Setback::TooSlow) => {
-                    too_short += 1;
-                    let seconds = limit.as_secs();
-                    format!("the last pass needs a freeze of more than {seconds} seconds; try again under less load")
+            if self.parts.is_empty() {
+                break;
+            }
+            match self.attempt().await {
+                Ok(id) => {
+                    // A preliminary snapshot stays as it is.
+                    let point =
+                        if self.request.is_preliminary { Default::default() } else { self.upload.confirm(&id).await? };
+                    return Ok(SavedPoint {
+                        point,
+                        problems: std::mem::take(&mut self.problems),
+                        long_freeze: self.long_freeze,
+                    });
                 }
-                Err(Setback::Container(name)) => {
-                    format!("container {name} started or stopped during the last pass; try again when it is stable")
-                }
-                Err(Setback::Changed(position)) => {
-                    let part = &mut self.parts[position];
-                    let cause = format!(
-                        "volume {} changed while its containers were frozen; stop the other programs that write to {}",
-                        part.name,
-                        part.dir.display()
-                    );
-                    if std::mem::take(&mut part.facts.is_idle) {
-                        self.remove_copies().await?;
-                    }
-                    cause
-                }
-                Err(Setback::NoCopy(position, reason)) => {
-                    let part = &mut self.parts[position];
-                    (part.facts.can_copy, part.obstacle) = (false, Some(reason));
-                    self.remove_copies().await?;
-                    "a temporary copy has failed; try again".to_owned()
-                }
-            };
-            tracing::info!(volumes = self.names(), "an attempt at a backup has failed: {cause}");
+                Err(setback) => self.adapt(setback).await?,
+            }
         }
-        Err(self.failure(&cause))
+        let unstable =
+            self.parts.iter().map(|part| (&part.name, "it kept changing; try again when the stack is stable"));
+        let causes = self.problems.iter().map(|(name, cause)| (name, cause.as_str())).chain(unstable);
+        let causes =
+            Vec::from_iter(causes.map(|(name, cause)| format!("cannot back up {}: {cause}", name.described())));
+        Err(VolumeFailure::permanent(causes.join("; ")))
     }
 
-    async fn attempt(&mut self, volumes: &[Volume], limit: Duration) -> Result<(), Setback> {
+    /// Finds the data, and lets the programs that keep it in memory save it.
+    async fn open_parts(&mut self, repository: &str) -> Result<(), VolumeFailure> {
+        let mounts = MountTable::read().await;
+        for (name, consistency) in &self.request.volumes {
+            match Part::open(self.engine, name, *consistency, &mounts, repository).await {
+                Ok(part) => self.parts.push(part),
+                Err(error) if error.retryable || self.request.label.stack.is_none() => return Err(error),
+                Err(error) => _ = self.problems.insert(name.clone(), error.message),
+            }
+        }
+        let is_in_use = |part: &&Part| {
+            !self.request.is_preliminary && matches!(part.consistency, Consistency::Frozen | Consistency::Live)
+        };
+        let in_use = Vec::from_iter(self.parts.iter().filter(is_in_use));
+        for writer in
+            freeze::writers(self.engine, &Vec::from_iter(in_use.iter().map(|part| part.target.clone()))).await?
+        {
+            if let Err(problem) = redis::save(self.engine, &writer).await {
+                self.problems
+                    .extend(writer.targets.iter().map(|position| (in_use[*position].name.clone(), problem.clone())));
+            }
+        }
+        for part in &mut self.parts {
+            part.examine(&self.upload).await?;
+            self.problems.extend(part.restore_obstacle.take().map(|obstacle| (part.name.clone(), obstacle)));
+        }
+        Ok(())
+    }
+
+    /// Saves a snapshot of all parts, and returns its ID if it is consistent.
+    async fn attempt(&mut self) -> Result<String, Setback> {
         if self.copies.is_none() {
             self.choose_ways().await?;
         }
-        if self.parts.iter().any(|part| part.way != Way::Watch) {
-            self.freeze(volumes, limit).await?;
+        for part in self.parts.iter_mut().filter(|part| part.way != Way::Copy && part.survey.is_none()) {
+            part.survey = Some(self.upload.survey(&part.dir).await?);
         }
-        let changed = save_in_place(&mut self.parts, Way::Watch, self.work).await?;
-        changed.map_or(Ok(()), |position| Err(Setback::Changed(position)))
+        // The early passes can take long, and `restore --at` must not return data from after its time.
+        let moment =
+            if self.parts.iter().any(|part| part.way == Way::Copy) { self.freeze().await? } else { Instant::now() };
+        let Backup { parts, upload, copies: Some(copies), request, .. } = self else { return Err(Setback::TooShort) };
+        let mut surveys = Vec::new();
+        for (position, part) in parts.iter_mut().enumerate() {
+            if let Some(has_archive) = part.has_companions.take() {
+                copies.install_companions(position, has_archive).await?;
+            }
+            surveys.push(match part.survey.take().filter(|_| part.way != Way::Copy) {
+                Some(survey) => survey,
+                // The copy's files have new inodes and change times, so restic reads all of them.
+                None => upload.survey_copy(&copies.data(position)).await?,
+            });
+        }
+        let mut point = NewPoint { time: request.time.plus(moment - self.requested_at), ..(*request).clone() };
+        point.label.missing.extend(self.problems.keys().map(VolumeName::described));
+        let volumes = Vec::from_iter(parts.iter().map(|part| &part.name).zip(&surveys));
+        let has_copies = parts.iter().any(|part| part.way == Way::Copy);
+        self.work.set_done_bytes(0);
+        let id = tokio::select! {
+            biased;
+            saved = upload.save(&point, &volumes, self.work.counter()) => saved?,
+            // The next attempt measures the room again.
+            () = copies.space_runs_out(), if has_copies => return Err(VolumeFailure::transient(DISK_FULL).into()),
+        };
+        let mut changed = Vec::new();
+        for (position, (part, survey)) in parts.iter().zip(&surveys).enumerate() {
+            if part.way != Way::Live && !upload.is_unchanged(survey).await? {
+                changed.push(position);
+            }
+        }
+        if changed.is_empty() { Ok(id) } else { Err(Setback::Changed(changed)) }
     }
 
-    async fn choose_ways(&mut self) -> Result<(), VolumeFailure> {
+    async fn choose_ways(&mut self) -> Result<(), Setback> {
         let area = self.area.clone();
         let measure = move |_: &_| {
             directories::create_private(&area)?;
@@ -245,18 +248,14 @@ impl Backup<'_> {
         let room = disk.map(|disk| plan::room(disk, free)).unwrap_or_default();
         // The upload can take as much space as the copy.
         let for_copies = VolumeSize { bytes: if self.may_share_disk { room.bytes / 2 } else { room.bytes }, ..room };
-        let ways = plan::choose(&self.parts.iter().map(|part| part.facts).collect::<Vec<_>>(), for_copies);
-        for (part, way) in self.parts.iter_mut().zip(ways) {
-            part.way = way;
-            if part.facts.can_copy {
+        let ways = plan::choose(&Vec::from_iter(self.parts.iter().map(|part| part.facts)), for_copies);
+        for (position, (part, way)) in self.parts.iter_mut().zip(ways).enumerate() {
+            if part.facts.can_copy && way != Some(Way::Copy) {
                 let (needed, files) = (plan::copy_bytes(part.facts.size).div_ceil(1 << 20), part.facts.size.files);
-                let dir = self.area.display();
-                part.obstacle = (way == Way::Hold)
-                    .then(|| format!("it needs room for {needed} MiB in {files} files on the disk of {dir}"));
+                part.obstacle =
+                    format!("it needs room for {needed} MiB in {files} files on the disk of {}", self.area.display());
             }
-        }
-        if self.parts.iter().any(|part| part.way == Way::Hold && part.facts.is_single_file) {
-            return Err(self.failure("a mounted single file needs a temporary copy; make that possible"));
+            part.way = way.ok_or_else(|| Setback::Unsaved(position, part.uncopied()))?;
         }
         // The volumes and other backups can use up the room meanwhile.
         let floor_bytes = free.bytes.saturating_sub(room.bytes) / 2;
@@ -264,54 +263,100 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Finishes the copies, and saves the volumes that are held.
-    async fn freeze(&mut self, volumes: &[Volume], limit: Duration) -> Result<(), Setback> {
-        let names = self.names();
-        let Backup { engine, work, area, parts, requested, copies: Some(copies), .. } = self else { return Ok(()) };
-        let (engine, work) = (*engine, *work);
-        // A wait after the early passes would leave more for the last one.
-        freeze::started_writers(engine, volumes).await?;
-        for part in parts.iter_mut() {
-            if part.way == Way::Hold {
-                // This snapshot only shortens the next one.
-                part.survey = part.upload.survey(&part.dir).await?;
-                part.save(work).await?;
+    /// Finishes the copies, and returns the moment whose files they have.
+    async fn freeze(&mut self) -> Result<Instant, Setback> {
+        let Backup { engine, area, parts, copies: Some(copies), .. } = self else { return Err(Setback::TooShort) };
+        let copied = || parts.iter().filter(|part| part.way == Way::Copy);
+        let (targets, has_optional) =
+            (Vec::from_iter(copied().map(|part| part.target.clone())), copied().any(|part| part.facts.may_be_live));
+        let mut expected = Duration::ZERO;
+        for (position, part) in parts.iter_mut().enumerate().filter(|(_, part)| part.way == Way::Copy) {
+            part.pass_time = copies.approach(position, &part.dir).await.map_err(Setback::of_copy(position))?;
+            expected += part.pass_time;
+        }
+        let limit =
+            plan::freeze_limit(self.too_short, expected).filter(|limit| *limit <= plan::SHORT_FREEZE || !has_optional);
+        let limit = limit.ok_or(Setback::TooSlow)?;
+        let (writers, mut companions) = (freeze::ready_writers(engine, &targets, expected).await?, Vec::new());
+        if parts.iter().any(|part| part.facts.is_single_file) {
+            for writer in &writers {
+                companions.extend(engine.find_companions(&writer.id).await?);
             }
         }
-        for (position, part) in parts.iter().enumerate() {
-            if part.way == Way::Copy {
-                copies.approach(position, &part.dir).await.map_err(Setback::of_copy(position))?;
-            }
-        }
-        let (writers, mut companions) = (freeze::started_writers(engine, volumes).await?, Vec::new());
-        for writer in &writers {
-            companions.extend(engine.find_companions(&writer.id).await?);
-        }
-        let is_held = parts.iter().any(|part| part.way == Way::Hold);
-        let hides_writes = parts.iter().any(|part| part.way == Way::Hold && !part.shows_all_writes);
-
-        let mut freeze = Freeze::prepare(engine, area, volumes, &writers, limit).await?;
+        let mut freeze = Freeze::prepare(engine, area, &targets, writers.clone(), limit).await?;
         let since = Instant::now();
-        // The early passes can take long, and `restore --at` must not return data from after its time.
-        let frozen_at = requested.0.plus(requested.1.elapsed());
-        parts.iter_mut().for_each(|part| part.upload.set_time(frozen_at));
         let captured = match freeze.begin().await {
             Ok(()) => freeze.hold(capture(engine, parts, copies, &companions)).await,
             Err(breach) => Err(breach),
         };
-        let mut saving = pin!(maybe_done(save_in_place(parts, Way::Hold, work)));
-        let has_saved_frozen = is_held && matches!(captured, Ok(Ok(()))) && freeze.hold(saving.as_mut()).await.is_ok();
         freeze.thaw().await?;
-        let (containers, seconds) = (writers.len(), since.elapsed().as_secs_f32());
-        tracing::info!(volumes = names, containers, "froze the writers of a backup for {seconds:.2} s");
-        captured??;
+        let (containers, time) = (writers.len(), since.elapsed());
+        tracing::info!(
+            volumes = targets.len(),
+            containers,
+            "froze the writers of a backup for {:.2} s",
+            time.as_secs_f32()
+        );
+        self.long_freeze = self.long_freeze.or((time > plan::SHORT_FREEZE && containers > 0).then_some(time));
+        captured?.map(|()| since)
+    }
 
-        saving.as_mut().await;
-        match saving.as_mut().take_output().transpose()?.flatten() {
-            Some(position) if has_saved_frozen => Err(Setback::Changed(position)),
-            None if has_saved_frozen || !hides_writes => Ok(()),
-            _ => Err(Setback::TooSlow),
+    /// Prepares the next attempt. It gives up a part that cannot be saved.
+    async fn adapt(&mut self, setback: Setback) -> Result<(), VolumeFailure> {
+        let copied = Vec::from_iter((0..self.parts.len()).filter(|position| self.parts[*position].way == Way::Copy));
+        let mut hopeless: BTreeMap<usize, String> = BTreeMap::new();
+        match setback {
+            Setback::Failed(failure) => return Err(failure),
+            Setback::TooShort => self.too_short += 1,
+            Setback::TooSlow => {
+                let rank =
+                    |position: &usize| (self.parts[*position].facts.may_be_live, self.parts[*position].pass_time);
+                let cause =
+                    format!("its last pass needs too long a freeze; try again under less load, or {OTHER_METHODS}");
+                hopeless.extend(copied.into_iter().max_by_key(rank).map(|position| (position, cause)));
+                self.too_short = 0;
+            }
+            Setback::Container(writer) => {
+                let cause = format!(
+                    "container {} started or stopped during the last pass; try again when it is stable",
+                    writer.name
+                );
+                let positions = writer.targets.iter().map(|target| copied[*target]);
+                hopeless.extend(positions.filter(|own| self.parts[*own].strike()).map(|own| (own, cause.clone())));
+            }
+            Setback::Changed(positions) => {
+                for position in positions {
+                    let part = &mut self.parts[position];
+                    if std::mem::take(&mut part.facts.is_idle) && part.way == Way::Watch {
+                        self.remove_copies().await?;
+                    } else if part.strike() || part.consistency == Consistency::Stopped {
+                        hopeless.insert(position, part.changed());
+                    }
+                }
+            }
+            Setback::NoCopy(position, reason) => {
+                let part = &mut self.parts[position];
+                (part.facts.can_copy, part.obstacle) = (false, reason);
+                self.remove_copies().await?;
+            }
+            Setback::Unsaved(position, cause) => {
+                self.parts[position].facts.may_be_live = false;
+                hopeless.insert(position, cause);
+            }
         }
+        for (position, cause) in hopeless.into_iter().rev() {
+            tracing::info!(volume = %self.parts[position].name, "an attempt at a backup has failed: {cause}");
+            self.remove_copies().await?;
+            let part = &mut self.parts[position];
+            if part.facts.may_be_live && part.facts.can_copy {
+                part.facts.can_copy = false;
+            } else if self.request.label.stack.is_none() {
+                return Err(VolumeFailure::permanent(format!("cannot back up {}: {cause}", part.name.described())));
+            } else {
+                self.problems.insert(self.parts.remove(position).name, cause);
+            }
+        }
+        Ok(())
     }
 
     async fn remove_copies(&mut self) -> Result<(), VolumeFailure> {
@@ -320,84 +365,30 @@ impl Backup<'_> {
             None => Ok(()),
         }
     }
-
-    fn names(&self) -> String {
-        self.parts.iter().map(|part| part.name.as_str()).collect::<Vec<_>>().join(", ")
-    }
-
-    /// Returns the error of the backup. `cause` ends with a remedy.
-    fn failure(&self, cause: &str) -> VolumeFailure {
-        let obstacle = |part: &Part| {
-            part.obstacle.as_ref().map(|reason| format!("; volume {} has no temporary copy: {reason}", part.name))
-        };
-        let obstacles: String = self.parts.iter().filter_map(obstacle).collect();
-        let names = self.names();
-        VolumeFailure::permanent(format!(
-            "cannot back up {names} with the method freeze: {cause}, or {OTHER_METHODS}{obstacles}"
-        ))
-    }
-}
-
-// === impl Part ===
-
-impl Part {
-    /// Opens the repository and examines the volume.
-    async fn open(
-        engine: &DockerEngine,
-        access: RepositoryAccess<'_>,
-        backup: &NewBackup,
-    ) -> Result<Part, VolumeFailure> {
-        let dir = engine.backup_dir(&backup.volume).await?;
-        let upload = restic(access).begin_upload(access.repository, backup_options(backup)).await?;
-        let survey = upload.survey(&dir).await?;
-        let own = dir.clone();
-        let examine = move |_: &_| {
-            let file = own.join(model::FILE_SUBPATH).symlink_metadata();
-            Ok((volume_sync::tracks_mapped_writes(&own), file.is_ok_and(|file| file.is_file())))
-        };
-        let (is_tracked, is_single_file) = blocking(&VolumeWork::default(), examine).await?;
-        // restic reads other file systems below the directory, but a copy would omit them.
-        let mount = MountTable::read().await.below(&dir).into_iter().next();
-        let shows_all_writes = is_tracked && mount.is_none();
-        let facts = Facts {
-            size: VolumeSize { bytes: survey.bytes(), files: survey.files() },
-            is_idle: shows_all_writes && survey.idle_time() >= plan::IDLE_TIME,
-            is_single_file,
-            can_copy: mount.is_none(),
-        };
-        Ok(Part {
-            name: backup.volume.clone(),
-            dir,
-            upload,
-            survey,
-            facts,
-            shows_all_writes,
-            way: Way::Hold,
-            obstacle: mount.map(|path| format!("another file system is mounted at its {path}")),
-            has_companions: None,
-            saved: None,
-        })
-    }
-
-    /// Uploads the surveyed directory, and returns whether it is unchanged since the survey.
-    async fn save(&mut self, work: &VolumeWork) -> Result<bool, VolumeFailure> {
-        work.set_done_bytes(0);
-        self.saved = Some(self.upload.save(&self.survey, work.counter()).await?);
-        self.upload.is_unchanged(&self.survey).await
-    }
 }
 
 // === impl Setback ===
 
 impl Setback {
     fn of_copy(position: usize) -> impl FnOnce(VolumeFailure) -> Setback {
-        move |error| if error.retryable { Setback::Changed(position) } else { Setback::NoCopy(position, error.message) }
+        move |error| {
+            if error.retryable { Setback::Changed(vec![position]) } else { Setback::NoCopy(position, error.message) }
+        }
     }
 }
 
 impl From<VolumeFailure> for Setback {
     fn from(failure: VolumeFailure) -> Setback {
         Setback::Failed(failure)
+    }
+}
+
+impl From<SaveError> for Setback {
+    fn from(SaveError { failure, volume }: SaveError) -> Setback {
+        match volume {
+            Some(position) => Setback::Unsaved(position, failure.message),
+            None => Setback::Failed(failure),
+        }
     }
 }
 
@@ -413,8 +404,8 @@ impl From<EngineError> for Setback {
 impl From<Breach> for Setback {
     fn from(breach: Breach) -> Setback {
         match breach {
-            Breach::TimedOut => Setback::TooSlow,
-            Breach::Container(name) => Setback::Container(name),
+            Breach::TimedOut => Setback::TooShort,
+            Breach::Container(writer) => Setback::Container(writer),
             Breach::Engine(error) => error.into(),
         }
     }

@@ -38,6 +38,15 @@ enum View {
 // === impl DockerEngine ===
 
 impl DockerEngine {
+    /// Returns true if this process sees the same files at this path as the engine.
+    pub(super) async fn sees(&self, path: &Path) -> bool {
+        match self.view().await {
+            View::All => true,
+            View::Mounts => MountTable::read().await.is_mounted(path),
+            View::Nothing => false,
+        }
+    }
+
     /// Returns true if this process sees all these host paths, and they are on the host's own disks.
     async fn are_local(&self, paths: impl IntoIterator<Item = impl AsRef<Path>>) -> bool {
         let (view, mounts) = (self.view().await, MountTable::read().await);

@@ -4,18 +4,24 @@ use super::claim::{Claim, Kind};
 use crate::VolumeWork;
 use crate::docker::changed_files::saved;
 use crate::docker::volumes::directories::{create_private, disk_space, failed};
+use crate::docker::volumes::replacement::FILE_ENTRY;
 use crate::docker::volumes::threads::{blocking, sync_failure};
 use model::VolumeFailure;
 use parking_lot::Mutex;
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use volume_sync::Pass;
 
 /// The maximum number of passes before a freeze.
 const LIVE_PASSES_MAX: usize = 3;
 /// If a pass copies at most this many bytes, another one would not shorten the freeze.
 const SMALL_PASS_BYTES: u64 = 16 << 20;
+/// A pass that takes at most this long needs no other to tell how long the final one will take.
+const QUICK_PASS: Duration = Duration::from_millis(200);
 /// The interval at which the free space is measured during a pass.
 const SPACE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -36,6 +42,23 @@ pub(super) async fn remove_abandoned(area: &Path) -> Result<(), VolumeFailure> {
     blocking(&VolumeWork::default(), remove).await
 }
 
+/// Copies a host path that is a file. It returns 0, because every pass copies all of it.
+#[allow(clippy::disallowed_methods)] // this module is the I/O boundary to the engine's volumes
+fn copy_file(source: &Path, target: &Path, pass: Pass) -> Result<u64, VolumeFailure> {
+    let version = |own: &std::fs::Metadata| (own.ino(), own.len(), own.ctime(), own.ctime_nsec());
+    let copy = || {
+        let before = source.metadata()?;
+        if !before.is_file() {
+            return Err(std::io::Error::other("it is neither a file nor a directory"));
+        }
+        std::fs::copy(source, target)?;
+        std::os::unix::fs::chown(target, Some(before.uid()), Some(before.gid()))?;
+        File::open(target)?.set_modified(before.modified()?)?;
+        Ok(pass == Pass::Live || version(&source.metadata()?) == version(&before))
+    };
+    if copy().map_err(failed("copy", source))? { Ok(0) } else { Err(VolumeFailure::transient("the file has changed")) }
+}
+
 impl Copies {
     pub(super) async fn create(area: &Path, floor_bytes: u64, work: &VolumeWork) -> Result<Copies, VolumeFailure> {
         let area = area.to_owned();
@@ -53,14 +76,22 @@ impl Copies {
         self.path.join(format!("{position}.tar"))
     }
 
-    /// Copies a volume that is in use, until little is left for the final pass.
-    pub(super) async fn approach(&self, position: usize, source: &Path) -> Result<(), VolumeFailure> {
-        for _ in 0..LIVE_PASSES_MAX {
-            if self.update(position, source, Pass::Live).await? <= SMALL_PASS_BYTES {
+    /// Copies a volume that is in use, until little is left for the final pass. Returns the duration of the last pass.
+    pub(super) async fn approach(&self, position: usize, source: &Path) -> Result<Duration, VolumeFailure> {
+        let mut time = Duration::ZERO;
+        for pass in 0..LIVE_PASSES_MAX {
+            // A pass begins with a flush, which the final one omits. Doing that first keeps it out of the measurement.
+            let own = source.to_owned();
+            blocking(&self.work, move |_| Ok(File::open(own).is_ok_and(|file| rustix::fs::syncfs(file).is_ok())))
+                .await?;
+            let since = Instant::now();
+            let bytes = self.update(position, source, Pass::Live).await?;
+            time = since.elapsed();
+            if bytes <= SMALL_PASS_BYTES && (pass > 0 || time <= QUICK_PASS) {
                 break;
             }
         }
-        Ok(())
+        Ok(time)
     }
 
     /// Runs one pass, and returns the number of bytes that it copied. A failure that is not retryable means that the
@@ -71,11 +102,16 @@ impl Copies {
         let copy = blocking(&self.work, move |progress| {
             let _claim = claim.lock();
             create_private(&data)?;
-            volume_sync::copy(&source, &data, &index, pass, progress).map_err(|error| sync_failure(&error))
+            if !source.is_dir() {
+                return copy_file(&source, &data.join(FILE_ENTRY), pass);
+            }
+            volume_sync::copy(&source, &data, &index, pass, progress)
+                .map_err(|error| sync_failure(&error))
+                .map(|summary| summary.bytes)
         });
         tokio::select! {
             biased;
-            summary = copy => Ok(summary?.bytes),
+            bytes = copy => bytes,
             () = self.space_runs_out() => Err(VolumeFailure::permanent("it would fill the disk")),
         }
     }

@@ -13,9 +13,8 @@ use tokio::process::{Child, Command};
 /// The watchdog. Its arguments are the time limit in seconds, a list of container IDs, and the files of their freezers.
 /// Its output is a connection to the engine, so that it needs no client program.
 ///
-/// It waits for the time limit or the end of its input. It then asks the engine twice, because a request to pause may
-/// still be in flight. Two seconds after the first request, it bypasses the engine, which then still shows the containers
-/// as paused.
+/// It waits for the time limit or the end of its input. It then thaws the freezers, and asks the engine to unpause the
+/// containers that have none. It does so three times, because a freeze may still be in flight.
 const SCRIPT: &str = r#"
 trap '' HUP INT PIPE TERM
 exec 3<&0
@@ -25,16 +24,16 @@ timer=$!
 wait "$timer"
 ids=$2
 shift 2
-for round in 1 2; do
-    for id in $ids; do
-        printf 'POST /containers/%s/unpause HTTP/1.1\r\nHost: docker\r\nContent-Length: 0\r\n\r\n' "$id"
+for round in 1 2 3; do
+        for file; do
+            case $file in *.state) echo THAWED ;; *) echo 0 ;; esac >"$file"
+        done
+        for id in $ids; do
+            printf 'POST /containers/%s/unpause HTTP/1.1\r\nHost: docker\r\nContent-Length: 0\r\n\r\n' "$id"
+        done
+        [ "$round" = 3 ] || sleep 0.2
     done
-    sleep 1
-done
-for file; do
-    case $file in *.state) echo THAWED ;; *) echo 0 ;; esac >"$file"
-done
-kill -s KILL 0
+    kill -s KILL 0
 "#;
 
 /// A running watchdog. Dropping it thaws the containers.
@@ -80,9 +79,10 @@ impl Watchdog {
 // === impl Freezer ===
 
 impl Freezer {
-    /// Returns the freezer of a container with this main process, if this process can see it.
+    /// Returns the freezer of a container with this main process, if this process can use it.
     pub(super) fn of(id: &str, pid: i64) -> Option<Freezer> {
-        Freezer::from_groups(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, id).filter(|f| f.file.exists())
+        Freezer::from_groups(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, id)
+            .filter(|own| fs::File::options().write(true).open(&own.file).is_ok())
     }
 
     fn from_groups(groups: &str, id: &str) -> Option<Freezer> {
@@ -93,8 +93,21 @@ impl Freezer {
         Some(Freezer { file: PathBuf::from(dir).join(name), thawed, frozen })
     }
 
-    pub(super) fn is_thawed(&self) -> bool {
-        fs::read_to_string(&self.file).is_ok_and(|state| state.trim() == self.thawed)
+    /// Returns true once all processes have stopped, which takes a moment after [`Freezer::freeze`].
+    pub(super) fn is_frozen(&self) -> bool {
+        let has_line =
+            |file: &PathBuf, line: &str| fs::read_to_string(file).is_ok_and(|text| text.lines().any(|own| own == line));
+        match self.frozen {
+            "1" => has_line(&self.file.with_file_name("cgroup.events"), "frozen 1"),
+            state => has_line(&self.file, state),
+        }
+    }
+
+    /// Returns the command lines of the container's processes.
+    pub(super) fn command_lines(&self) -> Vec<String> {
+        let processes = fs::read_to_string(self.file.with_file_name("cgroup.procs")).unwrap_or_default();
+        let lines = processes.lines().filter_map(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok());
+        lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " ")).collect()
     }
 
     pub(super) fn freeze(&self) -> io::Result<()> {
@@ -131,7 +144,10 @@ mod tests {
         let _kept = end(Watchdog::start(&socket, Duration::from_secs(limit), &["abc"], &[&freezer]).await.unwrap());
         let (mut connection, mut requests) = (engine.accept().await.unwrap().0, String::new());
         tokio::time::timeout(Duration::from_secs(60), connection.read_to_string(&mut requests)).await.unwrap().unwrap();
-        (requests.matches("POST /containers/abc/unpause HTTP/1.1\r\n").count(), freezer.is_thawed())
+        (
+            requests.matches("POST /containers/abc/unpause HTTP/1.1\r\n").count(),
+            fs::read_to_string(&freezer.file).unwrap().trim() == freezer.thawed,
+        )
     }
 
     #[tokio::test]

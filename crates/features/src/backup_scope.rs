@@ -1,14 +1,13 @@
-//! Lists the places to which services write data, each with the reason why scheduled backups omit it.
+//! Lists the places to which services write data, and decides which of them backups include.
 
-use super::{NAMED_MAX, Risk, SETUP_COMMAND};
-use crate::why::format::join_list;
+use crate::backup_health;
 use compact::Collect;
-use control::backup_settings::{SCHEDULE_LABEL, ServiceBackup, SwarmBackup, schedule_of};
+use control::backup_settings::{ServiceBackup, SwarmBackup, schedule_of};
 use control::volume_location::anonymous::anonymous_paths;
-use control::volume_location::is_tmpfs_volume;
-use features::backup_health;
-use model::{DataSource, MountKind, Service, ServiceName, Task, Volume, VolumeName};
+use control::volume_location::{is_tmpfs_volume, names_of_path, path_nodes};
+use model::{BackupStatus, DataSource, MountKind, NodeId, STACK_LABEL, Service, ServiceName, Task, Volume, VolumeName};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use store::Snapshot;
 
 /// A place to which services write data.
@@ -16,6 +15,8 @@ use store::Snapshot;
 pub struct DataMount {
     /// The place. A volume whose name depends on the node or the task has its template as its name.
     pub source: DataSource,
+    /// The stack of the first of its services.
+    pub stack: Option<String>,
     /// The services that write to it.
     pub services: BTreeSet<ServiceName>,
     /// The reason why scheduled backups omit it.
@@ -29,13 +30,15 @@ pub enum Omission {
     Unpinned,
     /// The volume is on a network file system, or belongs to a plugin.
     External,
-    /// The data is in a bind mount.
+    /// The data is in a bind mount of a service that does not follow Compose, or in one whose path is too long.
     HostPath,
+    /// The data is in a bind mount, and the swarm's policy does not include those.
+    PathsAreOff,
     /// The data is in an anonymous volume that the swarm does not keep.
     Anonymous,
     /// The swarm has no repository, or neither it nor a service has a schedule.
     NoSchedule,
-    /// The service's label turns backups off.
+    /// The service's labels turn backups off, or exclude this data.
     OptedOut,
     /// The service belongs to a stack copy.
     StackCopy,
@@ -50,7 +53,8 @@ pub fn data_mounts<'a>(snapshot: &Snapshot, services: impl Iterator<Item = &'a S
         for (source, limit) in written_by(snapshot, service) {
             let omission = omission(snapshot, service, &source, limit);
             let key = (source.clone(), matches!(source, DataSource::Anonymous(_)).then_some(name));
-            let mount = all.entry(key).or_insert(DataMount { source, services: BTreeSet::new(), omission });
+            let stack = service.spec.labels.get(STACK_LABEL).cloned();
+            let mount = all.entry(key).or_insert(DataMount { source, stack, services: BTreeSet::new(), omission });
             mount.services.insert(name.clone());
             mount.omission = mount.omission.into_iter().chain(omission).min();
         }
@@ -93,8 +97,66 @@ fn written_by(snapshot: &Snapshot, service: &Service) -> BTreeMap<DataSource, Op
     for (path, _) in service.kept_volumes() {
         all.remove(&DataSource::Anonymous(path.clone()));
     }
-    all.extend(spec.data_binds().map(|path| (DataSource::Bind(path.to_owned()), Some(Omission::HostPath))));
+    let is_off = SwarmBackup::of(snapshot).is_some_and(|swarm| !swarm.includes_host_paths);
+    for path in spec.data_binds() {
+        let limit = path_limit(snapshot, service, path).or(is_off.then_some(Omission::PathsAreOff));
+        all.insert(DataSource::Bind(path.to_owned()), limit);
+    }
     all
+}
+
+/// Returns the reason why no backup can include a host path of the service.
+fn path_limit(snapshot: &Snapshot, service: &Service, path: &str) -> Option<Omission> {
+    let name = service.spec.labels.get(STACK_LABEL).and_then(|stack| VolumeName::of_path(stack, Path::new(path)));
+    if !service.progress.data.is_compose || name.is_none() {
+        Some(Omission::HostPath)
+    } else if service.progress.data.paths.get(path).is_some_and(|location| location.is_shared) {
+        Some(Omission::External)
+    } else {
+        (path.contains("{{") || path_nodes(snapshot, service, path).len() > 1).then_some(Omission::Unpinned)
+    }
+}
+
+/// Returns the host paths of the services that backups can include, each with its node. A path inside another is a part
+/// of that one. The swarm's policy is not considered.
+pub fn host_paths<'a>(
+    snapshot: &Snapshot,
+    services: impl Iterator<Item = &'a Service>,
+) -> BTreeMap<VolumeName, NodeId> {
+    let mut all = BTreeMap::new();
+    for service in services.filter(|service| service.progress.one_off.is_none()) {
+        for path in service.spec.task.data_binds() {
+            let is_wanted = !ServiceBackup::is_opted_out(&service.spec)
+                && !ServiceBackup::excludes(service, &DataSource::Bind(path.to_owned()))
+                && !snapshot.is_of_stack_copy(service)
+                && path_limit(snapshot, service, path).is_none();
+            let stack = service.spec.labels.get(STACK_LABEL).filter(|_| is_wanted);
+            let name = stack.and_then(|stack| VolumeName::of_path(stack, Path::new(path)));
+            all.extend(name.zip(path_nodes(snapshot, service, path).pop_first().cloned()));
+        }
+    }
+    let is_outermost = |(name, node): &(&VolumeName, &NodeId)| {
+        let (stack, path) = name.stack_and_path().unwrap_or_default();
+        names_of_path(stack, path).skip(1).all(|parent| all.get(&parent) != Some(*node))
+    };
+    all.iter().filter(is_outermost).map(|(name, node)| (name.clone(), node.clone())).collect_map()
+}
+
+/// Like [`host_paths`], if the swarm's policy includes them.
+pub fn included_paths<'a>(
+    snapshot: &Snapshot,
+    services: impl Iterator<Item = &'a Service>,
+) -> BTreeMap<VolumeName, NodeId> {
+    let is_on = snapshot.is_upgraded() && SwarmBackup::of(snapshot).is_some_and(|swarm| swarm.includes_host_paths);
+    host_paths(snapshot, services.filter(|_| is_on))
+}
+
+/// Returns the results of the backups of a volume or a host path.
+pub fn status_of<'a>(snapshot: &'a Snapshot, name: &VolumeName) -> Option<&'a BackupStatus> {
+    match name.host_path() {
+        Some(_) => snapshot.cluster()?.backups.paths.get(name),
+        None => snapshot.volume(name).map(|volume| &volume.backup),
+    }
 }
 
 /// Returns true if another service pins the volume to the node of all these tasks, so that its backups have their writes.
@@ -119,6 +181,8 @@ fn omission(snapshot: &Snapshot, service: &Service, source: &DataSource, limit: 
     };
     if snapshot.is_of_stack_copy(service) {
         Some(Omission::StackCopy)
+    } else if ServiceBackup::excludes(service, source) {
+        Some(Omission::OptedOut)
     } else if limit.is_none() && is_scheduled() {
         None
     } else if ServiceBackup::is_opted_out(&service.spec) {
@@ -128,22 +192,27 @@ fn omission(snapshot: &Snapshot, service: &Service, source: &DataSource, limit: 
     }
 }
 
-/// Returns one risk for each reason that the user has not chosen.
-pub(super) fn risks(mounts: &[DataMount]) -> Vec<Risk> {
-    let omissions = mounts.iter().filter_map(|mount| mount.omission).collect_set();
-    let risk = |omission: Omission| {
-        let omitted = mounts.iter().filter(|mount| mount.omission == Some(omission));
-        let places = Vec::from_iter(omitted.map(|mount| mount.source.to_string()).collect_set());
-        Some(Risk {
-            check: "no-backup",
-            message: format!("no scheduled backup includes {}", join_list(&places, "or", NAMED_MAX)),
-            remedy: format!("{}, or opt out with the service label {SCHEDULE_LABEL}=off", omission.remedy()?),
-        })
-    };
-    omissions.into_iter().filter_map(risk).collect()
-}
-
 impl DataMount {
+    /// Returns the names under which backups could have this data, from the most specific one.
+    pub fn backup_names(&self) -> Vec<VolumeName> {
+        match (&self.source, &self.stack) {
+            (DataSource::Volume(name), _) => vec![name.clone()],
+            (DataSource::Bind(path), Some(stack)) => names_of_path(stack, path).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the name under which the data is backed up, and the results.
+    pub fn status<'a>(&self, snapshot: &'a Snapshot) -> Option<(VolumeName, &'a BackupStatus)> {
+        self.backup_names().into_iter().find_map(|name| status_of(snapshot, &name).map(|status| (name, status)))
+    }
+
+    /// Returns the reason and the remedy if backups omit the data although the user has not chosen that.
+    pub fn gap(&self) -> Option<String> {
+        let omission = self.omission?;
+        Some(format!("{}; {}", omission.reason(), omission.remedy()?))
+    }
+
     /// Returns the record of the volume, if this is one that has been used.
     pub fn record<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Volume> {
         let DataSource::Volume(name) = &self.source else { return None };
@@ -157,7 +226,7 @@ impl Omission {
         match self {
             Omission::Unpinned => "unpinned",
             Omission::External => "external",
-            Omission::HostPath => "host-path",
+            Omission::HostPath | Omission::PathsAreOff => "host-path",
             Omission::Anonymous => "anonymous",
             Omission::NoSchedule => "no-schedule",
             Omission::OptedOut => "opted-out",
@@ -170,7 +239,8 @@ impl Omission {
         match self {
             Omission::Unpinned => "each node has separate data",
             Omission::External => "on a network file system or a plugin",
-            Omission::HostPath => "only volumes are backed up",
+            Omission::HostPath => "only the host paths of Compose projects are backed up",
+            Omission::PathsAreOff => "the swarm's backups do not include host paths yet",
             Omission::Anonymous => "an anonymous volume that is not kept",
             Omission::NoSchedule => "no backups are scheduled",
             Omission::OptedOut => "opted out",
@@ -179,21 +249,20 @@ impl Omission {
     }
 
     /// Returns true if the user has decided that the data needs no backup.
-    pub(super) fn is_chosen(self) -> bool {
+    pub fn is_chosen(self) -> bool {
         matches!(self, Omission::OptedOut | Omission::StackCopy)
     }
 
     /// Returns the step that gets the data backed up, unless the omission is chosen.
-    fn remedy(self) -> Option<String> {
-        Some(match self {
-            Omission::Unpinned => "run one replica, or put {{.Task.Slot}} in the volume's name".into(),
-            Omission::External => "back it up on its storage".into(),
-            Omission::HostPath => {
-                "mount a volume with `driver_opts: {type: none, o: bind, device: PATH}` instead".into()
-            }
-            Omission::Anonymous => "mount a named volume there".into(),
-            Omission::NoSchedule => format!("run {SETUP_COMMAND}"),
+    pub fn remedy(self) -> Option<String> {
+        let step = match self {
+            Omission::Unpinned => "run one replica, or put {{.Task.Slot}} in the volume's name",
+            Omission::External => "back it up on its storage",
+            Omission::HostPath => "mount a volume with `driver_opts: {type: none, o: bind, device: PATH}` instead",
+            Omission::Anonymous => "mount a named volume there",
+            Omission::NoSchedule | Omission::PathsAreOff => "run `swarmlite backup setup REPOSITORY`",
             Omission::OptedOut | Omission::StackCopy => return None,
-        })
+        };
+        Some(format!("{step}, or opt out by naming it in the service label {}", labels::BACKUP_EXCLUDE))
     }
 }

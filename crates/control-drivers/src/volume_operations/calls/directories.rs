@@ -1,0 +1,62 @@
+//! The requests of a restore for the data that is in a host directory: a host path, or a volume that binds one.
+
+use super::{Attempt, Outcome, unexpected_response};
+use compact::Collect;
+use control::volume_location::node_name;
+use features::volume_operations::advance::PhaseResult;
+use features::volume_operations::staging::staging_name;
+use model::{DataQuery, DirectoryStep, Mount, VolumeFailure, VolumeName, VolumeRequest, VolumeResponse};
+
+impl Attempt<'_> {
+    /// Records the directory of each host path, and of each volume that binds one on the target or is going to.
+    pub(super) async fn find_directories(&self, result: &mut PhaseResult) -> Outcome {
+        if !self.snapshot.is_upgraded() {
+            return Ok(());
+        }
+        let volumes = self.operation.volumes.keys().filter(|name| name.host_path().is_none());
+        let mut found = self.inspect(self.target()?, volumes.cloned().collect(), true).await?;
+        let services = self.group()?.services;
+        let declared = |name: &VolumeName| {
+            let mut mounts = services.iter().flat_map(|service| service.spec.task.mounts());
+            let mount: &Mount = mounts.find(|mount| mount.source == name.as_str())?;
+            Mount::bound_directory(&mount.volume_driver, &mount.volume_driver_opts).map(str::to_owned)
+        };
+        for (name, volume) in &mut result.volumes {
+            volume.directory = match (name.host_path(), found.remove(name)) {
+                (Some(path), _) => Some(path.to_owned()),
+                (None, Some(usage)) => usage.directory,
+                (None, None) => declared(name),
+            };
+        }
+        Ok(())
+    }
+
+    /// Fails if a container that the swarm cannot stop writes to the data that a stack's restore replaces.
+    pub(super) async fn require_no_foreign_writers(&self) -> Outcome {
+        let (target, names) = (self.target()?, || self.operation.volumes.keys());
+        let volumes = names().filter(|name| name.host_path().is_none()).cloned().collect_set();
+        let paths = names().filter_map(|name| name.host_path().map(str::to_owned)).collect_set();
+        let query = DataQuery { volumes, paths, ..DataQuery::default() };
+        let VolumeResponse::Data(found) = self.call(target, VolumeRequest::FindData(query)).await? else {
+            return Err(unexpected_response());
+        };
+        let Some(writer) = found.volumes.values().chain(found.paths.values()).find_map(|data| data.writers.first())
+        else {
+            return Ok(());
+        };
+        Err(VolumeFailure::permanent(format!(
+            "container {} on node {} writes to the stack's data; run `{}` there, and try again",
+            writer.name,
+            node_name(self.snapshot, target),
+            writer.stop_command()
+        )))
+    }
+
+    pub(super) fn directory_request(&self, name: &VolumeName, directory: &str, step: DirectoryStep) -> VolumeRequest {
+        VolumeRequest::ReplaceDirectory {
+            directory: directory.to_owned(),
+            staging: staging_name(self.operation, name),
+            step,
+        }
+    }
+}
