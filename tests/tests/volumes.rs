@@ -25,6 +25,8 @@ mod freeze;
 mod inventory;
 #[path = "volumes/moves.rs"]
 mod moves;
+#[path = "volumes/points.rs"]
+mod points;
 #[path = "volumes/postgres_ha.rs"]
 mod postgres_ha;
 #[path = "volumes/restores.rs"]

@@ -7,7 +7,7 @@ use crate::common::{ExecCall, Fixture, task, task_id, with_desired};
 use engine::embedded::{BackupStorage, EngineCall, RepositoryFault};
 use engine::{Engine as _, NewContainer, Volumes as _};
 use model::{
-    BackupPass, BackupRepository, BackupRetention, ContainerSpec, CopyPass, DataChannel, Mount, OperationFence,
+    BackupRepository, Consistency, ContainerSpec, CopyPass, DataChannel, Mount, NewPoint, OperationFence, SavedPoint,
     StagingVolume, Task, TaskState, Timestamp, TransferProgress, VolumeCall, VolumeFailure, VolumeMessage, VolumeName,
     VolumeRequest, VolumeResponse, persisted, testing,
 };
@@ -147,9 +147,20 @@ fn repository() -> BackupRepository {
     }
 }
 
-fn backup(pass: BackupPass, time: u64) -> VolumeRequest {
-    let (volume, repository, swarm) = (name("data"), repository(), testing::id(1));
-    VolumeRequest::Backup { volume, repository, swarm, pass, time: Timestamp(time), create_repository: true }
+fn new_point(volumes: &[&str], consistency: Consistency, time: u64) -> NewPoint {
+    NewPoint {
+        volumes: volumes.iter().map(|volume| (name(volume), consistency)).collect(),
+        label: model::PointLabel::default(),
+        swarm: testing::id(1),
+        time: Timestamp(time),
+        is_preliminary: false,
+        is_hidden_from_older: false,
+        create_repository: true,
+    }
+}
+
+fn backup(consistency: Consistency, time: u64) -> VolumeRequest {
+    VolumeRequest::SavePoint { repository: repository(), point: new_point(&["data"], consistency, time) }
 }
 
 #[tokio::test(start_paused = true)]
@@ -241,32 +252,27 @@ async fn backup_is_restored_on_another_node() {
     let (source, target, storage) = (node_with_writer().await, Fixture::started(1).await, BackupStorage::default());
     source.engine.set_backup_storage(storage.clone());
     target.engine.set_backup_storage(storage.clone());
-    call(&source, backup(BackupPass::Preliminary, 1)).await.unwrap();
-    call(&source, backup(BackupPass::Live, 2)).await.unwrap();
-    assert_fails(call(&source, backup(BackupPass::Stopped, 3)).await, "can write to it");
+    let point = NewPoint { is_preliminary: true, ..new_point(&["data"], Consistency::Live, 1) };
+    call(&source, VolumeRequest::SavePoint { repository: repository(), point }).await.unwrap();
+    let Ok(VolumeResponse::Saved(earlier)) = call(&source, backup(Consistency::Live, 2)).await else { panic!() };
+    assert_fails(call(&source, backup(Consistency::Stopped, 3)).await, "can write to it");
     stop_writer(&source).await;
-    let Ok(VolumeResponse::BackedUp(latest)) = call(&source, backup(BackupPass::Stopped, 3)).await else { panic!() };
-    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    let (volume, swarm) = (name("data"), testing::id(1));
-    call(
-        &source,
-        VolumeRequest::ExpireBackups {
-            volume,
-            repository: repository(),
-            swarm,
-            retention,
-            verify: true,
-            spared: vec![],
-        },
-    )
-    .await
-    .unwrap();
+    let Ok(VolumeResponse::Saved(SavedPoint { point: latest, .. })) =
+        call(&source, backup(Consistency::Stopped, 3)).await
+    else {
+        panic!()
+    };
+    let (expired, verify) = (vec![earlier.point.info.id], Some(latest.info.id.clone()));
+    let expiry = model::Expiry { repository: repository(), swarm: testing::id(1), expired, verify, prune: true };
+    call(&source, VolumeRequest::Expire(expiry)).await.unwrap();
     assert_eq!(storage.backups("/backups").len(), 1);
 
-    let list = VolumeRequest::ListBackups { volume: name("data"), repository: repository() };
-    assert_eq!(call(&target, list.clone()).await, Ok(VolumeResponse::Backups(vec![latest.clone()])));
+    let list = VolumeRequest::ListPoints { volumes: [name("data")].into(), repository: repository() };
+    assert_eq!(call(&target, list.clone()).await, Ok(VolumeResponse::Points(vec![latest.clone()])));
     let staging = stage(&target).await;
-    let restore = VolumeRequest::Restore { staging: staging.clone(), repository: repository(), backup: latest };
+    let download =
+        model::Download { stored: name("data"), backup: latest.info, staging: staging.clone(), directory: None };
+    let restore = VolumeRequest::Download { repository: repository(), downloads: vec![download] };
     call(&target, restore.clone()).await.unwrap();
     call(&target, activate(&staging)).await.unwrap();
     assert_eq!(target.engine.volume_content("data").unwrap(), ["one"]);
@@ -280,14 +286,15 @@ async fn frozen_backup_saves_linked_volumes_while_their_task_runs() {
     let (node, storage) = (node_with_writer().await, BackupStorage::default());
     node.engine.set_backup_storage(storage.clone());
     node.engine.put_volume("uploads", &["photo"]);
-    let (volumes, repository, swarm) = (vec![name("uploads"), name("data")], repository(), testing::id(1));
-    let request =
-        VolumeRequest::BackUpFrozen { volumes, repository, swarm, time: Timestamp(1), create_repository: true };
-    let Ok(VolumeResponse::Backups(backups)) = call(&node, request).await else { panic!() };
+    let point = new_point(&["uploads", "data"], Consistency::Frozen, 1);
+    let Ok(VolumeResponse::Saved(saved)) =
+        call(&node, VolumeRequest::SavePoint { repository: repository(), point }).await
+    else {
+        panic!()
+    };
     let stored = storage.backups("/backups");
-    let content =
-        |id: &str| stored.iter().find(|found| found.info.id == id && !found.preliminary).unwrap().writes.clone();
-    assert_eq!(backups.iter().map(|backup| content(&backup.id)).collect::<Vec<_>>(), [["photo"], ["one"]]);
+    assert!(stored.iter().all(|found| found.info.id == saved.point.info.id && !found.preliminary));
+    assert_eq!(Vec::from_iter(stored.iter().map(|found| found.writes.clone())), [["one"], ["photo"]]);
     assert!(node.engine.write_volume(&writer().name(), "data", "two"));
 }
 
@@ -297,7 +304,7 @@ async fn writer_that_starts_during_a_stopped_backup_fails_it() {
     node.engine.set_backup_storage(storage.clone());
     node.engine.put_volume("data", &["one"]);
     node.engine.set_transfer_time(Duration::from_secs(3));
-    let mut running = start(&node, Some(1), backup(BackupPass::Stopped, 1)).await;
+    let mut running = start(&node, Some(1), backup(Consistency::Stopped, 1)).await;
     next(&mut running).await;
     let container = run_standalone(&node).await;
     assert!(node.engine.write_volume(&container, "data", "two"));
@@ -315,11 +322,11 @@ async fn newer_request_or_disconnect_cancels_a_request() {
     let query = async || finish(start(&node, None, VolumeRequest::Progress { operation: testing::id(1) }).await).await;
     let progress = TransferProgress { volume: Some(name("data")), done_bytes: 2 };
 
-    let mut first = start(&node, Some(5), backup(BackupPass::Live, 1)).await;
+    let mut first = start(&node, Some(5), backup(Consistency::Live, 1)).await;
     assert_eq!(next(&mut first).await, VolumeMessage::Progress(progress.clone()));
     assert_fails(finish(start(&node, Some(4), stage_request(0)).await).await, "a newer request");
     assert_eq!(query().await, Ok(VolumeResponse::Progress(Some(progress))));
-    let mut second = start(&node, Some(6), backup(BackupPass::Live, 2)).await;
+    let mut second = start(&node, Some(6), backup(Consistency::Live, 2)).await;
     assert_fails(finish(first).await, "a newer request");
     next(&mut second).await;
     drop(second);

@@ -130,7 +130,7 @@ async fn invalid_requests_reveal_no_credentials() {
 }
 
 #[tokio::test]
-async fn scope_groups_linked_volumes_and_names_the_other_mounts() {
+async fn backup_of_a_stack_is_one_operation_that_names_the_data_that_it_lacks() {
     let world = swarm().await;
     set_repository(&world).await;
     let volume = |name: &str| json!({"Type": "volume", "Source": name, "Target": format!("/{name}")});
@@ -148,11 +148,10 @@ async fn scope_groups_linked_volumes_and_names_the_other_mounts() {
         world.post("/services/create", &spec).await.ok(201);
     }
     world.add_task("a", 2, model::TaskState::Running, model::TaskState::Running).await;
-    let scope = world.get("/swarmlite/backup/volumes?stack=shop").await.ok(200).json();
-    assert_eq!(scope["Groups"], json!([{"Volumes": ["pages", "wal"], "HasData": true}]));
-    let mut omitted = Vec::from_iter(scope["Omitted"].as_array().unwrap().iter().filter_map(|m| m["Name"].as_str()));
-    omitted.sort_unstable();
-    assert_eq!(omitted, ["host path /srv/files", "volume cache", "volume tmp"]);
-    assert_eq!(world.get("/swarmlite/backup/volumes").await.ok(200).json()["Groups"].as_array().unwrap().len(), 2);
-    world.get("/swarmlite/backup/volumes?stack=none").await.ok(409);
+    world.post("/swarmlite/backup/run?stack=none", &json!({})).await.ok(409);
+    let run = world.post("/swarmlite/backup/run?stack=shop", &json!({})).await.ok(200).json();
+    let [operation] = &run["Operations"].as_array().unwrap()[..] else { panic!("{run}") };
+    assert!(operation["Volumes"].as_array().unwrap().iter().map(|volume| &volume["Name"]).eq(["pages", "wal"].iter()));
+    let stored = world.store.local().volume_operations().next().unwrap().clone();
+    assert_eq!(Vec::from_iter(stored.details.left_out.keys()), ["host path /srv/files", "volume tmp"]);
 }

@@ -111,6 +111,11 @@ fn backup() -> BackupInfo {
     BackupInfo { id: "f00d".into(), time, swarm: "other".into(), bytes: Some(5), files: 0, is_on_own_disk: false }
 }
 
+fn points() -> VolumeResponse {
+    let volumes = ["lost", "rows", "data", "db"].map(|name| (name.parse().unwrap(), (Some(5), 0))).into();
+    VolumeResponse::Points(vec![model::BackupPoint { info: backup(), volumes, label: model::PointLabel::default() }])
+}
+
 #[track_caller]
 fn fails(response: &TestResponse, status: u16, part: &str) {
     let message = response.message();
@@ -252,7 +257,7 @@ async fn plan_names_a_task_that_cannot_start_on_the_target() {
 async fn plan_of_a_restore_names_the_backup_and_changes_nothing() {
     let world = swarm().await;
     set_repository(&world).await;
-    respond(&world, 2, VolumeResponse::Backups(vec![backup()]));
+    respond(&world, 2, points());
     let before = world.store.local().index();
     let plan = async |id: &str| {
         let body = json!({"Node": "host2", "From": "old", "Backup": id});
@@ -334,12 +339,12 @@ async fn revert_selects_a_stale_copy_on_a_node_that_is_up() {
 async fn backups_of_an_unknown_volume_are_listed() {
     let world = swarm().await;
     set_repository(&world).await;
-    respond(&world, 1, VolumeResponse::Backups(vec![backup()]));
+    respond(&world, 1, points());
     let expected =
         json!([{"ID": "f00d", "Time": "2023-11-14T20:13:20Z", "SwarmID": "other", "Foreign": true, "Size": 5}]);
     assert_eq!(world.get("/swarmlite/volumes/lost/backups").await.ok(200).json(), expected);
     let (_, request) = world.swarm.volume_requests.lock().remove(0);
-    assert!(matches!(request, VolumeRequest::ListBackups { repository, .. } if repository.password == "hunter2"));
+    assert!(matches!(request, VolumeRequest::ListPoints { repository, .. } if repository.password == "hunter2"));
 
     change_node(&world, 1, |node| node.status.state = NodeState::Down).await;
     world.swarm.volume_results.lock().insert(node_id(2), Err(VolumeFailure::permanent("wrong password")));

@@ -21,6 +21,7 @@ const COMMANDS: &[&str] = &[
     "backup run",
     "backup ls",
     "backup restore",
+    "backup undo",
 ];
 
 const FILE: &str = "project-file";

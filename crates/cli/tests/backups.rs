@@ -31,7 +31,7 @@ async fn protected(ip: &str) -> Swarm {
     swarm.ok("secret create backup -", "RESTIC_PASSWORD=password").await;
     swarm.ok("swarm update --policy backup-repository=/backups --policy backup-secret=backup", "").await;
     let run = swarm.ok("backup run shop", "").await;
-    assert!(run.stderr.contains("Not backed up: volume shop_cache") && run.stderr.contains("has no key"), "{run:?}");
+    assert!(run.stdout.contains("Backed up stack shop") && run.stderr.contains("has no key"), "{run:?}");
     swarm
 }
 
@@ -50,7 +50,7 @@ fn setup_daemon(setup: Reply) -> FakeDaemon {
         .on("GET /swarm", Reply::json(json!({"ID": SWARM})))
         .on("POST /swarmlite/backup/prepare", Reply::json(prepared))
         .on("POST /swarmlite/backup/setup", setup)
-        .on("GET /swarmlite/backup/volumes", Reply::json(json!({})))
+        .on("POST /swarmlite/backup/run", Reply::json(json!({})))
 }
 
 async fn set_up(daemon: &FakeDaemon, home: &Path) -> RunOutput {
@@ -126,12 +126,15 @@ async fn listed_time_restores_all_volumes_after_a_confirmation() {
     let declined = ask("n\n").await;
     assert!(declined.code == Some(1) && !declined.stdout.contains("Restored"), "{declined:?}");
     let run = ask("y\n").await;
-    assert!(run.code == Some(0) && run.stdout.matches("Restored volume").count() == 2, "{run:?}");
+    assert!(run.code == Some(0) && run.stdout.matches("Restored stack shop").count() == 1, "{run:?}");
     for volume in ["shop_rows", "shop_files"] {
         let ids = swarm.stdout(&format!("volume backups --format {{{{.ID}}}} {volume}")).await;
         let plan = format!("volume {volume}: restore backup {}", ids.lines().next().unwrap());
         assert!(run.stdout.contains(&plan), "{plan}: {run:?}");
     }
+    assert!(
+        swarm.ok("backup undo --force shop", "").await.stdout.contains("return to the data from before the restore")
+    );
 }
 
 #[tokio::test]
@@ -149,14 +152,17 @@ async fn rollback_with_data_returns_to_the_moment_before_the_release() {
     assert_eq!(swarm.stdout(backups).await, recorded);
 
     assert_fails(&swarm.run("rollback --with-data shop", "y\n").await, "add --yes");
-    // An interrupted rollback leaves the stack stopped.
+
     swarm.ok("stack stop shop", "").await;
     let run = swarm.ok("rollback --with-data --yes shop", "").await;
     assert!(run.stdout.contains(&format!("undoes all writes from {}", recorded.trim())), "{run:?}");
-    assert_eq!(run.stdout.matches("Restored volume").count(), 2, "{run:?}");
+    assert_eq!(run.stdout.matches("Restored stack shop").count(), 1, "{run:?}");
     let images = swarm.stdout("service ps --filter desired-state=running --format {{.Image}} shop_db").await;
     assert_eq!(images, "db:1\n");
     assert_fails(&swarm.run("service rollback shop_db", "").await, "previous spec");
+
+    swarm.ok("backup undo --force shop", "").await;
+    assert_eq!(swarm.stdout("service ps --filter desired-state=running --format {{.Image}} shop_db").await, "db:2\n");
 }
 
 #[tokio::test]
@@ -168,20 +174,19 @@ async fn deployment_needs_its_backup_unless_it_is_the_first() {
 }
 
 #[tokio::test]
-async fn run_joins_a_backup_of_the_state_and_goes_on_after_a_failure() {
-    let groups = ["a", "b"].map(|name| json!({"Volumes": [name], "HasData": true}));
+async fn run_shows_all_operations_and_fails_if_any_data_is_missing() {
     let backup = json!({"Kind": "backup", "Phase": "finished", "Outcome": "succeeded", "Warnings": ["slow"]});
-    let state = |phase, outcome| json!({"ID": "s", "Kind": "state-backup", "Phase": phase, "Outcome": outcome});
-    let daemon = FakeDaemon::start()
-        .on("GET /swarmlite/backup/volumes", Reply::json(json!({"Groups": groups, "HasStateKey": true})))
-        .on("POST /swarmlite/volumes/a/backup", Reply::error(400, "invalid label"))
-        .on("POST /swarmlite/volumes/b/backup", Reply::json(backup))
-        .on("GET /swarmlite/volume-operations", Reply::json(json!([state("copying", "")])))
-        .on("GET /swarmlite/volume-operations/s", Reply::json(state("finished", "succeeded")));
-    let run = daemon.run(&["backup", "run", "shop"]).await;
-    assert_fails(&run, "it failed for a\n");
-    assert!(
-        run.stderr.matches("Warning: slow").count() == 1 && run.stdout.matches("Backed up").count() == 2,
-        "{run:?}"
-    );
+    let failed = json!({"Kind": "backup", "Phase": "finished", "Outcome": "failed", "Error": "the disk is full"});
+    for (operations, missing, cause) in [
+        (json!([failed, backup, backup]), json!([]), "the disk is full"),
+        (json!([backup, backup]), json!(["volume a: node h2 is down"]), "Not backed up: volume a: node h2 is down"),
+    ] {
+        let reply = Reply::json(json!({"Operations": operations, "Missing": missing}));
+        let run = FakeDaemon::start().on("POST /swarmlite/backup/run", reply).run(&["backup", "run", "shop"]).await;
+        assert_fails(&run, cause);
+        assert!(
+            run.stderr.matches("Warning: slow").count() == 1 && run.stdout.matches("Backed up").count() == 2,
+            "{run:?}"
+        );
+    }
 }

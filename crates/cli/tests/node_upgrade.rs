@@ -36,7 +36,9 @@ type Node = (&'static str, &'static str, &'static str);
 
 /// Runs `node upgrade`, and returns its output and its steps. The installation fails on the node `full`.
 async fn upgrade(nodes: [Node; 3], flags: &[&str]) -> (RunOutput, Vec<String>) {
-    upgrade_with(FakeDaemon::start(), nodes, flags).await
+    let daemon =
+        FakeDaemon::start().on("POST /swarmlite/backup/upload", Reply::error(400, "the swarm has no repository"));
+    upgrade_with(daemon, nodes, flags).await
 }
 
 async fn upgrade_with(daemon: FakeDaemon, nodes: [Node; 3], flags: &[&str]) -> (RunOutput, Vec<String>) {

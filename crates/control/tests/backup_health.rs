@@ -132,7 +132,7 @@ async fn failed_backup_deletes_nothing_after_damage() {
         swarm.state().failing.insert("backup-preliminary", failure);
         swarm.finish(&back_up(&swarm).await).await;
     }
-    assert_eq!(swarm.state().retention, Some(model::BackupRetention::default()));
+    assert_eq!(swarm.state().expired, Some(Vec::new()));
 }
 
 #[tokio::test(start_paused = true)]

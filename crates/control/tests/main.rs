@@ -52,6 +52,7 @@ mod script;
 mod secret_variables;
 mod setup_services;
 mod stack_copies;
+mod stack_points;
 mod standby;
 mod stop;
 mod ties;

@@ -138,7 +138,7 @@ async fn copy_starts_with_a_fresh_backup_and_leaves_nothing() {
     assert!(snapshot.tasks().all(|task| task.service_name.as_str() == "shop_db"));
     assert_eq!((snapshot.services().len(), snapshot.volumes().len(), swarm.operations().len()), (1, 2, 2));
     assert!(nodes_with(&swarm, "pr_").is_empty());
-    assert_eq!(swarm.state().retention, Some(BackupRetention::default()));
+    assert_eq!(swarm.state().expired, Some(Vec::new()));
     swarm.assert_intact("shop_db", "shop_rows", &home);
 }
 

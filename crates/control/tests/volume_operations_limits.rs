@@ -122,10 +122,11 @@ async fn full_repository_keeps_the_last_complete_backup_set_of_a_service() {
     let full = VolumeFailure { repository_full: true, ..VolumeFailure::permanent("full") };
     swarm.state().failing.insert("backup-stopped", full);
     swarm.finish(&back_up(&swarm).await).await;
-    assert_eq!(swarm.state().retention.unwrap().last, 1);
+    assert_eq!(swarm.state().expired.take().unwrap(), ["0"]);
+    // The earlier point is now the last that has the second volume.
     swarm.state().backups.pop();
     swarm.finish(&back_up(&swarm).await).await;
-    assert_eq!(swarm.state().retention, Some(BackupRetention::default()));
+    assert_eq!(swarm.state().expired, Some(Vec::new()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -220,9 +221,9 @@ async fn backups_are_kept_for_a_while_after_a_volume_has_shrunk() {
     let deletes_after = async |bytes: u64| {
         swarm.state().backup_bytes = Some(bytes);
         assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
-        swarm.state().retention.take().unwrap() != BackupRetention::default()
+        !swarm.state().expired.take().unwrap().is_empty()
     };
-    assert!(deletes_after(1000).await && deletes_after(600).await);
+    assert!(!deletes_after(1000).await && deletes_after(600).await);
     assert!(!deletes_after(0).await && !deletes_after(40).await);
     assert!(swarm.operations()[3].last_failure.as_ref().unwrap().1.contains("volume rows is much smaller"));
     let why = || explain_service(&swarm.snapshot(), &swarm.service("db"), swarm.now()).lines.join("\n");
@@ -242,7 +243,7 @@ async fn backup_from_the_future_does_not_displace_later_ones() {
     let next_year = swarm.now().plus(MINUTE * 60 * 24 * 365);
     swarm.state().backups[0].1.time = next_year;
     assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
-    assert_eq!(swarm.state().retention, Some(BackupRetention::default()));
+    assert_eq!(swarm.state().expired, Some(Vec::new()));
     let id = restore(&swarm, None).await;
     let chosen = swarm.reach(&id, Stopping).await.volumes[&name("rows")].backup.clone();
     assert_eq!(chosen.unwrap().id, "1");

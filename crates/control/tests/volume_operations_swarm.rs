@@ -67,8 +67,9 @@ pub struct State {
     pub required_files: u64,
     /// The size that new backups report.
     pub backup_bytes: Option<u64>,
-    /// The retention policy of the last request to expire backups.
-    pub retention: Option<BackupRetention>,
+    /// The IDs in the last request to delete points. They stay in `backups`.
+    pub expired: Option<Vec<String>>,
+    labels: BTreeMap<String, PointLabel>,
     sent: BTreeMap<String, u64>,
     /// The activated staging volumes, and whether each activation replaced existing data.
     activated: BTreeMap<VolumeName, bool>,
@@ -250,6 +251,18 @@ impl Swarm {
     }
 }
 
+impl State {
+    /// Returns the content of the repository. Backups with the same description are one point.
+    pub fn points(&self) -> Vec<BackupPoint> {
+        let point = |all: &[(VolumeName, BackupInfo, u64)]| BackupPoint {
+            info: all[0].1.clone(),
+            volumes: all.iter().map(|(name, info, _)| (name.clone(), (info.bytes, info.files))).collect(),
+            label: self.labels.get(&all[0].1.id).cloned().unwrap_or_default(),
+        };
+        self.backups.chunk_by(|a, b| a.1 == b.1).map(point).collect()
+    }
+}
+
 impl Drop for Swarm {
     fn drop(&mut self) {
         self.tasks.stop();
@@ -328,15 +341,18 @@ fn kind_of(request: &VolumeRequest) -> &'static str {
         VolumeRequest::Bind { .. } => "bind",
         VolumeRequest::Remove { .. } => "remove",
         VolumeRequest::RunCommand { .. } => "command",
-        VolumeRequest::Backup { pass: BackupPass::Preliminary, .. } => "backup-preliminary",
-        VolumeRequest::Backup { pass: BackupPass::Live, .. } => "backup-live",
-        VolumeRequest::Backup { pass: BackupPass::Stopped, .. } => "backup-stopped",
-        VolumeRequest::BackUpFrozen { .. } => "backup-frozen",
+        VolumeRequest::SavePoint { point, .. } => match point.volumes.values().next() {
+            _ if point.is_preliminary => "backup-preliminary",
+            _ if point.volumes.values().any(|own| *own == Consistency::Stopped) => "backup-stopped",
+            Some(Consistency::Frozen) => "backup-frozen",
+            _ => "backup-live",
+        },
+        VolumeRequest::ReplaceDirectory { .. } => "replace-directory",
         VolumeRequest::ProbeRepository { .. } => "probe",
-        VolumeRequest::ListBackups { .. } => "list",
-        VolumeRequest::Restore { .. } => "restore",
-        VolumeRequest::ExpireBackups { verify: true, .. } => "verify-and-expire",
-        VolumeRequest::ExpireBackups { .. } => "expire",
+        VolumeRequest::ListPoints { .. } => "list",
+        VolumeRequest::Download { .. } => "restore",
+        VolumeRequest::Expire(Expiry { verify: Some(_), .. }) => "verify-and-expire",
+        VolumeRequest::Expire(_) => "expire",
         VolumeRequest::ListOfStack { .. } | VolumeRequest::RemoveOfStack { .. } => "of-stack",
         VolumeRequest::FindPaths { .. } | VolumeRequest::HashFiles { .. } => "find-paths",
         VolumeRequest::FindData(_) => "find-data",
@@ -423,29 +439,35 @@ impl VolumeExecutor for Hosts {
                 state.data.remove(&key(&volume));
                 VolumeResponse::Done
             }
-            VolumeRequest::Backup { volume, swarm, pass, time, .. } => {
-                let info = BackupInfo {
-                    id: state.backups.len().to_string(),
-                    time,
-                    swarm: swarm.to_string(),
-                    bytes: state.backup_bytes,
-                    files: state.usage.files,
-                    is_on_own_disk: false,
-                };
-                if pass != BackupPass::Preliminary {
-                    state.backups.push((volume.clone(), info.clone(), state.data[&key(&volume)]));
+            VolumeRequest::SavePoint {
+                point: NewPoint { volumes, label, swarm, time, is_preliminary, .. }, ..
+            } => {
+                let (id, swarm, bytes, files) =
+                    (state.backups.len().to_string(), swarm.to_string(), state.backup_bytes, state.usage.files);
+                let info = BackupInfo { id, time, swarm, bytes, files, is_on_own_disk: false };
+                for volume in volumes.keys().filter(|_| !is_preliminary) {
+                    state.backups.push((volume.clone(), info.clone(), state.data[&key(volume)]));
+                    state.labels.insert(info.id.clone(), label.clone());
                 }
-                VolumeResponse::BackedUp(info)
+                let volumes = volumes.into_keys().map(|volume| (volume, (bytes, files))).collect();
+                VolumeResponse::Saved(SavedPoint {
+                    point: BackupPoint { info, volumes, label },
+                    ..SavedPoint::default()
+                })
             }
-            VolumeRequest::ListBackups { volume, .. } => {
-                VolumeResponse::Backups(state.backups.iter().filter(|b| b.0 == volume).map(|b| b.1.clone()).collect())
+            VolumeRequest::ListPoints { volumes, .. } => {
+                let wanted = |point: &BackupPoint| point.volumes.keys().any(|name| volumes.contains(name));
+                VolumeResponse::Points(state.points().into_iter().filter(wanted).collect())
             }
-            VolumeRequest::Restore { staging, backup, .. } => {
-                state.data.insert(key(&staging.name), state.backups.iter().find(|b| b.1 == backup).unwrap().2);
-                VolumeResponse::Transferred { bytes: 1 }
+            VolumeRequest::Download { downloads, .. } => {
+                for Download { stored, backup, staging, .. } in downloads {
+                    let found = state.backups.iter().find(|own| own.0 == stored && own.1 == backup);
+                    state.data.insert(key(&staging.name), found.unwrap().2);
+                }
+                VolumeResponse::Done
             }
-            VolumeRequest::ExpireBackups { retention, .. } => {
-                state.retention = Some(retention);
+            VolumeRequest::Expire(expiry) => {
+                state.expired = Some(expiry.expired);
                 VolumeResponse::Done
             }
             _ => VolumeResponse::Done,
@@ -468,8 +490,29 @@ impl VolumeExecutor for Hosts {
         Ok(BackupInfo { id: "state".into(), time, swarm: String::new(), bytes: None, files: 0, is_on_own_disk: false })
     }
 
-    async fn expire_state_backups(&self, _: &BackupRepository, _: BackupRetention) -> Result<(), VolumeFailure> {
+    async fn expire_state_backups(
+        &self,
+        _: &BackupRepository,
+        _: BackupRetention,
+        _: bool,
+    ) -> Result<(), VolumeFailure> {
         self.begin("expire-state").await
+    }
+
+    async fn find_successor(&self, _: &BackupRepository) -> Result<Option<BackupInfo>, VolumeFailure> {
+        Ok(None)
+    }
+
+    /// The request is the new image of all services.
+    fn roll_back(&self, snapshot: &Snapshot, request: &str, now: Timestamp) -> Result<Transaction, String> {
+        let mut transaction = Transaction::new(now);
+        for service in snapshot.services() {
+            let mut service = service.as_ref().clone();
+            Arc::make_mut(&mut service.spec.task).container_mut().unwrap().image = request.into();
+            service.spec_version += 1;
+            transaction.update(service);
+        }
+        Ok(transaction)
     }
 
     async fn check_repository(&self, _: &BackupRepository, _: u8, _: u8) -> Result<(), VolumeFailure> {

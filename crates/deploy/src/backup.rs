@@ -6,7 +6,6 @@ pub mod rollback;
 use crate::context::Context;
 use crate::error::CommandError;
 use docker_api::client::{ClientError, Query, decode, encode, request_head};
-use futures::StreamExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;

@@ -6,6 +6,7 @@
 //! caller must not run two of these functions concurrently for the same staging volume.
 
 pub use crate::volumes::FreeSpace;
+use crate::volumes::VolumeUser;
 use crate::volumes::{VolumeDirectory, VolumeSize, VolumeWork, Volumes};
 use compact::Collect;
 use model::{StagingVolume, VolumeFailure, VolumeName};
@@ -63,6 +64,12 @@ pub async fn stage(
     // Fail early if `volume` exists and its directory cannot be exchanged.
     if engine.volume(volume).await?.is_none_or(|state| !state.is_adopted) {
         engine.volume_directory(volume).await?;
+    }
+    // The activation would fail too, but only after the tasks have stopped.
+    let is_foreign =
+        |user: &&VolumeUser| !crate::host::SWARM_LABELS.iter().any(|key| user.container.labels.contains_key(*key));
+    if let Some(user) = engine.volume_users(volume).await?.iter().filter(is_foreign).find(|user| user.is_running()) {
+        return Err(is_mounted(volume, volume, user));
     }
     let staging_exists = staging_directory(engine, volume, staging).await?.is_some();
     let staged = if staging_exists { engine.volume_measure(staging, work).await? } else { VolumeSize::default() };
@@ -133,11 +140,7 @@ pub async fn activate(
         // A running container would keep using the directory that it mounted before the exchange.
         for name in [&staging.name, volume] {
             if let Some(user) = engine.volume_users(name).await?.iter().find(|user| user.is_running()) {
-                return Err(VolumeFailure::permanent(format!(
-                    "cannot replace the data of volume {volume}: the running container {} mounts {name}; stop the \
-                     container and try again",
-                    user.container.name
-                )));
+                return Err(is_mounted(volume, name, user));
             }
         }
         create_target(engine, volume, staging).await?;
@@ -235,6 +238,14 @@ async fn staging_directory(
     engine.volume_directory(staging).await
 }
 
+fn is_mounted(volume: &VolumeName, mounted: &VolumeName, user: &VolumeUser) -> VolumeFailure {
+    VolumeFailure::permanent(format!(
+        "cannot replace the data of volume {volume}: the running container {} mounts {mounted}; stop the container and try \
+         again",
+        user.container.name
+    ))
+}
+
 fn staged_data_is_gone(staging: &VolumeName) -> VolumeFailure {
     VolumeFailure::permanent(format!(
         "the temporary volume {staging} was removed or no longer holds the copied data; start the move or restore again"
@@ -248,9 +259,8 @@ mod tests {
     #[test]
     fn files_that_are_not_staged_yet_need_free_inodes() {
         let files = |files| VolumeSize { bytes: 0, files };
-        let check = |staged, inodes| {
-            check_space(&"rows".parse().unwrap(), files(2000), files(staged), FreeSpace { bytes: 1 << 40, inodes })
-        };
+        let check =
+            |staged, inodes| check_space("rows", files(2000), files(staged), FreeSpace { bytes: 1 << 40, inodes });
         let message = check(0, Some(3099)).unwrap_err().message;
         assert!(message.contains("needs 3100 inodes"), "{message}");
         assert_eq!([check(0, Some(3100)), check(1, Some(3099)), check(0, None)], [Ok(()), Ok(()), Ok(())]);

@@ -2,15 +2,14 @@
 
 use crate::support::{Fixture, with_fixture};
 use futures::FutureExt as _;
-use model::{BackupPass, BackupRepository, CopyPass, Mount, StagingVolume, Timestamp, VolumeName, testing};
+use model::{BackupRepository, CopyPass, Mount, StagingVolume, Timestamp, VolumeName, testing};
 use seams::BoxStream;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use swarmlite_engine::staging::{self, StagingOutcome};
 use swarmlite_engine::{
-    ContainerPhase, DockerEngine, DockerOptions, Engine as _, NewBackup, RepositoryAccess, VolumeSize, VolumeWork,
-    Volumes as _,
+    ContainerPhase, DockerEngine, DockerOptions, Engine as _, RepositoryAccess, VolumeSize, VolumeWork, Volumes as _,
 };
 
 fn size(bytes: u64) -> VolumeSize {
@@ -94,12 +93,20 @@ async fn back_up_and_restore(fixture: &Fixture, [source, target, staging, _]: &[
     };
     let access = RepositoryAccess { repository: &repository, cache_dir: &dir.join("cache") };
     run(fixture, source, "echo one > /data/file; busybox chown 70:70 /data").await;
-    let (volume, swarm, time) = (source.clone(), testing::id(1), Timestamp(1_700_000_000_000_000_000));
-    let new = NewBackup { volume, swarm, time, pass: BackupPass::Stopped, create_repository: true };
-    let backup = engine.volume_back_up(access, &new, work).await.unwrap();
+    let new = model::NewPoint {
+        volumes: [(source.clone(), model::Consistency::Stopped)].into(),
+        label: model::PointLabel::default(),
+        swarm: testing::id(1),
+        time: Timestamp(1_700_000_000_000_000_000),
+        is_preliminary: false,
+        is_hidden_from_older: false,
+        create_repository: true,
+    };
+    let backup = engine.save_point(access, &new, work).await.unwrap().point.backup_of(source).unwrap();
     let staged = staging::stage(engine, target, staging, &BTreeMap::new(), size(0), work).await.unwrap();
     run(fixture, staging, "echo partial > /data/leftover").await;
-    engine.volume_restore(access, &backup, staging, work).await.unwrap();
+    let download = model::Download { stored: source.clone(), backup, staging: staged.clone(), directory: None };
+    engine.download(access, &[download], work).await.unwrap();
     staging::activate(engine, target, &staged, work).await.unwrap();
     let check = "[ $(cat /data/*) = one ] && [ $(busybox stat -c %u /data) = 70 ]";
     run(fixture, target, check).await;

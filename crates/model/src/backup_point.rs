@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The start of the name of a directory in which a restore of a host path keeps the previous content. No point includes one.
+pub const RESTORE_DIR_PREFIX: &str = ".swarmlite-restore-";
+
 /// A point in the repository. Releases up to 0.6.0 wrote one for each volume, without a label.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupPoint {

@@ -117,7 +117,9 @@ pub use backup::{
     RepositoryDamage, RepositoryProbe,
 };
 pub use backup_command::{BackupCommandCause, BackupCommandFailure};
-pub use backup_point::{BackupPoint, Consistency, DirectoryStep, Download, Expiry, NewPoint, PointLabel, SavedPoint};
+pub use backup_point::{
+    BackupPoint, Consistency, DirectoryStep, Download, Expiry, NewPoint, PointLabel, RESTORE_DIR_PREFIX, SavedPoint,
+};
 pub use bug_switch::BugSwitch;
 pub use canary::{CanaryDeployment, CanaryPhase};
 pub use cluster::{

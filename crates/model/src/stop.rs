@@ -29,6 +29,8 @@ pub enum StopCause {
     Restore,
     /// A restore of the stack that has begun to replace data. Only a restore that succeeds starts the service.
     PartialRestore,
+    /// Like `PartialRestore`, for a service that a user had stopped. It stays stopped after the restore.
+    PartialRestoreOfStopped,
 }
 
 /// When a stopped service starts after the request.
@@ -55,7 +57,11 @@ impl Service {
 
     /// Returns the page with which the routes of a stopped service answer. During a restore, requests wait instead.
     pub fn maintenance_page(&self) -> Option<&String> {
-        self.progress.stop.as_ref().filter(|stop| stop.cause == StopCause::User).map(|stop| &stop.page)
+        self.progress
+            .stop
+            .as_ref()
+            .filter(|stop| matches!(stop.cause, StopCause::User | StopCause::PartialRestoreOfStopped))
+            .map(|stop| &stop.page)
     }
 
     /// Returns true if the service's tasks are prepared, but must not start.

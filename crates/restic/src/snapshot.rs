@@ -183,11 +183,12 @@ mod tests {
     }
 
     #[test]
-    fn root_directory_survives_as_tags() {
+    fn root_directory_is_read_from_the_tags() {
         let xattrs = vec![(b"user.a:b".to_vec(), b"\0,%\xff x".to_vec()), (b"user.empty".to_vec(), Vec::new())];
         let root = Root { uid: 70, gid: 71, mode: 0o2750, mtime: (-5, 6), xattrs };
-        let tags = root_tags(&root);
-        assert!(!tags.concat().contains([',', ' ']));
+        let tags = ["root=70:71:2750:-5:6", "root-xattr=user.a%3Ab:%00%2C%25%FF%20x", "root-xattr=user.empty:"]
+            .map(String::from)
+            .into();
         let snapshot = Snapshot { tags, ..Snapshot::default() };
         assert_eq!(snapshot.root(), Some(root));
     }

@@ -132,7 +132,8 @@ impl Upload {
         let dirs = Vec::from_iter(volumes.iter().map(place));
         let parent = self.parent_option(volumes.iter().any(|(_, survey)| survey.scan.is_partial));
         let settings = Settings { dirs: &dirs, progress: Some(progress), ..Settings::default() };
-        match save(&self.session, &self.options, &tags, &[&parent, "."], settings).await {
+        let exclude = format!("--exclude=*{}*", model::RESTORE_DIR_PREFIX);
+        match save(&self.session, &self.options, &tags, &[&parent, &exclude, "."], settings).await {
             Ok(id) => {
                 self.parent = Some(Parent { id: id.clone(), synced });
                 Ok(id)

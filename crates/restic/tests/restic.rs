@@ -2,7 +2,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "the tests use real files, sockets and processes")]
 
-use model::{BackupInfo, BackupPass, BackupRepository, BackupRetention, ClusterId, Timestamp, VolumeFailure};
+use model::{
+    BackupInfo, BackupPoint, BackupRepository, BackupRetention, ClusterId, Consistency, Expiry, NewPoint, PointLabel,
+    Timestamp, VolumeFailure, VolumeName,
+};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -65,17 +68,45 @@ impl Fixture {
     }
 
     async fn backup(&self, options: BackupOptions) -> Result<BackupInfo, VolumeFailure> {
-        self.restic.backup(&self.repository, options, &self.path("data"), &AtomicU64::new(0)).await
+        self.backup_from("data", options, &AtomicU64::new(0)).await
+    }
+
+    async fn backup_from(
+        &self,
+        dir: &str,
+        options: BackupOptions,
+        progress: &AtomicU64,
+    ) -> Result<BackupInfo, VolumeFailure> {
+        let new = new_point(options);
+        let mut upload = self.restic.begin_upload(&self.repository, &new).await?;
+        let survey = upload.survey(&self.path(dir)).await?;
+        let id = upload.save(&new, &[(&volume(), &survey)], progress).await.map_err(|error| error.failure)?;
+        Ok(upload.confirm(&id).await?.backup_of(&volume()).unwrap())
+    }
+
+    async fn backup_state(&self, second: u64) -> BackupInfo {
+        self.restic.backup_state(&self.repository, &options(second), &[], b"state").await.unwrap().0
     }
 
     async fn list(&self) -> Result<Vec<BackupInfo>, VolumeFailure> {
-        self.restic.list(&self.repository, &options(0).subject).await
+        Ok(BackupPoint::backups_in(&self.restic.list_points(&self.repository, &[volume()].into()).await?, &volume()))
     }
 
     async fn restore(&self, backup: &BackupInfo) -> Result<PathBuf, VolumeFailure> {
         self.sh("mkdir -p restored");
-        self.restic.restore(&self.repository, backup, &self.path("restored"), &AtomicU64::new(0)).await?;
-        Ok(self.path("restored"))
+        let restored = self.path("restored");
+        self.restic.restore(&self.repository, &[(&volume(), &backup.id, &restored)], &AtomicU64::new(0)).await?;
+        Ok(restored)
+    }
+
+    async fn expire(&self, expired: &[&BackupInfo]) -> Result<(), VolumeFailure> {
+        let (repository, expired) = (self.repository.clone(), expired.iter().map(|backup| backup.id.clone()).collect());
+        self.restic.expire(&Expiry { repository, swarm: swarm("a"), expired, verify: None, prune: true }).await
+    }
+
+    async fn expire_states(&self, last: u32) {
+        let retention = BackupRetention { last, ..BackupRetention::default() };
+        self.restic.expire_states(&self.repository, &swarm("a"), retention, false, options(100).time).await.unwrap();
     }
 
     fn mount_tmpfs(&self, name: &'static str) -> Cleanup<impl FnMut()> {
@@ -93,12 +124,20 @@ fn swarm(letter: &str) -> ClusterId {
     letter.repeat(25).parse().unwrap()
 }
 
+fn volume() -> VolumeName {
+    "--db, [data]*".parse().unwrap()
+}
+
+fn new_point(BackupOptions { swarm, time, create_repository }: BackupOptions) -> NewPoint {
+    let (volumes, label) = ([(volume(), Consistency::Stopped)].into(), PointLabel::default());
+    NewPoint { volumes, label, swarm, time, is_preliminary: false, is_hidden_from_older: false, create_repository }
+}
+
 fn options(second: u64) -> BackupOptions {
     BackupOptions {
-        subject: Subject::Volume("--db, data".parse().unwrap()),
         swarm: swarm("a"),
         time: Timestamp((1_700_000_000 + second) * 1_000_000_000 + 123_456_789),
-        pass: BackupPass::Stopped,
+
         create_repository: true,
     }
 }
@@ -152,7 +191,7 @@ async fn restore_returns_the_content_and_the_root_directory() {
           truncate -s 8M sparse; chown -R 70:71 .; chmod 2750 .");
     rustix::fs::setxattr(f.path("data"), "user.a", b"\0,b", rustix::fs::XattrFlags::empty()).unwrap();
     let progress = AtomicU64::new(0);
-    let backup = f.restic.backup(&f.repository, options(1), &f.path("data"), &progress).await.unwrap();
+    let backup = f.backup_from("data", options(1), &progress).await.unwrap();
     assert_eq!((backup.time, backup.bytes, backup.files), (options(1).time, Some(6), 6));
     assert!(progress.load(Ordering::Relaxed) >= 8 << 20);
 
@@ -185,30 +224,32 @@ async fn empty_volume_is_restored_and_wrong_settings_are_explained() {
 
 #[tokio::test]
 #[ignore = "requires restic and root"]
-async fn backups_are_incremental_and_expire_for_one_subject_and_swarm() {
+async fn backups_are_incremental_and_expire_for_one_swarm() {
     let f = Fixture::new();
     f.init();
     f.sh("echo old >data/old; touch -d 2020-01-01 data/old; echo new >data/new");
-    let state = BackupOptions { subject: Subject::SwarmState, ..options(0) };
-    let state = f.restic.backup_bytes(&f.repository, state, b"state").await.unwrap();
+    let state = f.backup_state(0).await;
     let foreign = f.backup(BackupOptions { swarm: swarm("b"), ..options(1) }).await.unwrap();
-    f.backup(options(2)).await.unwrap();
+    let earlier = f.backup(options(2)).await.unwrap();
 
     // A backup updates the change time of recently modified files, so that restic reads them again. It must leave the
     // old file alone.
     let changed = |name| f.path(name).metadata().map(|file| (file.ctime(), file.ctime_nsec())).unwrap();
     f.sh("touch -d tomorrow data/new");
-    let preliminary = f.backup(BackupOptions { pass: BackupPass::Preliminary, ..options(3) }).await.unwrap();
+    let new = new_point(options(3));
+    let mut upload = f.restic.begin_upload(&f.repository, &new).await.unwrap();
+    let survey = upload.survey(&f.path("data")).await.unwrap();
+    let id = upload.save(&new, &[(&volume(), &survey)], &AtomicU64::new(0)).await.ok().unwrap();
+    let preliminary = BackupInfo { id, ..BackupInfo::default() };
     let before = (changed("data/old"), changed("data/new"));
     f.sh("mv data moved");
-    let last = f.restic.backup(&f.repository, options(3), &f.path("moved"), &AtomicU64::new(0)).await.unwrap();
+    let last = f.backup_from("moved", options(3), &AtomicU64::new(0)).await.unwrap();
     assert!(changed("moved/old") == before.0 && changed("moved/new") > before.1);
     let stored = f.sh(&format!("restic snapshots --no-lock --json {}", last.id));
     assert!(stored.contains(&format!(r#""parent":"{}"#, preliminary.id)), "{stored}");
     assert_fails(f.restore(&preliminary).await, "was not found");
 
-    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention, &[]).await.unwrap();
+    f.expire(&[&foreign, &earlier]).await.unwrap();
     assert_eq!(f.list().await.unwrap(), [foreign, last]);
     assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 3);
     assert_eq!(f.sh(&format!("restic dump --no-lock {} /swarm.bak", state.id)), "state");
@@ -228,17 +269,71 @@ async fn incomplete_backup_is_not_listed() {
 
 #[tokio::test]
 #[ignore = "requires restic and root"]
-async fn stopped_backup_of_a_changing_volume_is_not_listed() {
+async fn change_after_a_survey_is_noticed() {
     let f = Fixture::new();
+    f.init();
     f.sh("echo a >data/file");
-    // Change the file between the backup's two scans of the volume. Once the repository is locked, the first scan has
-    // finished. The second scan cannot start while `sh` runs, because `sh` blocks the task that polls the backup.
-    let change = async {
-        wait_until("restic locks the repository", || f.locks() > 0).await;
-        f.sh("echo b >data/file");
-    };
-    assert_fails(tokio::join!(f.backup(options(1)), change).0, "the volume changed during the backup");
-    assert_eq!(f.list().await.unwrap(), []);
+    let upload = f.restic.begin_upload(&f.repository, &new_point(options(1))).await.unwrap();
+    let survey = upload.survey(&f.path("data")).await.unwrap();
+    assert!(upload.is_unchanged(&survey).await.unwrap());
+    f.sh("echo b >>data/file");
+    assert!(!upload.is_unchanged(&survey).await.unwrap());
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn point_has_volumes_and_host_paths_that_plain_restic_restores() {
+    let f = Fixture::new();
+    f.init();
+    f.sh("mkdir -p media/.swarmlite-restore-1 only; echo row >data/table; echo photo >media/photo");
+    let names: [VolumeName; 2] = ["rows", "shop:/srv/my media"].map(|name| name.parse().unwrap());
+    let label = PointLabel { stack: Some("shop".into()), version: 7, missing: ["volume a, b".into()].into() };
+    let new = NewPoint { label, ..new_point(options(1)) };
+    let mut upload = f.restic.begin_upload(&f.repository, &new).await.unwrap();
+    let surveys = [upload.survey(&f.path("data")).await.unwrap(), upload.survey(&f.path("media")).await.unwrap()];
+    let id = upload.save(&new, &Vec::from_iter(names.iter().zip(&surveys)), &AtomicU64::new(0)).await.ok().unwrap();
+    let point = upload.confirm(&id).await.unwrap();
+    assert!(point.label == new.label && point.volumes.keys().eq(&names), "{point:?}");
+
+    f.sh("restic restore latest --tag volume=rows --target all");
+    assert_eq!(f.sh("cat all/volumes/rows/table; ls -A 'all/paths/srv/my media'"), "row\nphoto\n");
+    f.restic.restore(&f.repository, &[(&names[1], &id, &f.path("only"))], &AtomicU64::new(0)).await.unwrap();
+    assert_eq!(f.sh("ls -A only"), "photo\n");
+}
+
+// Promise: backup-points
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn backup_with_the_volume_at_its_root_is_restored() {
+    let f = Fixture::new();
+    f.init();
+    let tags = "swarmlite,volume=--db%2C%20%5Bdata%5D%2A,bytes=4,apparent-bytes=4,files=1,root=70:71:2750:5:6";
+    f.sh(&format!("cd data; echo row >table; restic backup --host {} --tag {tags} .", swarm("a")));
+    let backup = f.list().await.unwrap().remove(0);
+    assert_eq!((backup.bytes, backup.files), (Some(4), 1));
+    let restored = f.restore(&backup).await.unwrap();
+    assert_eq!((metadata(&restored), f.sh("cat restored/table")), ((70, 71, 0o42750, 5, 6), "row\n".into()));
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn password_that_ends_in_white_space_works_with_plain_restic() {
+    let mut f = Fixture::new();
+    f.repository.password += " ";
+    let backup = f.backup(options(1)).await.unwrap();
+    assert!(f.sh("restic snapshots --json").contains(&backup.id));
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn state_of_a_recovered_swarm_is_found_by_its_ancestor() {
+    let f = Fixture::new();
+    f.init();
+    f.backup_state(1).await;
+    assert_eq!(f.restic.successor(&f.repository, &swarm("a")).await.unwrap(), None);
+    let recovered = BackupOptions { swarm: swarm("b"), ..options(2) };
+    f.restic.backup_state(&f.repository, &recovered, &[&swarm("a")], b"state").await.unwrap();
+    assert_eq!(f.restic.successor(&f.repository, &swarm("a")).await.unwrap().unwrap().time, recovered.time);
 }
 
 #[tokio::test]
@@ -254,7 +349,7 @@ async fn full_repository_is_reported_and_pruned() {
     // Simulate a partial upload with a data file (pack) that restic's index does not list.
     let pack = f.path("repository/data/00").join("0".repeat(64));
     fs::write(&pack, [0; 4096]).unwrap();
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default(), &[]).await.unwrap();
+    f.expire(&[]).await.unwrap();
     assert!(!pack.exists());
 }
 
@@ -276,7 +371,7 @@ async fn backup_succeeds_while_another_process_holds_a_lock() {
     // other process leaves a stale lock. `expire` removes that lock and the extra snapshot. It also updates the
     // backup's tags, which gives the backup a new ID. A restore with the old ID must still work.
     other.kill().await.unwrap();
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default(), &[]).await.unwrap();
+    f.expire(&[]).await.unwrap();
     assert_eq!(fs::read_dir(f.path("repository/snapshots")).unwrap().count(), 1);
     assert_eq!(fs::read(f.restore(&backup).await.unwrap().join("file")).unwrap(), b"a\n");
 }
@@ -293,8 +388,7 @@ async fn lock_of_another_users_process_is_kept() {
     // A lock's temporary file has a longer name.
     let is_lock = |file: std::io::Result<fs::DirEntry>| file.unwrap().file_name().len() == 64;
     wait_until("the repository is locked", || fs::read_dir(f.path("repository/locks")).unwrap().any(is_lock)).await;
-    let expired =
-        f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), BackupRetention::default(), &[]).await;
+    let expired = f.expire(&[]).await;
     assert_fails(expired, "is locked");
     assert_eq!(f.locks(), 1);
 }
@@ -351,7 +445,7 @@ async fn sftp_checks_keys_and_a_dropped_backup_removes_its_lock() {
     assert_eq!(fs::read(restored.join("file")).unwrap(), b"a\n");
 
     f.sh("truncate -s 1T data/large");
-    let (data, progress) = (f.path("data"), AtomicU64::new(0));
+    let progress = AtomicU64::new(0);
     // Count the locks inside the future: `select!` drops the backup before it runs a branch's handler.
     let count_locks = async {
         wait_until("restic reads", || progress.load(Ordering::Relaxed) > 0).await;
@@ -359,7 +453,7 @@ async fn sftp_checks_keys_and_a_dropped_backup_removes_its_lock() {
     };
     tokio::select! {
         biased;
-        result = f.restic.backup(&f.repository, options(2), &data, &progress) => panic!("finished: {result:?}"),
+        result = f.backup_from("data", options(2), &progress) => panic!("finished: {result:?}"),
         locks = count_locks => assert_eq!(locks, 1),
     }
     wait_until("the lock is removed", || f.locks() == 0).await;
@@ -390,9 +484,9 @@ async fn backup_sees_only_the_volume_the_cache_and_the_repository() {
     f.sh("echo a >outside; mkdir real; ln -s real repository; truncate -s 1T data/large");
     f.repository.location += "/";
     let _mount = f.mount_tmpfs("data/mounted");
-    let (data, progress) = (f.path("data"), AtomicU64::new(0));
+    let progress = AtomicU64::new(0);
     // Dropping this future stops restic, so it must outlive the `select!`.
-    let mut backup = std::pin::pin!(f.restic.backup(&f.repository, options(1), &data, &progress));
+    let mut backup = std::pin::pin!(f.backup_from("data", options(1), &progress));
     tokio::select! {
         biased;
         result = &mut backup => panic!("finished: {result:?}"),
@@ -426,22 +520,21 @@ async fn special_files_and_privileged_attributes_are_restored() {
 async fn damage_is_reported_and_stops_the_deletion_of_backups() {
     let f = Fixture::new();
     f.init();
-    let (subject, swarm) = (options(0).subject, swarm("a"));
+
     f.sh("echo a >data/small");
     let intact = f.backup(options(1)).await.unwrap();
     f.sh("head -c 2M /dev/urandom >data/large");
     let backup = f.backup(options(2)).await.unwrap();
-    f.restic.verify(&f.repository, &subject, &swarm).await.unwrap();
+    f.restic.verify(&f.repository, &backup.id).await.unwrap();
 
     let pack = "$(find repository/data -type f -size +1000k)";
     f.sh(&format!("printf damaged | dd of={pack} bs=1 seek=100 conv=notrunc"));
-    assert!(f.restic.verify(&f.repository, &subject, &swarm).await.unwrap_err().repository_damaged);
+    assert!(f.restic.verify(&f.repository, &backup.id).await.unwrap_err().repository_damaged);
     assert!(f.restore(&backup).await.unwrap_err().repository_damaged);
 
     f.sh(&format!("rm -r restored {pack}"));
     assert!(f.restore(&backup).await.unwrap_err().repository_damaged);
-    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    assert!(f.restic.expire(&f.repository, &subject, &swarm, retention, &[]).await.unwrap_err().repository_damaged);
+    assert!(f.expire(&[&intact]).await.unwrap_err().repository_damaged);
     assert_eq!(f.list().await.unwrap(), [intact, backup]);
 }
 
@@ -452,12 +545,11 @@ async fn repository_without_any_free_space_is_pruned() {
     let _mount = f.mount_tmpfs("repository");
     f.init();
     f.sh("mount -o remount,size=4m repository; head -c 1M /dev/urandom >data/file");
-    f.backup(options(1)).await.unwrap();
+    let first = f.backup(options(1)).await.unwrap();
     f.sh("echo a >data/file");
     let last = f.backup(options(2)).await.unwrap();
     f.sh("! cat /dev/zero >repository/filler");
-    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention, &[]).await.unwrap();
+    f.expire(&[&first]).await.unwrap();
     assert_eq!(f.list().await.unwrap(), [last]);
     f.backup(options(3)).await.unwrap();
 }
@@ -515,19 +607,18 @@ async fn check_reports_no_damage_for_a_locked_or_unreachable_repository() {
 async fn images_are_kept_while_a_backup_of_the_state_needs_them() {
     let f = Fixture::new();
     f.init();
-    let of = |subject: Subject, second: u64| BackupOptions { subject, pass: BackupPass::Live, ..options(second) };
+
     f.sh("echo a >data/a; echo b >data/b");
     let mut images = Vec::new();
     // The images of the third state were not uploaded.
     for second in 1..=4 {
-        f.restic.backup_bytes(&f.repository, of(Subject::SwarmState, second), b"state").await.unwrap();
+        f.backup_state(second).await;
         if second != 3 {
-            images.push(f.backup(of(Subject::Images, second)).await.unwrap().id);
+            images.push(f.restic.backup_images(&f.repository, options(second), &f.path("data")).await.unwrap().id);
         }
     }
-    let retention = BackupRetention { last: 2, ..BackupRetention::default() };
-    f.restic.expire(&f.repository, &Subject::SwarmState, &swarm("a"), retention, &[]).await.unwrap();
-    let kept = f.restic.list(&f.repository, &Subject::Images).await.unwrap();
+    f.expire_states(2).await;
+    let kept = f.restic.list_images(&f.repository).await.unwrap();
     assert!(kept.iter().map(|backup| &backup.id).eq(&images[1..]), "{kept:?}");
 
     f.sh("mkdir restored");
@@ -537,23 +628,21 @@ async fn images_are_kept_while_a_backup_of_the_state_needs_them() {
 
 #[tokio::test]
 #[ignore = "requires restic and root"]
-async fn retention_keeps_spared_backups_and_their_states() {
+async fn retention_keeps_the_states_of_the_remaining_points() {
     let f = Fixture::new();
     f.init();
     f.sh("echo a >data/a");
     let (mut volumes, mut states) = (Vec::new(), Vec::new());
     for second in [10, 20, 30] {
         volumes.push(f.backup(options(second)).await.unwrap());
-        let state = BackupOptions { subject: Subject::SwarmState, ..options(second + 1) };
-        states.push(f.restic.backup_bytes(&f.repository, state, b"state").await.unwrap());
+        states.push(f.backup_state(second - 1).await.time);
     }
-    let retention = BackupRetention { last: 1, ..BackupRetention::default() };
-    f.restic.expire(&f.repository, &options(0).subject, &swarm("a"), retention, &[volumes[0].time]).await.unwrap();
-    f.restic.expire(&f.repository, &Subject::SwarmState, &swarm("a"), retention, &[]).await.unwrap();
-    volumes.remove(1);
+    f.expire(&[&volumes.remove(1)]).await.unwrap();
+    f.expire_states(1).await;
     states.remove(1);
     assert_eq!(f.list().await.unwrap(), volumes);
-    assert_eq!(f.restic.list(&f.repository, &Subject::SwarmState).await.unwrap(), states);
+    let all = f.restic.list_all(&f.repository).await.unwrap();
+    assert!(all.iter().filter(|(subject, _)| *subject == Subject::SwarmState).map(|(_, state)| state.time).eq(states));
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 15] {
+fn samples() -> [Sample; 16] {
     [
         Sample { number: "1", transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: "2", transaction: sample::stated::transaction(), objects: sample::stated::objects() },
@@ -84,6 +84,11 @@ fn samples() -> [Sample; 15] {
             number: "8",
             transaction: sample::rollouts::transaction(sample::mounts::objects()),
             objects: sample::mounts::objects(),
+        },
+        Sample {
+            number: "8-points",
+            transaction: sample::rollouts::transaction(sample::points::objects()),
+            objects: sample::points::objects(),
         },
     ]
 }

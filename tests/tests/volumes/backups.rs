@@ -146,8 +146,7 @@ async fn restore_with_restic(cluster: &Cluster, s3: &S3Server, rows: &BTreeSet<u
     log_step("restoring with the unmodified restic");
     let (dir, tag) = (s3.scratch_dir().join("restored"), format!("volume={VOLUME}"));
     programs::run(s3.restic(cluster).args(["restore", "latest", "--tag", &tag, "--target"]).arg(&dir))?;
-    // restic makes the target directory accessible only to its owner, but the database runs as a different user.
-    programs::run(Command::new("chmod").arg("755").arg(&dir))?;
+    let dir = dir.join("volumes").join(VOLUME);
     let (engine, mount) = (cluster.private_engines[0].address(), format!("{}:/data", dir.display()));
     let docker = async |args: &[&str]| {
         let output = Cli::docker().run_at(&engine, args, "").await?;
@@ -163,7 +162,7 @@ async fn back_up_without_stopping(cluster: &Cluster, workload: &Workload) -> Out
     let (manager, node) = (&cluster.nodes[0], current_node(cluster).await?);
     let container = only_container(cluster, node).await?;
     let dump = |path: &str| {
-        let mut restic = workload.s3.restic(cluster);
+        let (mut restic, path) = (workload.s3.restic(cluster), &format!("/volumes/{VOLUME}{path}"));
         let content = programs::output(restic.args(["dump", "--tag", &format!("volume={VOLUME}"), "latest", path]))?;
         String::from_utf8(content).map_err(|error| error.to_string())
     };

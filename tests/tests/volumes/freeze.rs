@@ -91,7 +91,7 @@ async fn databases_are_restored_from_backups_under_writes() -> Outcome<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires root, Docker and restic"]
-async fn volume_is_backed_up_without_room_for_a_copy() -> Outcome<()> {
+async fn volume_without_room_for_a_copy_is_backed_up_only_between_writes() -> Outcome<()> {
     on_one_host(async |cluster| {
         let databases = Databases::deploy(cluster, &["sqlite"]).await?;
         let area = work_area(cluster).await?;
@@ -99,7 +99,13 @@ async fn volume_is_backed_up_without_room_for_a_copy() -> Outcome<()> {
         programs::run(cluster.private_engines[0].command(Path::new("sh"))?.args(["-c", script, "sh"]).arg(&area))?;
         let writer = databases.start_writer("sqlite").await?;
         let acknowledged = writer.wait_for_rows(200).await?;
+        let failed = start(cluster, SQLITE_VOLUME, "backup").await?.expect_outcome("failed").await?;
+        ensure(text(&failed["Error"]).contains("needs room"), format!("the error does not name the cause: {failed}"))?;
+        let slowest = writer.take_slowest();
+        ensure(slowest < REQUEST_LIMIT, format!("a request took {slowest:?}"))?;
+        drop(writer);
         start(cluster, SQLITE_VOLUME, "backup").await?.expect_outcome("succeeded").await?;
+        let writer = databases.start_writer("sqlite").await?;
         restore_and_check(cluster, &databases, ("sqlite", SQLITE_VOLUME), writer, acknowledged).await
     })
     .await
@@ -206,18 +212,31 @@ async fn restore_and_check(
     ensure((acknowledged..last).contains(&count), format!("{name} has {count} rows, not {acknowledged}..{last}"))
 }
 
-/// Starts a backup, and suspends the daemon while the container is paused. The last pass is long enough for that,
+/// Starts a backup, and suspends the daemon while the container is frozen. The last pass is long enough for that,
 /// because this keeps changing the times of the file `large`.
 async fn catch_freeze(cluster: &Cluster, container: &str, large: &Path) -> Outcome<Operation> {
     let deadline = Instant::now() + 5 * READY_TIMEOUT;
+    let root = format!("/proc/{}/root/sys/fs/cgroup/", cluster.private_engines[0].dockerd_pid()?);
+    let names = ["(", "-name", "freezer.state", "-o", "-name", "cgroup.freeze", ")"];
+    let found = programs::output(
+        std::process::Command::new("find").args([&root, "-path", &format!("*{container}*")]).args(names),
+    )?;
+    let freezers = String::from_utf8_lossy(&found);
+    let is_frozen = || {
+        freezers
+            .lines()
+            .filter_map(|file| fs::read_to_string(file).ok())
+            .any(|state| ["FROZEN", "1"].contains(&state.trim()))
+    };
     let mut backup = start(cluster, SQLITE_VOLUME, "backup").await?;
     while Instant::now() < deadline {
         let touched = fs::File::open(large).and_then(|file| file.set_modified(SystemTime::now()));
         touched.map_err(|error| error.to_string())?;
-        if container_state(cluster, container).await?["Paused"] == true {
+        if is_frozen() {
             cluster.signal(0, Signal::STOP)?;
-            if container_state(cluster, container).await?["Paused"] == true {
-                return Ok(backup);
+            if is_frozen() {
+                let state = container_state(cluster, container).await?;
+                return ensure(state["Paused"] == false, "the engine knows of the freeze").map(|()| backup);
             }
             cluster.signal(0, Signal::CONT)?;
         } else if backup.get().await?["Outcome"] != "" {
@@ -225,7 +244,7 @@ async fn catch_freeze(cluster: &Cluster, container: &str, large: &Path) -> Outco
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Err("the container was never seen paused".into())
+    Err("the container was never seen frozen".into())
 }
 
 async fn container_state(cluster: &Cluster, container: &str) -> Outcome<Value> {

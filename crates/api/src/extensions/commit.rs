@@ -74,7 +74,9 @@ async fn commit_all(
                 let stack = &deployment.stack;
                 return Err(Failure::new(
                     409,
-                    format_args!("stack {stack} is being restored; try again when that has finished"),
+                    format_args!(
+                        "stack {stack} is being restored; try again when that has finished (see `swarmlite volume operations`)"
+                    ),
                 ));
             }
             if revision(&state, &deployment.stack) != deployment.revision {

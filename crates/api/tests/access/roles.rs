@@ -33,8 +33,7 @@ const PLANNABLE: &str = "
 const DEPLOY: &str = "
     POST /networks/create /swarmlite/images /swarmlite/images/missing-chunks /swarmlite/commit
     POST /swarmlite/stack-copies/X/prepare /swarmlite/stack-copies/X/start
-    GET /swarmlite/backup/volumes
-    POST /swarmlite/volumes/X/backup
+    POST /swarmlite/volumes/X/backup /swarmlite/backup/run
     DELETE /swarmlite/stack-copies/X
     PUT /swarmlite/images/chunks/X
     DELETE /networks/X /swarmlite/images/X";

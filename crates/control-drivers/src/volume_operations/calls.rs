@@ -120,6 +120,7 @@ impl Attempt<'_> {
     async fn prepare_restore(&self, result: &mut PhaseResult) -> Outcome {
         if self.operation.restored_stack().is_some() {
             self.require_no_foreign_writers().await?;
+            self.require_no_other_stack(result)?;
         } else {
             self.require_no_hidden_data().await?;
         }
@@ -141,6 +142,7 @@ impl Attempt<'_> {
             result.volumes.iter_mut().for_each(|(name, volume)| volume.backup = chosen.remove(name));
         }
         self.find_directories(result).await?;
+        self.require_no_other_stack(result)?;
         let mut usage = BTreeMap::new();
         for (name, volume) in &mut result.volumes {
             volume.bytes = volume.backup.as_ref().map_or(Some(0), |backup| backup.bytes);
@@ -156,6 +158,7 @@ impl Attempt<'_> {
     /// target. Checking each volume's size separately would not suffice, because the staging volumes are still empty.
     async fn stage(&self, mut usage: BTreeMap<VolumeName, VolumeUsage>, result: &mut PhaseResult) -> Outcome {
         let target = self.target()?;
+        usage.retain(|name, _| !directories::is_covered(&result.volumes, name));
         // The tasks could not start before their host directories have arrived.
         if result.volumes.values().all(|volume| volume.directory.is_none()) {
             self.check_tasks().await?;
@@ -239,7 +242,9 @@ impl Attempt<'_> {
     async fn restore(&self, result: &mut PhaseResult) -> Outcome {
         let mut downloads = Vec::new();
         for (name, volume) in &mut result.volumes {
-            let Some(stored) = backup_name(self.operation, name).cloned() else { continue };
+            let stored =
+                backup_name(self.operation, name).filter(|_| !directories::is_covered(&self.operation.volumes, name));
+            let Some(stored) = stored.cloned() else { continue };
             let backup = volume.backup.clone().ok_or_else(|| incomplete("backup"))?;
             volume.transferred_bytes = backup.bytes.unwrap_or(0);
             downloads.push(Download {
@@ -258,7 +263,9 @@ impl Attempt<'_> {
         for (name, progress) in &self.operation.volumes {
             let volume = name.clone();
             // The volume is used as it is on the target.
-            if progress.staging.is_none() && activates && self.operation.details.restore_from != RestoreFrom::Backup {
+            if progress.staging.is_none() && activates && self.operation.details.restore_from != RestoreFrom::Backup
+                || directories::is_covered(&self.operation.volumes, name)
+            {
                 continue;
             }
             let directory_id = progress.staging.as_ref().map(|staging| staging.directory_id.clone());

@@ -2,6 +2,7 @@
 
 use super::Rejection;
 use super::stack_copy::is_in_stack;
+use model::StopCause;
 use model::{STACK_LABEL, Service, ServiceStop, StartOrder, Timestamp};
 use store::{Snapshot, Transaction};
 
@@ -21,7 +22,7 @@ pub fn stop(services: &[&Service], page: Option<&str>, now: Timestamp) -> Result
         if service.progress.one_off.is_some() {
             return Err(Rejection::OneOff(service.spec.name.clone()));
         }
-        let mut stopped = stopped(service, model::StopCause::User, now);
+        let mut stopped = stopped(service, StopCause::User, now);
         if let (Some(stop), Some(page)) = (&mut stopped.progress.stop, page.filter(|_| service.spec.has_routes())) {
             page.clone_into(&mut stop.page);
         }
@@ -33,7 +34,7 @@ pub fn stop(services: &[&Service], page: Option<&str>, now: Timestamp) -> Result
 }
 
 /// Returns the service with a stop that has this cause.
-pub fn stopped(service: &Service, cause: model::StopCause, now: Timestamp) -> Service {
+pub fn stopped(service: &Service, cause: StopCause, now: Timestamp) -> Service {
     let mut stopped = service.clone();
     let stop = stopped.progress.stop.get_or_insert_with(|| new_stop(service, now));
     (stop.start, stop.cause) = (None, cause);
@@ -61,7 +62,11 @@ pub fn start_obstacle(state: &Snapshot, service: &Service) -> Option<String> {
     if crate::volume_location::holding_restore(state, stack).is_some() {
         return Some(format!("stack {stack} is being restored; wait until that has finished"));
     }
-    let is_torn = service.is_stopped() && service.progress.stop.as_ref()?.cause == model::StopCause::PartialRestore;
+    let is_torn = service.is_stopped()
+        && matches!(
+            service.progress.stop.as_ref()?.cause,
+            StopCause::PartialRestore | StopCause::PartialRestoreOfStopped
+        );
     is_torn.then(|| {
         format!(
             "a restore has replaced only a part of the data of stack {stack}; restore it again, or run `swarmlite backup \
@@ -92,6 +97,6 @@ fn new_stop(service: &Service, at: Timestamp) -> Box<ServiceStop> {
         spec_version: service.spec_version,
         page: String::new(),
         start: None,
-        cause: model::StopCause::User,
+        cause: StopCause::User,
     })
 }

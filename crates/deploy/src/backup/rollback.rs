@@ -59,11 +59,6 @@ impl<'a> Moment<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docker_api::{OperationVolume, VolumeBackup};
-
-    fn backup(id: &str, nanos: u64) -> VolumeBackup {
-        VolumeBackup { id: id.into(), time: GoTime::from_unix_ns(nanos), ..VolumeBackup::default() }
-    }
 
     /// Returns versions from 1 on, newest first, each with its kind and the version that it has backed up.
     fn history(oldest_first: &[(&str, Option<u64>)]) -> Vec<StackVersion> {
@@ -101,31 +96,5 @@ mod tests {
         let versions = history(&[("deploy", None), ("deploy", Some(1)), ("deploy", Some(1))]);
         let first = choose("shop", &versions, None).unwrap().earlier_attempt(&versions).unwrap();
         assert_eq!((first.before_version, first.earlier_attempt(&versions)), (2, None));
-    }
-
-    #[test]
-    fn linked_volumes_share_a_restore() {
-        let volumes = [("db", backup("a", 1)), ("files", backup("b", 2)), ("wal", backup("c", 1))];
-        let volumes = volumes.into_iter().map(|(name, backup)| (name.to_owned(), backup)).collect();
-        let backup = VersionBackup { volumes, ..VersionBackup::default() };
-        let restores = Moment { before_version: 2, backup: &backup }.restores();
-        assert_eq!(Vec::from_iter(restores.iter().map(|(_, request)| request.backup.as_str())), ["a", "b"]);
-    }
-
-    #[test]
-    fn restore_counts_only_while_the_stack_has_stayed_stopped() {
-        let operations = [VolumeOperation {
-            kind: "restore".into(),
-            outcome: "succeeded".into(),
-            phase_since: GoTime::from_unix_ns(5),
-            volumes: vec![OperationVolume { backup: Some(backup("a", 1)), ..OperationVolume::default() }],
-            ..VolumeOperation::default()
-        }];
-        let counts = |id, is_stopped, nanos| {
-            let service = Service { is_stopped, updated_at: GoTime::from_unix_ns(nanos), ..Service::default() };
-            is_restored(id, &operations, &[service])
-        };
-        assert_eq!([counts("a", true, 4), counts("b", true, 4)], [true, false]);
-        assert_eq!([counts("a", false, 4), counts("a", true, 6)], [false, false]);
     }
 }

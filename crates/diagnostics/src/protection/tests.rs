@@ -197,7 +197,7 @@ fn each_risk_has_one_line_and_blocks_the_recovery_if_it_must() {
     ];
     for (index, (change, risk, expected)) in cases.iter().enumerate() {
         let (snapshot, mounts) = Site::new(*change).examine();
-        let lines = Vec::from_iter(risks(&snapshot, &mounts, NOW).iter().map(Risk::to_string));
+        let lines = Vec::from_iter(risks(&snapshot, &mounts).iter().map(Risk::to_string));
         assert!(lines.len() == usize::from(!risk.is_empty()) && lines.concat().contains(risk), "{index}: {lines:?}");
         assert_eq!(recoverability(&snapshot, &mounts, NOW), *expected, "{index}");
     }

@@ -430,7 +430,16 @@ impl Volumes for DockerEngine {
         let volumes = Vec::from_iter(
             downloads.iter().zip(&dirs).map(|(own, dir)| (&own.stored, own.backup.id.as_str(), dir.as_path())),
         );
-        restic_writing(work, restic(access).restore(access.repository, &volumes, work.counter())).await
+        match restic_writing(work, restic(access).restore(access.repository, &volumes, work.counter())).await {
+            // restic cannot recreate a hard link between two of the directories.
+            Err(error) if !error.retryable && downloads.len() > 1 => {
+                for download in downloads {
+                    self.download(access, std::slice::from_ref(download), work).await?;
+                }
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     async fn replace_directory(

@@ -111,8 +111,8 @@ pub struct PhaseResult {
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
 ///
-/// A restore that is replacing the current copies can be canceled only after repeated failures. It then counts as
-/// failed, because some of its volumes may already have the restored data. An operation that only
+/// A restore that is replacing the current copies can be canceled only after repeated failures, or if its node is down.
+/// It then counts as failed, because some of its volumes may already have the restored data. An operation that only
 /// waits for its tasks on the target stops waiting, and the volumes stay there.
 ///
 /// # Errors
@@ -127,8 +127,9 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
     let reason = if !operation.is_in_progress() {
         "it has already ended"
     } else if is_replacing_in_place(operation) {
-        if let Some((_, error)) = operation.last_failure.as_ref().filter(|_| operation.failures >= ATTEMPTS_MAX) {
-            let error = error.trim_end_matches(CANCEL_HINT);
+        let repeated = operation.last_failure.as_ref().filter(|_| operation.failures >= ATTEMPTS_MAX);
+        let lost = operation.target.iter().any(|node| is_down(snapshot.node(node))).then_some("the node is down");
+        if let Some(error) = repeated.map(|(_, error)| error.trim_end_matches(CANCEL_HINT)).or(lost) {
             let remedy = match operation.restored_stack() {
                 Some(stack) => format!(
                     "the stack stays stopped until you restore it again, or run `swarmlite backup undo {stack}`"
@@ -143,7 +144,7 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
             return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
         }
         "the restore is already replacing the volume's data; wait until it has finished (it can be canceled only \
-         after it has failed repeatedly)"
+         after it has failed repeatedly, or while its node is down)"
     } else if operation.phase == Removing {
         "the removal is already deleting the selected copies of the volume; wait until it has finished"
     } else {
@@ -255,12 +256,15 @@ pub fn switch(
     };
     let switched = code.and_then(|code| advance_batch(snapshot, lead, code, activate)).and_then(|mut draft| {
         // The stack must run for the leader to judge a rollback, so that also starts what a user has stopped.
-        let is_own = |own: &model::Service| {
-            lead.details.rollback.is_some() || stack_switch::stop_cause(own) == Some(StopCause::Restore)
+        let stays_stopped = |own: &model::Service| {
+            lead.details.rollback.is_none()
+                && matches!(stack_switch::stop_cause(own), Some(StopCause::User | StopCause::PartialRestoreOfStopped))
         };
         let (state, stack) = (draft.snapshot(), lead.restored_stack().unwrap_or_default());
-        let mark = stack_switch::stop_services(&state, stack, StopCause::PartialRestore, is_own, now);
-        draft.apply(mark).map_err(|conflict| conflict.to_string())?;
+        for (cause, stays) in [(StopCause::PartialRestore, false), (StopCause::PartialRestoreOfStopped, true)] {
+            let mark = stack_switch::stop_services(&state, stack, cause, |own| stays_stopped(own) == stays, now);
+            draft.apply(mark).map_err(|conflict| conflict.to_string())?;
+        }
         let transaction = draft.merged(now);
         transaction.encode().map(|_| transaction).map_err(|error| error.to_string())
     });

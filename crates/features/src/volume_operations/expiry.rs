@@ -24,8 +24,8 @@ pub fn is_prune_due(snapshot: &Snapshot, operation: &VolumeOperation, now: Times
 
 /// Returns the IDs of the expired points among `own`, which are this swarm's.
 ///
-/// A point stays if the policy keeps it for any of its volumes. It is applied once more to the complete points alone, so
-/// that no other point can displace them.
+/// A point stays if the policy keeps it for any of its volumes. It is also applied to the complete points alone, and to
+/// those without a flaw in that volume, so that no worse point can displace them.
 pub fn expired(
     snapshot: &Snapshot,
     operation: &VolumeOperation,
@@ -34,11 +34,13 @@ pub fn expired(
 ) -> Vec<String> {
     let mut kept: BTreeSet<(&VolumeName, Timestamp)> = BTreeSet::new();
     for name in own.iter().flat_map(|point| point.volumes.keys()).collect_set() {
-        let series = |must_be_complete: bool| {
-            let points = own.iter().filter(|point| point.volumes.contains_key(name));
-            retention.kept(&points.filter(|p| !must_be_complete || p.is_complete()).map(|p| p.info.time).collect_set())
+        let series = |counts: &dyn Fn(&BackupPoint) -> bool| {
+            let points = own.iter().filter(|point| point.volumes.contains_key(name) && counts(point));
+            retention.kept(&points.map(|point| point.info.time).collect_set())
         };
-        let times = series(false).into_iter().chain(series(true)).chain(settings::spared_backups(snapshot, name));
+        let flawless = series(&|point| !point.label.missing.contains(&name.described()));
+        let times = [series(&|_| true), series(&BackupPoint::is_complete), flawless].into_iter().flatten();
+        let times = times.chain(settings::spared_backups(snapshot, name));
         kept.extend(times.map(|time| (name, time)));
     }
     // Other volumes can have another policy.

@@ -22,9 +22,12 @@ use model::{
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use store::{Draft, Snapshot, Transaction};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
+/// The points of a stack's nodes count as one backup if they are at most this far apart.
+const RUN_SPREAD_MAX: Duration = Duration::from_mins(10);
 
 /// The backup for each volume and host path.
 pub type Backups = BTreeMap<VolumeName, BackupInfo>;
@@ -86,7 +89,8 @@ pub fn is_lost(snapshot: &Snapshot, name: &VolumeName) -> bool {
 /// Selects a point, and returns it with the backups of `names`. `points` is sorted, oldest first.
 ///
 /// A time that names a point selects it, whichever swarm took it. Any other time selects the newest point up to then,
-/// and prefers this swarm's. Data that the point lacks gets its last earlier backup from the same history.
+/// and prefers this swarm's. Data that the point lacks gets the nearest backup from the same history,
+/// which is an earlier one unless the same run has saved it.
 ///
 /// # Errors
 /// Fails if there is no such point, or if this swarm's backups may hide those of an earlier one.
@@ -103,7 +107,9 @@ pub fn choose_point<'p>(
     let is_named =
         |point: &&BackupPoint| at.is_some_and(|at| point.info.time.0 / NANOS_PER_SECOND == at.0 / NANOS_PER_SECOND);
     // A point that a wrong clock dated in the future must not hide the one that was taken last.
-    let newest = eligible().min_by_key(|point| (!is_own(point), point.info.is_dated_after(now)));
+    // Nor must a later backup of a single volume hide one of the whole stack.
+    let is_part = |point: &BackupPoint| point.label.stack.is_none();
+    let newest = eligible().min_by_key(|point| (!is_own(point), point.info.is_dated_after(now), is_part(point)));
     let point = eligible().find(is_named).or(newest).ok_or_else(|| {
         Conflict(match points.first() {
             Some(oldest) => format!(
@@ -124,13 +130,19 @@ pub fn choose_point<'p>(
             )));
         }
     }
+    let is_of_same_run = |other: &BackupPoint| {
+        (is_named(&point) || at.is_none_or(|at| other.info.time <= at))
+            && other.info.time.since(point.info.time) <= RUN_SPREAD_MAX
+            && !other.volumes.keys().any(|name| point.volumes.contains_key(name))
+    };
     let is_related = |other: &&BackupPoint| {
-        other.info.time <= point.info.time
+        (other.info.time <= point.info.time || is_of_same_run(other))
             && if is_own(point) { is_own(other) } else { other.info.swarm == point.info.swarm }
     };
     let backup = |name: &VolumeName| {
-        let found = [point].into_iter().chain(points.iter().rev().filter(is_related)).find_map(|p| p.backup_of(name));
-        Some((name.clone(), found?))
+        let all =
+            [point].into_iter().chain(points.iter().rev().filter(is_related)).filter_map(|own| own.backup_of(name));
+        Some((name.clone(), all.min_by_key(|own| own.time.0.abs_diff(point.info.time.0))?))
     };
     Ok((point, names.iter().filter_map(backup).collect_map()))
 }
@@ -189,9 +201,13 @@ fn undone<'a>(snapshot: &'a Snapshot, stack: &str) -> Vec<&'a VolumeOperation> {
     let has_effect = |operation: &&VolumeOperation| {
         operation.volumes.values().any(|volume| volume.previous.is_some()) || committed_rollback(operation).is_some()
     };
-    let mut batches = Vec::from_iter(batches.into_values().filter(|batch| batch.iter().any(has_effect)));
-    batches.sort_compact_by_key(|batch| Reverse(batch[0].meta.created_at));
     let is_partial = |batch: &[&VolumeOperation]| batch.iter().any(|o| o.outcome != Some(OperationOutcome::Succeeded));
+    // The next undo continues one that has failed.
+    let is_failed_undo =
+        |batch: &[&VolumeOperation]| batch[0].details.restore_from != RestoreFrom::Backup && is_partial(batch);
+    let mut batches =
+        Vec::from_iter(batches.into_values().filter(|batch| batch.iter().any(has_effect) && !is_failed_undo(batch)));
+    batches.sort_compact_by_key(|batch| Reverse(batch[0].meta.created_at));
     let count = 1 + batches.iter().skip(1).take_while(|batch| is_partial(batch)).count();
     batches.into_iter().take(count).rev().flatten().collect()
 }
@@ -243,8 +259,18 @@ impl StackRestore<'_> {
         if version.is_some() != self.rollback.is_some() {
             return Err(refuse("the code must return exactly if that restore has changed it".into()));
         }
-        let mut operations: Vec<VolumeOperation> = Vec::new();
-        for earlier in undone(snapshot, stack) {
+        let (mut operations, all): (Vec<VolumeOperation>, _) = (Vec::new(), undone(snapshot, stack));
+        let last_at = all.iter().map(|own| own.meta.created_at).max().unwrap_or_default();
+        // The ID of a staged directory tells the node whether an earlier attempt has already exchanged it.
+        let staged = |name: &VolumeName| {
+            let attempts = snapshot
+                .volume_operations()
+                .filter(|own| own.restored_stack() == Some(stack) && own.meta.created_at > last_at);
+            attempts
+                .filter(|own| own.details.restore_from != RestoreFrom::Backup)
+                .find_map(|own| own.volumes.get(name)?.staging.clone())
+        };
+        for earlier in all {
             if earlier.phase != OperationPhase::Finished {
                 return Err(refuse("it is still cleaning up; try again when it has finished".into()));
             }
@@ -256,7 +282,8 @@ impl StackRestore<'_> {
                 let copy = if is_in_place { staging_name(earlier, name) } else { name.clone() };
                 let is_empty = is_in_place && previous == PreviousData::Empty;
                 let directory = volume.directory.clone().filter(|_| is_in_place);
-                let is_recorded = !is_empty && volume.directory.is_none();
+                let staging = staged(name);
+                let is_recorded = !is_empty && volume.directory.is_none() && staging.is_none();
                 if is_recorded && !stale_nodes(&locate(snapshot, name), &copy).contains(node) {
                     return Err(refuse(format!("the previous data of volume {name} was removed")));
                 }
@@ -267,7 +294,8 @@ impl StackRestore<'_> {
                         .push(VolumeOperation { target: target.cloned(), ..self.operation(source, &BTreeSet::new()) });
                 }
                 let last = operations.len() - 1;
-                add_copy(&mut operations[at.unwrap_or(last)], name, copy, directory, is_empty);
+                let volume = model::OperationVolume { directory, staging, ..model::OperationVolume::default() };
+                add_copy(&mut operations[at.unwrap_or(last)], name, copy, volume, is_empty);
             }
         }
         if operations.is_empty() {
@@ -349,10 +377,10 @@ fn add_copy(
     operation: &mut VolumeOperation,
     name: &VolumeName,
     copy: VolumeName,
-    directory: Option<String>,
+    volume: model::OperationVolume,
     is_empty: bool,
 ) {
-    operation.volumes.insert(name.clone(), model::OperationVolume { directory, ..model::OperationVolume::default() });
+    operation.volumes.insert(name.clone(), volume);
     operation.details.backup_names.extend(is_empty.then(|| (name.clone(), None)));
     match &mut operation.details.restore_from {
         RestoreFrom::StaleCopies(copies) => _ = copies.insert(name.clone(), copy),

@@ -69,13 +69,15 @@ pub(super) fn release(snapshot: &Snapshot, operation: &VolumeOperation, end: Tra
         let has_succeeded = operations.iter().all(|other| other.outcome == Some(OperationOutcome::Succeeded));
         // Each step is built from the state to which it applies, so none can conflict.
         if has_succeeded {
-            _ = draft.apply(repeat_migrations(&state, stack, &operations, now));
+            let is_of_user = |service: &Service| stop_cause(service) == Some(StopCause::PartialRestoreOfStopped);
+            _ = draft.apply(stop_services(&state, stack, StopCause::User, is_of_user, now));
+            _ = draft.apply(repeat_migrations(&draft.snapshot(), stack, &operations, now));
         }
         let state = draft.snapshot();
         let may_start = |service: &&Service| match stop_cause(service) {
             Some(StopCause::Restore) => true,
             Some(StopCause::PartialRestore) => has_succeeded,
-            Some(StopCause::User) | None => false,
+            Some(StopCause::User | StopCause::PartialRestoreOfStopped) | None => false,
         };
         let services = Vec::from_iter(services_of(&state, stack).filter(may_start));
         _ = draft.apply(stop::start(&services, StartOrder::AfterDependencies, now));
@@ -98,10 +100,12 @@ fn repeat_migrations(snapshot: &Snapshot, stack: &str, operations: &[&VolumeOper
     let Some(time) = backups.map(|backup| backup.time).min().filter(|_| operations.iter().all(keeps_code)) else {
         return transaction;
     };
+    let is_awaited =
+        |job: &Service| services_of(snapshot, stack).any(|own| own.spec.after.contains_key(&job.spec.name));
     let is_later = |job: &&Service| {
         job.spec.mode.is_job()
             && job.spec.cron.is_none()
-            && job.progress.start_rules.as_ref().is_some_and(|rules| rules.is_implied_job)
+            && (is_awaited(job) || job.progress.start_rules.as_ref().is_some_and(|rules| rules.is_implied_job))
             && snapshot.tasks_of_service(&job.id).any(|task| task.has_started() && task.status.at > time)
     };
     let jobs = services_of(snapshot, stack).filter(is_later).filter_map(|job| with_new_run(snapshot, job, now));

@@ -144,6 +144,10 @@ async fn restore_projects(ctx: &dyn Context, recovery: &Recovery, nodes: &[Node]
             };
             let path = format!("/swarmlite/stacks/{}/restore", escape(stack));
             let response: Result<StackRestore, _> = deploy::backup::request(ctx, "POST", &path, &[], Some(&sent)).await;
+            response
+                .iter()
+                .flat_map(|own| &own.warnings)
+                .for_each(|warning| ctx.warn(&format!("Warning: stack {stack}: {warning}")));
             operations = response.map(|response| response.operations);
         }
         for operation in operations.iter().flatten() {

@@ -166,6 +166,7 @@ fn with_new_fields(object: Object) -> Object {
                 start_failure: Some("the port is in use".into()),
                 undoes: Some(id('p')),
                 requires_current: true,
+                ..OperationDetails::default()
             };
             VolumeOperation { details, ..VolumeOperation::clone(&operation) }.into()
         }

@@ -9,6 +9,7 @@ pub(crate) mod histories;
 pub(crate) mod local_data;
 pub(crate) mod maintenance;
 pub(crate) mod mounts;
+pub(crate) mod points;
 pub(crate) mod release_checks;
 pub(crate) mod rollouts;
 pub(crate) mod stated;

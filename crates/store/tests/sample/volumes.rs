@@ -66,7 +66,13 @@ pub(crate) fn objects_with_operation() -> Vec<Object> {
         staleness: None,
     };
     let staging = Some(StagingVolume { name, directory_id: "8:42".into() });
-    let progress = OperationVolume { bytes: Some(7), transferred_bytes: 5, staging, backup: Some(info) };
+    let progress = OperationVolume {
+        bytes: Some(7),
+        transferred_bytes: 5,
+        staging,
+        backup: Some(info),
+        ..OperationVolume::default()
+    };
     let operation = VolumeOperation {
         id: id('o'),
         meta: Meta::default(),

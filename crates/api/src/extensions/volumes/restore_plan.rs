@@ -9,7 +9,7 @@ use diagnostics::protection::stale_copies::newer_than_backup;
 use docker_api::{DryRunReport, Failure};
 use engine::staging::{inodes_needed, space_needed};
 use features::volume_operations::{backup_name, choose_backups, foreign};
-use futures::{StreamExt as _, TryStreamExt as _, future};
+use futures::future;
 use model::{BackupInfo, CopyOrigin, NodeId, VolumeName, VolumeOperation, VolumeUsage};
 use std::collections::BTreeMap;
 use store::Snapshot;

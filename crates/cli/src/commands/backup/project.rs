@@ -158,7 +158,7 @@ async fn replace_data(
     if !is_confirmed {
         confirm(ctx, &consequence(stack), "--force").await?;
         // Another backup may have been taken meanwhile.
-        sent.at = Some(restore.time);
+        sent.at = sent.at.or(Some(restore.time));
         restore = send(ctx, stack, &sent).await?;
     }
     follow(ctx, stack, restore.operations, output).await

@@ -5,7 +5,21 @@ use compact::Collect;
 use control::volume_location::node_name;
 use features::volume_operations::advance::PhaseResult;
 use features::volume_operations::staging::staging_name;
+use model::OperationVolume;
+use model::Task;
 use model::{DataQuery, DirectoryStep, Mount, VolumeFailure, VolumeName, VolumeRequest, VolumeResponse};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Returns true if the data is in the directory of another of the volumes, whose restore brings it along.
+pub(super) fn is_covered(volumes: &BTreeMap<VolumeName, OperationVolume>, name: &VolumeName) -> bool {
+    let Some(own) = volumes.get(name).and_then(|volume| volume.directory.as_deref()).map(Path::new) else {
+        return false;
+    };
+    let mut others =
+        volumes.iter().filter_map(|(other, volume)| Some((other, Path::new(volume.directory.as_deref()?))));
+    others.any(|(other, root)| own.starts_with(root) && (own != root || other < name))
+}
 
 impl Attempt<'_> {
     /// Records the directory of each host path, and of each volume that binds one on the target or is going to.
@@ -50,6 +64,32 @@ impl Attempt<'_> {
             node_name(self.snapshot, target),
             writer.stop_command()
         )))
+    }
+
+    /// Fails if a task of another stack writes into a directory that a stack's restore replaces.
+    pub(super) fn require_no_other_stack(&self, result: &PhaseResult) -> Outcome {
+        let Some(stack) = self.operation.restored_stack() else { return Ok(()) };
+        let is_other = |task: &Task| {
+            self.snapshot
+                .service(&task.service_id)
+                .is_none_or(|own| own.spec.labels.get(model::STACK_LABEL).is_none_or(|label| label != stack))
+        };
+        let tasks = self.snapshot.tasks_on_node(self.target()?).filter(|task| task.should_run() && is_other(task));
+        for (task, path) in tasks.flat_map(|task| task.spec.data_binds().map(move |path| (task, path))) {
+            if result
+                .volumes
+                .values()
+                .filter_map(|volume| volume.directory.as_ref())
+                .any(|root| Path::new(path).starts_with(root))
+            {
+                return Err(VolumeFailure::permanent(format!(
+                    "service {} is not part of stack {stack}, but writes to {path}, which the restore would replace; stop that \
+                 service, and try again",
+                    task.service_name
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn directory_request(&self, name: &VolumeName, directory: &str, step: DirectoryStep) -> VolumeRequest {

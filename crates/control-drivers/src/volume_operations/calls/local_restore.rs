@@ -29,8 +29,8 @@ impl Attempt<'_> {
         let found = self.inspect(target, in_engine.map(|(_, copy)| copy.clone()).collect(), true).await?;
         let mut renamed = BTreeMap::new();
         for ((name, copy), volume) in copies.iter().zip(result.volumes.values_mut()) {
-            // A host path on another node is used as it is.
-            if name.host_path().is_some() && volume.directory.is_none() {
+            // A host path on another node is used as it is, and an earlier undo may have staged the data.
+            if name.host_path().is_some() && volume.directory.is_none() || volume.staging.is_some() {
                 continue;
             }
             // An empty volume leaves no stale copy, so staging creates one. A host directory has a staging directory.

@@ -277,7 +277,14 @@ impl Backup<'_> {
         let limit =
             plan::freeze_limit(self.too_short, expected).filter(|limit| *limit <= plan::SHORT_FREEZE || !has_optional);
         let limit = limit.ok_or(Setback::TooSlow)?;
-        let (writers, mut companions) = (freeze::ready_writers(engine, &targets, expected).await?, Vec::new());
+        // The passes can take minutes. A server that cannot save has been reported before them.
+        if self.requested_at.elapsed() > plan::SHORT_FREEZE {
+            for writer in freeze::writers(engine, &targets).await? {
+                drop(redis::save(engine, &writer).await);
+            }
+        }
+        let duration = if limit > plan::SHORT_FREEZE { limit } else { expected };
+        let (writers, mut companions) = (freeze::ready_writers(engine, &targets, duration).await?, Vec::new());
         if parts.iter().any(|part| part.facts.is_single_file) {
             for writer in &writers {
                 companions.extend(engine.find_companions(&writer.id).await?);

@@ -17,6 +17,7 @@ use super::probes::MountTable;
 use super::threads::blocking;
 use crate::docker::DockerEngine;
 use crate::{Host, VolumeSize, VolumeWork};
+use model::RESTORE_DIR_PREFIX;
 use model::{DirectoryStep, Mount, StagingVolume, VolumeFailure, VolumeName, VolumeResponse};
 use rustix::fs::{AtFlags, CWD, RenameFlags, StatxAttributes, StatxFlags};
 use std::fs::{self, File};
@@ -26,8 +27,6 @@ use std::path::{Path, PathBuf};
 
 /// The only entry of the directory that stands for a host path that is a file.
 pub(super) const FILE_ENTRY: &str = ".swarmlite-file";
-/// The start of the name of a work directory inside the directory. One beside it has the directory's name in front.
-const WORK_PREFIX: &str = ".swarmlite-restore-";
 
 /// A host directory and its work directory. All methods block.
 struct Replacement {
@@ -150,7 +149,7 @@ fn flush(dir: &Path) -> Result<(), VolumeFailure> {
 fn move_entries(from: &Path, to: &Path) -> Result<(), VolumeFailure> {
     for entry in fs::read_dir(from).map_err(failed("list", from))? {
         let name = entry.map_err(failed("list", from))?.file_name();
-        if !name.to_string_lossy().starts_with(WORK_PREFIX) {
+        if !name.to_string_lossy().starts_with(RESTORE_DIR_PREFIX) {
             let moved = rustix::fs::renameat_with(CWD, from.join(&name), CWD, to.join(&name), RenameFlags::NOREPLACE);
             moved.map_err(failed("move", &from.join(&name)))?;
         }
@@ -163,7 +162,7 @@ fn move_entries(from: &Path, to: &Path) -> Result<(), VolumeFailure> {
 
 impl Replacement {
     fn new(path: PathBuf, staging: &VolumeName) -> Replacement {
-        let name = format!("{WORK_PREFIX}{}", staging.as_str().rsplit('.').next().unwrap_or_default());
+        let name = format!("{RESTORE_DIR_PREFIX}{}", staging.as_str().rsplit('.').next().unwrap_or_default());
         let beside = path.with_file_name(format!("{}{name}", path.file_name().unwrap_or_default().display()));
         Replacement { work: if path.is_dir() && is_mount_point(&path) { path.join(name) } else { beside }, path }
     }

@@ -128,7 +128,9 @@ impl CopyBench<'_> {
                 let request = json!({ "Name": volume, "Labels": { "com.docker.stack.namespace": stack } });
                 self.cluster.private_engines[0].api().post("/volumes/create", &request).await?;
                 let target = volumes::directory(self.cluster, 0, &volume).await?;
-                programs::run(self.restic().args(["restore", snapshot, "--target"]).arg(target))?;
+                programs::run(self.restic().args(["restore", snapshot, "--target"]).arg(&target))?;
+                let lift = format!("mv volumes/{SOURCE_VOLUME}/* . && rm -r volumes");
+                programs::run(Command::new("sh").args(["-c", &lift]).current_dir(target))?;
                 flush()?;
                 ""
             }

@@ -251,6 +251,13 @@ pub(crate) const BENCHMARKS: &[Benchmark] = &[
     line(40, "recover-returned", "`recover` with 2 GB, until the command returns", Unit::Seconds, Target::None),
     line(40, "recover-restic", "`restic restore` of the same backups", Unit::Seconds, Target::None),
     at_most(40, "recover-extra", "until the site answers: `recover` − `restic restore`", Unit::Seconds, 30.0),
+    at_most(41, "backup-1", "`backup run` of 1 small volume ÷ `restic backup`", Unit::Times, 4.0),
+    at_most(41, "backup-10", "`backup run` of 10 small volumes ÷ `restic backup`", Unit::Times, 4.0),
+    at_most(41, "restore-10", "`backup restore` of 10 small volumes ÷ `restic backup`", Unit::Times, 4.0),
+    at_most(41, "backup-unchanged", "next backup of 1 GB, unchanged ÷ `restic backup`", Unit::Times, 4.0),
+    at_most(41, "backup-busy", "next backup of 1 GB, under writes ÷ `restic backup --force`", Unit::Times, 1.5),
+    at_most(41, "backup-cpu", "the daemon's CPU time for 100 volumes ÷ that for 10", Unit::Times, 10.0),
+    at_most(41, "backup-freeze", "freeze with 200,000 files, of which 100 change", Unit::Seconds, 1.0),
 ];
 
 // === impl Unit ===
@@ -348,7 +355,7 @@ mod tests {
         let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
         assert_eq!(ids.len(), BENCHMARKS.len());
         let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
-        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=40).collect::<Vec<_>>());
+        assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=41).collect::<Vec<_>>());
     }
 
     #[test]

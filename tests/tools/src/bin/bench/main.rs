@@ -12,6 +12,7 @@
 
 mod access;
 mod autoscale;
+mod backups;
 mod containers;
 mod copies;
 mod cpu;
@@ -192,6 +193,9 @@ async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     }
     if plan.lite {
         recovery::measure(plan, table).await;
+    }
+    if plan.lite && plan.rows.contains(&backups::ROW) {
+        backups::measure(&plan.lite_rounds(), table).await;
     }
 }
 

@@ -202,7 +202,10 @@ impl RecoveryBench {
         let restore = |id: &String| {
             format!("restic restore --no-cache --no-lock {id} --target '{}/{id}'", target.path().display())
         };
-        let script = format!("set -a; . ./recovery.env; {}", Vec::from_iter(backups.iter().map(restore)).join("; "));
+        let script = format!(
+            "set -a; . ./recovery.env; {}",
+            Vec::from_iter(std::collections::BTreeSet::from_iter(backups).into_iter().map(restore)).join("; ")
+        );
         flush()?;
         settle().await;
         let started = Instant::now();

@@ -35,8 +35,9 @@ const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
 const OVERHEAD: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FREEZER_INTERVAL: Duration = Duration::from_millis(1);
-/// The engine's default interval of health checks.
+/// The engine's defaults for health checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_RETRIES: i64 = 3;
 
 /// A running or paused container that can write to some of the data.
 #[derive(Debug, Clone)]
@@ -53,6 +54,8 @@ pub(super) struct Writer {
     is_in_start_period: bool,
     /// The interval of its health check, and the time until the next one, which is zero while one runs.
     next_check: Option<(Duration, Duration)>,
+    /// The number of checks that may fail in a row before it is unhealthy.
+    spare_checks: u32,
 }
 
 /// The reason why work did not happen entirely within a freeze.
@@ -85,13 +88,22 @@ pub(super) async fn ready_writers(
 ) -> Result<Vec<Writer>, VolumeFailure> {
     let since = Instant::now();
     loop {
-        let found = writers(engine, targets).await?;
-        // A pause ends the start period (moby daemon/health.go), so a database that is still recovering would become
-        // unhealthy and be replaced.
-        let starting = found.iter().find(|writer| writer.freezer.is_none() && writer.is_in_start_period);
+        let mut found = writers(engine, targets).await?;
         let is_due = |(interval, left): (Duration, Duration)| left < (duration + OVERHEAD).min(interval / 2);
         let is_quiet =
             since.elapsed() >= QUIET_TIMEOUT || !found.iter().filter_map(|writer| writer.next_check).any(is_due);
+        // The engine keeps checking a container that it has not paused itself, and an unhealthy one would be replaced.
+        for writer in &mut found {
+            let is_fatal = |(interval, left): (Duration, Duration)| {
+                left + interval.saturating_mul(writer.spare_checks) < duration + OVERHEAD
+            };
+            if writer.next_check.is_some_and(is_fatal) {
+                writer.freezer = None;
+            }
+        }
+        // A pause ends the start period (moby daemon/health.go), so a database that is still recovering would become
+        // unhealthy and be replaced.
+        let starting = found.iter().find(|writer| writer.freezer.is_none() && writer.is_in_start_period);
         match starting {
             None if is_quiet => return Ok(found),
             Some(Writer { name, .. }) if since.elapsed() >= START_TIMEOUT => {
@@ -190,6 +202,8 @@ impl Writer {
         let command = container.path.iter().chain(container.args.iter().flatten());
         let settings =
             command.chain(config.into_iter().flat_map(|config| config.env.iter().flatten())).cloned().collect();
+        let retries = config.and_then(|config| config.healthcheck.as_ref()?.retries).filter(|retries| *retries > 0);
+        let spare_checks = u32::try_from(retries.unwrap_or(CHECK_RETRIES) - 1).unwrap_or(u32::MAX);
         let (seen, health) = (observe::state(container), state.health.unwrap_or_default());
         let is_starting = health.status == Some(HealthStatusEnum::STARTING);
         let age = now.saturating_sub(state.started_at.as_deref().and_then(observe::since_epoch).unwrap_or_default());
@@ -204,6 +218,7 @@ impl Writer {
             // A runtime with its own kernel does not pause a container through the host's freezer.
             freezer: Freezer::of(&seen.id, seen.pid).filter(|_| !seen.is_sandboxed),
             is_in_start_period: is_starting && seen.health_check.is_some_and(|check| age < check.start_period),
+            spare_checks,
             next_check: interval
                 .zip(last_check)
                 .filter(|_| !is_paused)
