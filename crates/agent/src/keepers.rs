@@ -57,6 +57,8 @@ struct Kept {
     started_at: Instant,
     /// The start and the end of the lease.
     lease: Option<(Instant, Instant)>,
+    /// Held while the keeper starts. A second start would fail on the container's name, before the keeper runs.
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What the node's tasks need.
@@ -110,12 +112,14 @@ impl State {
             || lease.is_some_and(|(_, end)| Instant::now() < end)
     }
 
-    fn record(&mut self, volume: &VolumeName, is_leased: bool) {
+    fn record(&mut self, volume: &VolumeName, is_leased: bool) -> Arc<tokio::sync::Mutex<()>> {
         let now = Instant::now();
         let earlier = self.kept.get(volume).and_then(|kept| kept.lease);
         let lease = is_leased.then_some((now, now + LEASE)).or(earlier);
         let lease = lease.filter(|_| !self.needs.in_use.contains(volume));
-        self.kept.insert(volume.clone(), Kept { started_at: now, lease });
+        let turn = self.kept.get(volume).map(|kept| kept.turn.clone()).unwrap_or_default();
+        self.kept.insert(volume.clone(), Kept { started_at: now, lease, turn: turn.clone() });
+        turn
     }
 }
 
@@ -195,11 +199,9 @@ impl Keepers {
     /// Protects the volumes of a task that is about to be stopped, if a later task needs them.
     pub(crate) async fn before_stop(&self, task: &Task) {
         let is_leased = task.status.stop_reason() == Some(model::StopReason::VolumeOperation);
-        for volume in volumes_of(task) {
-            if is_leased || self.state.lock().is_needed(&volume) {
-                self.keep(&volume, is_leased).await;
-            }
-        }
+        let volumes =
+            Vec::from_iter(volumes_of(task).filter(|volume| is_leased || self.state.lock().is_needed(volume)));
+        futures::future::join_all(volumes.iter().map(|volume| self.keep(volume, is_leased))).await;
     }
 
     /// Starts or stops protecting the data of deleted volumes.
@@ -271,7 +273,8 @@ impl Keepers {
         let start = async {
             let _shared = self.calls.read().await;
             // A removal that was in progress has deleted the record.
-            self.state.lock().record(volume, is_leased);
+            let turn = self.state.lock().record(volume, is_leased);
+            let _turn = turn.lock().await;
             self.engine.volume_keep(self.node.as_str(), volume).await
         };
         match timeout(START_TIMEOUT, start).await {

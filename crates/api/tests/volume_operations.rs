@@ -112,7 +112,7 @@ fn backup() -> BackupInfo {
 }
 
 fn points() -> VolumeResponse {
-    let volumes = ["lost", "rows", "data", "db"].map(|name| (name.parse().unwrap(), (Some(5), 0))).into();
+    let volumes = ["lost", "old"].map(|name| (name.parse().unwrap(), (Some(5), 0))).into();
     VolumeResponse::Points(vec![model::BackupPoint { info: backup(), volumes, label: model::PointLabel::default() }])
 }
 
@@ -349,7 +349,7 @@ async fn backups_of_an_unknown_volume_are_listed() {
     change_node(&world, 1, |node| node.status.state = NodeState::Down).await;
     world.swarm.volume_results.lock().insert(node_id(2), Err(VolumeFailure::permanent("wrong password")));
     let response = world.get("/swarmlite/volumes/rows/backups").await;
-    response.is(502, "cannot list the backups of volume rows: node host2: wrong password");
+    response.is(502, "cannot list the backups: node host2: wrong password");
 }
 
 #[tokio::test]

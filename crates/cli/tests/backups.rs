@@ -31,7 +31,7 @@ async fn protected(ip: &str) -> Swarm {
     swarm.ok("secret create backup -", "RESTIC_PASSWORD=password").await;
     swarm.ok("swarm update --policy backup-repository=/backups --policy backup-secret=backup", "").await;
     let run = swarm.ok("backup run shop", "").await;
-    assert!(run.stdout.contains("Backed up stack shop") && run.stderr.contains("has no key"), "{run:?}");
+    assert!(run.stdout.contains("Backed up stack shop") && run.stderr.contains("has no SWARM_BACKUP_KEY"), "{run:?}");
     swarm
 }
 

@@ -29,8 +29,7 @@ async fn backed_up(labels: &[(&str, &str)]) -> Swarm {
 #[tokio::test(start_paused = true)]
 async fn damage_concerns_every_backup_until_it_is_verified() {
     let locked = || VolumeFailure::permanent("locked");
-    // The backup of the state that follows the first damage is verified. The later ones fail to be.
-    for (request, state) in [("expire", "ok"), ("backup-preliminary", "pending"), ("restore", "pending")] {
+    for request in ["expire", "backup-preliminary", "restore"] {
         let swarm = backed_up(&[]).await;
         let retryable = request == "restore";
         let damage = VolumeFailure { repository_damaged: true, retryable, ..VolumeFailure::permanent("damaged") };
@@ -45,9 +44,7 @@ async fn damage_concerns_every_backup_until_it_is_verified() {
 
         swarm.state().failing.remove("verify-and-expire");
         swarm.finish(&back_up(&swarm).await).await;
-        assert_eq!(health(&swarm), ["ok", state], "{request}");
-        swarm.state().failing.clear();
-        swarm.finish(&swarm.begin(start_state_backup).await).await;
+
         assert_eq!(health(&swarm), ["ok", "ok"], "{request}");
     }
 }

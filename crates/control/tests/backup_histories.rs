@@ -84,31 +84,30 @@ async fn default_schedule_and_method_yield_to_labels() {
     sleep(11 * MINUTE).await;
     assert_eq!(methods(&swarm, "rows").pop(), Some(OperationKind::Backup(BackupMethod::Freeze)));
     assert_eq!(methods(&swarm, "files").pop(), Some(OperationKind::Backup(BackupMethod::Stop)));
-    assert_eq!((methods(&swarm, "pages"), methods(&swarm, "archive")), (vec![], vec![]));
+    // New data does not wait for its schedule.
+    assert_eq!((methods(&swarm, "pages").len(), methods(&swarm, "archive").len()), (0, 1));
 }
 
 // Promise: backup-defaults
 #[tokio::test(start_paused = true)]
-async fn one_backup_of_the_state_follows_each_manual_backup() {
+async fn one_backup_of_the_state_accompanies_each_manual_backup() {
     let swarm = database(&[]).await;
     for count in 1..=2 {
         swarm.finish(&back_up(&swarm).await).await;
         sleep(10 * MINUTE).await;
-        assert_eq!(swarm.operations().iter().filter(|o| o.kind == OperationKind::StateBackup).count(), count);
+        assert_eq!(swarm.state().calls.iter().filter(|call| call.ends_with("back-up-state")).count(), count);
         let state = swarm.snapshot().cluster().unwrap().state_backup.last_success.clone().unwrap();
         assert!(state.time >= swarm.volume("rows").backup.last_success.as_ref().unwrap().time);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn requested_backup_of_the_state_queues_behind_the_automatic_one() {
+async fn backup_keeps_its_data_and_reports_a_state_that_was_not_saved() {
     let swarm = database(&[]).await;
-    swarm.state().failing.insert("back-up-state", VolumeFailure::transient("timeout"));
-    swarm.finish(&back_up(&swarm).await).await;
-    assert!(swarm.operations().iter().any(|o| o.kind == OperationKind::StateBackup && o.is_in_progress()));
-    let requested = swarm.begin(start_state_backup).await;
-    swarm.state().failing.clear();
-    assert_eq!(swarm.finish(&requested).await, Succeeded);
+    swarm.state().failing.insert("back-up-state", VolumeFailure::permanent("timeout"));
+    assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
+    assert_eq!(swarm.operations()[0].details.state_failure.as_deref(), Some("timeout"));
+    assert!(swarm.snapshot().cluster().unwrap().state_backup.last_failure.is_some());
 }
 
 #[tokio::test(start_paused = true)]

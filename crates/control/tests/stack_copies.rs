@@ -136,7 +136,7 @@ async fn copy_starts_with_a_fresh_backup_and_leaves_nothing() {
     until(&swarm, || record(&swarm).is_none()).await;
     let snapshot = swarm.snapshot();
     assert!(snapshot.tasks().all(|task| task.service_name.as_str() == "shop_db"));
-    assert_eq!((snapshot.services().len(), snapshot.volumes().len(), swarm.operations().len()), (1, 2, 2));
+    assert_eq!((snapshot.services().len(), snapshot.volumes().len(), swarm.operations().len()), (1, 2, 1));
     assert!(nodes_with(&swarm, "pr_").is_empty());
     assert_eq!(swarm.state().expired, Some(Vec::new()));
     swarm.assert_intact("shop_db", "shop_rows", &home);

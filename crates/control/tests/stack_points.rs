@@ -21,8 +21,9 @@ const RESTORED: u64 = 1_000_000;
 const STEP: Duration = Duration::from_millis(100);
 
 fn new_id() -> VolumeOperationId {
-    static NEXT: AtomicU64 = AtomicU64::new(1_000);
-    testing::id(NEXT.fetch_add(1, Ordering::Relaxed))
+    // The first eight characters name the staging volumes.
+    static NEXT: AtomicU64 = AtomicU64::new(10_000_000);
+    format!("{:x<25}", NEXT.fetch_add(1, Ordering::Relaxed)).parse().unwrap()
 }
 
 /// Starts a stack whose first two services are on node `a`, and whose third is on `third`.
@@ -249,7 +250,7 @@ async fn time_of_a_point_selects_the_other_nodes_point_of_the_same_run() {
     let swarm = backed_up_shop("b").await;
     sleep(60 * MINUTE).await;
     watch(&swarm, &begin_backup(&swarm).await, u32::MAX).await;
-    let time = swarm.state().backups.last().unwrap().1.time;
+    let time = swarm.state().backups.iter().rfind(|backup| backup.0 == name("rows")).unwrap().1.time;
     for (volume, backup, _) in &mut swarm.state().backups {
         backup.time = backup.time.plus(if *volume == name("index") { MINUTE / 6 } else { Duration::ZERO });
     }
@@ -274,8 +275,11 @@ async fn incomplete_point_never_expires_a_complete_one() {
         features::volume_operations::expiry::expired(&swarm.snapshot(), &operation, points, retention)
     };
     let mut points =
-        vec![later("whole", 0, &[]), later("first", 1, &["volume media"]), later("second", 2, &["volume media"])];
+        vec![later("whole", 1, &[]), later("first", 2, &["volume media"]), later("second", 3, &["volume media"])];
     assert_eq!(expired(&points), ["first"]);
-    points.push(later("next", 3, &[]));
+    points.push(later("next", 4, &[]));
     assert_eq!(expired(&points), ["whole", "first", "second"]);
+    // Backups of single volumes are never complete, but one with an outdated dump does not displace them either.
+    let single = BackupPoint { label: PointLabel::default(), ..later("single", 1, &[]) };
+    assert!(expired(&[single, later("outdated", 2, &["volume rows"])]).is_empty());
 }

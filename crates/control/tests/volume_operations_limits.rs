@@ -112,6 +112,15 @@ async fn failed_backup_is_cleaned_up_only_if_the_repository_is_full() {
     }
 }
 
+/// Lets the retention policy apply to the backups that a user has requested.
+async fn forget_manual_backups(swarm: &Swarm) {
+    for volume in swarm.snapshot().volumes() {
+        let mut volume = volume.as_ref().clone();
+        volume.backup.manual.clear();
+        swarm.update(volume).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn full_repository_keeps_the_last_complete_backup_set_of_a_service() {
     let swarm = Swarm::start().await;
@@ -119,6 +128,7 @@ async fn full_repository_keeps_the_last_complete_backup_set_of_a_service() {
     for _ in 0..2 {
         swarm.finish(&back_up(&swarm).await).await;
     }
+    forget_manual_backups(&swarm).await;
     let full = VolumeFailure { repository_full: true, ..VolumeFailure::permanent("full") };
     swarm.state().failing.insert("backup-stopped", full);
     swarm.finish(&back_up(&swarm).await).await;
@@ -220,6 +230,7 @@ async fn backups_are_kept_for_a_while_after_a_volume_has_shrunk() {
     let swarm = keyless_database(&[("swarmlite.backup.keep", "last=1")]).await;
     let deletes_after = async |bytes: u64| {
         swarm.state().backup_bytes = Some(bytes);
+        forget_manual_backups(&swarm).await;
         assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
         !swarm.state().expired.take().unwrap().is_empty()
     };

@@ -137,7 +137,7 @@ async fn copy_restores_new_linked_volumes_together_from_this_swarm() {
     assert_eq!(swarm.finish(&started.operation.id).await, Succeeded);
     assert_eq!([data(&swarm, "b", "pr_rows-1"), data(&swarm, "b", "pr_cache")], [100, 0]);
     let calls = swarm.state().calls.clone();
-    assert_eq!(calls, ["list", "stage", "stage", "restore", "activate", "activate", "discard", "discard"]);
+    assert_eq!(calls, ["list", "inspect", "stage", "stage", "restore", "activate", "activate", "discard", "discard"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -193,7 +193,8 @@ mod tests {
     fn declared_choices_are_those_of_the_parser() {
         for label in labels::of(Object::Swarm) {
             let labels::ValueType::Choice(words) = label.value else { continue };
-            let error = read(&[(label.name, "?")]).unwrap_err();
+            let repository = [(labels::POLICY_BACKUP_REPOSITORY, "/backups"), (labels::POLICY_BACKUP_SECRET, "backup")];
+            let error = read(&[&repository[..], &[(label.name, "?")]].concat()).unwrap_err();
             assert!(error.ends_with(&format!("expected {}", labels::alternatives(words))), "{error}");
         }
     }

@@ -124,7 +124,12 @@ fn lasting_run(state: &Snapshot, job: &Service) -> Option<String> {
     let newest = tasks.max_by_key(|task| task.meta.created_at)?;
     let has_run = newest.status.state == model::TaskState::Complete
         && !newest.spec.matches_ignoring_data_versions(&job.spec.task);
-    has_run.then(|| {
+    let has_undone = |restore: &model::VolumeOperation| {
+        restore.details.rollback.is_some()
+            && restore.restored_stack() == job.spec.labels.get(model::STACK_LABEL).map(String::as_str)
+            && restore.stopped_at.is_some_and(|at| newest.meta.created_at < at)
+    };
+    (has_run && !state.volume_operations().any(|operation| has_undone(operation))).then(|| {
         format!(
             "job {} ran before the rollback, which does not undo a migration or any other of its effects",
             job.spec.name

@@ -6,15 +6,20 @@ use crate::Violation;
 use model::{
     Availability, Node, NodeId, NodeState, OnNodeLoss, OperationKind, OperationOutcome, Service, Task, VolumeOperation,
 };
+use model::{OperationPhase, STACK_LABEL, StopCause, TaskState};
 use std::collections::BTreeSet;
 use store::{Commit, Delta, Object, Snapshot};
 
 pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     for delta in &commit.deltas {
         match &delta.after {
-            Some(Object::Task(task)) => check_not_held(before, task, after, out),
+            Some(Object::Task(task)) => {
+                check_not_held(before, task, after, out);
+                check_not_torn(before, task, after, out);
+            }
             Some(Object::VolumeOperation(operation)) => {
                 check_exclusive(operation, after, out);
+                check_common_switch(before, operation, after, out);
                 if delta.before.is_none() {
                     check_return(before, operation, after, out);
                 }
@@ -49,6 +54,59 @@ fn check_not_held(before: &Snapshot, task: &Task, after: &Snapshot, out: &mut Ve
             out.push(Violation::new("S38", message));
         }
     }
+}
+
+/// S38: no task of a stack is assigned or told to run once a restore has begun to replace the stack's data, until all
+/// of that restore, or of a later one, has succeeded.
+// Promise: S38
+fn check_not_torn(before: &Snapshot, task: &Task, after: &Snapshot, out: &mut Vec<Violation>) {
+    let was_running = before.task(&task.id).is_some_and(|old| old.node_id.is_some() && old.desired == task.desired);
+    let Some(service) =
+        after.service(&task.service_id).filter(|_| task.node_id.is_some() && task.should_run() && !was_running)
+    else {
+        return;
+    };
+    let is_switching = |operation: &VolumeOperation| {
+        operation.phase == OperationPhase::Activating
+            && operation.restored_stack().is_some_and(|stack| is_in_stack(service, stack))
+    };
+    let is_marked = service.is_stopped()
+        && service.progress.stop.as_ref().is_some_and(|stop| stop.cause == StopCause::PartialRestore);
+    if is_marked || after.volume_operations().any(|operation| is_switching(operation)) {
+        out.push(Violation::new("S38", format!("task {} was assigned or started on partly restored data", task.id)));
+    }
+}
+
+/// S38: the operations of a stack's restore begin to replace data in one commit, in which the whole stack is stopped.
+// Promise: S38
+fn check_common_switch(before: &Snapshot, operation: &VolumeOperation, after: &Snapshot, out: &mut Vec<Violation>) {
+    let is_switching =
+        |state: &Snapshot, id| state.volume_operation(id).is_some_and(|own| own.phase == OperationPhase::Activating);
+    let Some(stack) = operation
+        .restored_stack()
+        .filter(|_| is_switching(after, &operation.id) && !is_switching(before, &operation.id))
+    else {
+        return;
+    };
+    let is_up = |task: &Task| {
+        task.node_id.as_ref().and_then(|id| after.node(id)).is_some_and(|node| node.status.state != NodeState::Down)
+    };
+    let runs = |service: &Service| {
+        !service.is_stopped()
+            || after.tasks_of_service(&service.id).any(|task| task.status.state == TaskState::Running && is_up(task))
+    };
+    if !operation.details.batch.iter().all(|id| is_switching(after, id))
+        || after.services().any(|own| is_in_stack(own, stack) && runs(own))
+    {
+        out.push(Violation::new(
+            "S38",
+            format!("operation {} replaces data before all of stack {stack} is ready", operation.id),
+        ));
+    }
+}
+
+fn is_in_stack(service: &Service, stack: &str) -> bool {
+    service.spec.labels.get(STACK_LABEL).is_some_and(|own| own == stack) && service.progress.one_off.is_none()
 }
 
 fn involves(operation: &VolumeOperation, node: &NodeId) -> bool {

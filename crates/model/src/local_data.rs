@@ -97,6 +97,9 @@ pub struct PathLocation {
     /// The nodes that are known to have the path, unless none is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub presence: Option<Arc<PathPresence>>,
+    /// The time at which a restore brought the files to another node. Earlier tasks do not show where they are.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub relocated_at: crate::Timestamp,
 }
 
 /// The facts about a task's data that its spec does not have.

@@ -161,7 +161,11 @@ impl Cause {
             // If `restic check` cannot list the data files, it goes on to report them as missing.
             None if lower.starts_with("list(data)") => Cause::Unreachable,
             None if lower.starts_with("pack ") && lower.ends_with(": does not exist") => Cause::Damaged,
-            None if has(&"returned error, retrying") && !has(&"eof") && !has(&"broken pipe") => Cause::Refused,
+            None if has(&"returned error, retrying")
+                && !["eof", "broken pipe", "no such file", "not exist"].iter().any(has) =>
+            {
+                Cause::Refused
+            }
             None => Cause::Other,
         }
     }
@@ -308,6 +312,15 @@ mod tests {
             ("Load(<data/b8>, 31, 0) returned error, retrying after 1s: ReadFull: unexpected EOF", Cause::Damaged),
             ("Load(<lock/b8>, 0, 0) returned error, retrying after 1s: no such file or directory", Cause::Other),
             ("Fatal: invalid id", Cause::Other),
+            (
+                "Save(<data/1f>) returned error, retrying after 1s: client.PutObject: The account is suspended",
+                Cause::Refused,
+            ),
+            (
+                "Save(<data/1f>) returned error, retrying after 1s: client.PutObject: storage cap exceeded",
+                Cause::RepositoryFull,
+            ),
+            ("Stat(<config/>) returned error, retrying after 1s: The key 'abc' is not valid", Cause::S3Credentials),
             ("check successful on second attempt, original error ciphertext verification failed", Cause::Other),
             ("pack 37bd: does not exist", Cause::Damaged),
             ("pack 37bd: unexpected file size: got 1000, expected 2097489", Cause::Damaged),

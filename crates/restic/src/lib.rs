@@ -25,7 +25,7 @@ mod snapshot;
 mod upload;
 mod version;
 
-pub use upload::{SaveError, Survey, Upload};
+pub use upload::{Parent, SaveError, Survey, Upload};
 
 use backend::MemoryFile;
 use compact::Collect;
@@ -226,11 +226,15 @@ async fn open(session: &Session, options: &BackupOptions) -> Result<Vec<Snapshot
         }
         listed => listed,
     }?;
+    reserve_space(session).await;
+    Ok(listed)
+}
+
+async fn reserve_space(session: &Session) {
     if let Some(dir) = session.repository_dir() {
         // A backup does not need the reserve, and reports a repository that is full or read-only itself.
         drop(on_directory("reserve space in", dir, reserve::create).await);
     }
-    Ok(listed)
 }
 
 /// Runs `restic backup` with the arguments `source`, and returns the snapshot's ID, which restic 0.14 abbreviates.

@@ -18,16 +18,19 @@ const EMPTY_FILE: &str = ".swarmlite-empty";
 /// The number of seconds by which a file's modification time can be behind the clock.
 const FILE_TIME_SLACK_SECONDS: i64 = 2;
 
-/// An unfinished backup in a repository that has answered.
+/// An unfinished backup.
 pub struct Upload {
     repository: BackupRepository,
     session: Session,
     options: BackupOptions,
     parent: Option<Parent>,
+    /// Whether the repository has answered, and had the parent.
+    is_verified: bool,
 }
 
 /// The snapshot whose unchanged files restic does not read again.
-struct Parent {
+#[derive(Debug)]
+pub struct Parent {
     id: String,
     /// See [`SYNCED`].
     synced: i64,
@@ -52,10 +55,21 @@ pub struct SaveError {
 // === impl Restic ===
 
 impl Restic {
-    /// Opens the repository for a point.
-    pub async fn begin_upload(&self, repository: &BackupRepository, new: &NewPoint) -> Result<Upload, VolumeFailure> {
+    /// Opens the repository for a point. With the `parent` from the last upload of the same volumes, restic need not start
+    /// for that, which saves the derivation of the key.
+    pub async fn begin_upload(
+        &self,
+        repository: &BackupRepository,
+        new: &NewPoint,
+        parent: Option<Parent>,
+    ) -> Result<Upload, VolumeFailure> {
         let options =
             BackupOptions { swarm: new.swarm.clone(), time: new.time, create_repository: new.create_repository };
+        if parent.is_some() && !new.create_repository {
+            let session = self.session(repository).map_err(|error| error.into_failure(repository))?;
+            crate::reserve_space(&session).await;
+            return Ok(Upload { repository: repository.clone(), session, options, parent, is_verified: false });
+        }
         let shared = |snapshot: &Snapshot| match snapshot.has(point::POINT) {
             true => snapshot.point(true).volumes.keys().filter(|name| new.volumes.contains_key(*name)).count(),
             false => 0,
@@ -79,7 +93,7 @@ impl Restic {
             own.map(|found| (similarity(found), found)).filter(|(rank, _)| *rank > 0).max_by_key(|(rank, _)| *rank);
         let parent =
             parent.map(|(_, found)| Parent { synced: found.number(SYNCED).unwrap_or(0), id: found.id.clone() });
-        Ok(Upload { repository: repository.clone(), session, options, parent })
+        Ok(Upload { repository: repository.clone(), session, options, parent, is_verified: true })
     }
 }
 
@@ -135,10 +149,22 @@ impl Upload {
         let exclude = format!("--exclude=*{}*", model::RESTORE_DIR_PREFIX);
         match save(&self.session, &self.options, &tags, &[&parent, &exclude, "."], settings).await {
             Ok(id) => {
-                self.parent = Some(Parent { id: id.clone(), synced });
+                (self.parent, self.is_verified) = (Some(Parent { id: id.clone(), synced }), true);
                 Ok(id)
             }
-            Err(error) => Err(SaveError { volume: error.place, failure: self.failure(error) }),
+            Err(error) => {
+                // The parent may have been deleted. The next attempt looks for one.
+                let may_lack_parent = !self.is_verified && error.place.is_none();
+                let (volume, failure) = (error.place, self.failure(error));
+                Err(SaveError {
+                    volume,
+                    failure: VolumeFailure {
+                        retryable: failure.retryable || may_lack_parent,
+                        repository_damaged: failure.repository_damaged && !may_lack_parent,
+                        ..failure
+                    },
+                })
+            }
         }
     }
 
@@ -192,6 +218,11 @@ impl Upload {
             Ok(point)
         };
         result.await.map_err(|error| self.failure(error))
+    }
+
+    /// Returns the parent for the next upload, given the result of [`Upload::confirm`].
+    pub fn next_parent(&self, point: &BackupPoint) -> Option<Parent> {
+        Some(Parent { id: point.info.id.clone(), synced: self.parent.as_ref()?.synced })
     }
 
     fn failure(&self, error: Error) -> VolumeFailure {

@@ -78,7 +78,7 @@ impl Fixture {
         progress: &AtomicU64,
     ) -> Result<BackupInfo, VolumeFailure> {
         let new = new_point(options);
-        let mut upload = self.restic.begin_upload(&self.repository, &new).await?;
+        let mut upload = self.restic.begin_upload(&self.repository, &new, None).await?;
         let survey = upload.survey(&self.path(dir)).await?;
         let id = upload.save(&new, &[(&volume(), &survey)], progress).await.map_err(|error| error.failure)?;
         Ok(upload.confirm(&id).await?.backup_of(&volume()).unwrap())
@@ -237,7 +237,7 @@ async fn backups_are_incremental_and_expire_for_one_swarm() {
     let changed = |name| f.path(name).metadata().map(|file| (file.ctime(), file.ctime_nsec())).unwrap();
     f.sh("touch -d tomorrow data/new");
     let new = new_point(options(3));
-    let mut upload = f.restic.begin_upload(&f.repository, &new).await.unwrap();
+    let mut upload = f.restic.begin_upload(&f.repository, &new, None).await.unwrap();
     let survey = upload.survey(&f.path("data")).await.unwrap();
     let id = upload.save(&new, &[(&volume(), &survey)], &AtomicU64::new(0)).await.ok().unwrap();
     let preliminary = BackupInfo { id, ..BackupInfo::default() };
@@ -273,11 +273,33 @@ async fn change_after_a_survey_is_noticed() {
     let f = Fixture::new();
     f.init();
     f.sh("echo a >data/file");
-    let upload = f.restic.begin_upload(&f.repository, &new_point(options(1))).await.unwrap();
+    let upload = f.restic.begin_upload(&f.repository, &new_point(options(1)), None).await.unwrap();
     let survey = upload.survey(&f.path("data")).await.unwrap();
     assert!(upload.is_unchanged(&survey).await.unwrap());
     f.sh("echo b >>data/file");
     assert!(!upload.is_unchanged(&survey).await.unwrap());
+}
+
+#[tokio::test]
+#[ignore = "requires restic and root"]
+async fn remembered_parent_is_used_and_its_deletion_fails_at_most_one_attempt() {
+    let f = Fixture::new();
+    f.init();
+    f.sh("echo a >data/file");
+    let save = async |parent| {
+        let new = NewPoint { create_repository: false, ..new_point(options(1)) };
+        let mut upload = f.restic.begin_upload(&f.repository, &new, parent).await?;
+        let survey = upload.survey(&f.path("data")).await?;
+        let id = upload.save(&new, &[(&volume(), &survey)], &AtomicU64::new(0)).await.map_err(|error| error.failure)?;
+        let point = upload.confirm(&id).await?;
+        Ok::<_, VolumeFailure>((point.info.id.clone(), upload.next_parent(&point)))
+    };
+    let (first, parent) = save(None).await.unwrap();
+    let (second, parent) = save(parent).await.unwrap();
+    assert!(f.sh(&format!("restic snapshots --json {second}")).contains(&format!(r#""parent":"{first}"#)));
+    f.sh(&format!("restic forget {second}"));
+    let failure = save(parent).await.err();
+    assert!(failure.as_ref().is_none_or(|own| own.retryable && !own.repository_damaged), "{failure:?}");
 }
 
 #[tokio::test]
@@ -289,7 +311,7 @@ async fn point_has_volumes_and_host_paths_that_plain_restic_restores() {
     let names: [VolumeName; 2] = ["rows", "shop:/srv/my media"].map(|name| name.parse().unwrap());
     let label = PointLabel { stack: Some("shop".into()), version: 7, missing: ["volume a, b".into()].into() };
     let new = NewPoint { label, ..new_point(options(1)) };
-    let mut upload = f.restic.begin_upload(&f.repository, &new).await.unwrap();
+    let mut upload = f.restic.begin_upload(&f.repository, &new, None).await.unwrap();
     let surveys = [upload.survey(&f.path("data")).await.unwrap(), upload.survey(&f.path("media")).await.unwrap()];
     let id = upload.save(&new, &Vec::from_iter(names.iter().zip(&surveys)), &AtomicU64::new(0)).await.ok().unwrap();
     let point = upload.confirm(&id).await.unwrap();
@@ -492,11 +514,13 @@ async fn backup_sees_only_the_volume_the_cache_and_the_repository() {
         result = &mut backup => panic!("finished: {result:?}"),
         () = wait_until("restic reads", || progress.load(Ordering::Relaxed) > 0) => {
             f.sh(r#"for process in /proc/[0-9]*; do
-                      if [ "$(cat $process/comm)" = restic ] && [ $process/cwd -ef data ]; then root=$process/root; fi
+                      for dir in $process/cwd/volumes/*; do
+                        if [ "$dir" -ef data ]; then root=$process/root; data=$dir; fi
+                      done
                     done
-                    test -e "${root:?}$PWD/data/large"; test -e "$root$PWD/real/config"
-                    for path in "$PWD/outside" /etc/shadow /proc /run "$PWD/cache/usr"; do test ! -e "$root$path"; done
-                    for path in /usr "$PWD/data" "$PWD/data/mounted" /; do test ! -w "$root$path"; done"#);
+                    test -e "${data:?}/large"; test -e "$root$PWD/real/config"
+                    for path in "$PWD/outside" "$PWD/data" /etc/shadow /proc /run "$PWD/cache/usr"; do test ! -e "$root$path"; done
+                    for path in "$root/usr" "$data" "$data/mounted" "$root/"; do test ! -w "$path"; done"#);
         }
     }
 }

@@ -53,6 +53,8 @@ pub(super) struct VolumeChecker {
     lost_source: BTreeSet<VolumeOperationId>,
     /// The last seen state of each operation.
     operations: BTreeMap<VolumeOperationId, Arc<VolumeOperation>>,
+    /// Whether a restore of the stack has failed after it began to replace data, and none has succeeded since.
+    is_torn: bool,
     leader_changes: u64,
     steps: u64,
     writes: u64,
@@ -162,6 +164,8 @@ impl VolumeChecker {
             None => {}
             Some(OperationOutcome::Succeeded) => self.apply(operation, found),
             Some(_) => {
+                self.is_torn |=
+                    before.is_some_and(|before| is_replacing_in_place(&before) && before.restored_stack().is_some());
                 self.coverage.count(WorkloadEvent::AbortedMove, is_move);
                 self.coverage.count(WorkloadEvent::AbortedMoveAfterStop, is_move && operation.stopped_at.is_some());
             }
@@ -184,6 +188,7 @@ impl VolumeChecker {
             OperationKind::StateBackup | OperationKind::RepositoryCheck { .. } => return,
         };
         self.coverage.count(event, true);
+        self.is_torn &= !is_restore(operation);
         self.coverage.count(WorkloadEvent::DrainMove, operation.trigger == OperationTrigger::Drain);
         self.coverage.count(WorkloadEvent::Return, operation.details.undoes.is_some());
         let Some(host) = self.current else { return };
@@ -193,7 +198,7 @@ impl VolumeChecker {
             if is_restore(operation) {
                 let restored = match (&operation.details.restore_from, &operation.target) {
                     (RestoreFrom::StaleCopies(_), Some(target)) => self.take_stale(self.host_of[target], &volume),
-                    _ => self.backup_content(progress),
+                    _ => self.backup_content(name, progress),
                 };
                 self.acknowledged.insert(volume.clone(), restored.unwrap_or_default());
                 // Read the stale copy's content from the engine. The content can differ from the acknowledged writes:
@@ -227,7 +232,7 @@ impl VolumeChecker {
     fn check_backup(&self, operation: &VolumeOperation, method: &BackupMethod, found: &mut Vec<Violation>) {
         for (name, progress) in &operation.volumes {
             let expected = self.acknowledged.get(name.as_str()).map_or(&[][..], Vec::as_slice);
-            let actual = self.backup_content(progress);
+            let actual = self.backup_content(name, progress);
             let is_correct = |writes: &[String]| match method {
                 BackupMethod::Stop => writes == expected,
                 _ => expected.starts_with(writes),
@@ -239,10 +244,12 @@ impl VolumeChecker {
         }
     }
 
-    fn backup_content(&self, volume: &OperationVolume) -> Option<Vec<String>> {
+    fn backup_content(&self, name: &model::VolumeName, volume: &OperationVolume) -> Option<Vec<String>> {
         let id = &volume.backup.as_ref()?.id;
         let mut backups = self.backups.backups(REPOSITORY).into_iter();
-        backups.find(|backup| backup.info.id == *id && !backup.preliminary).map(|backup| backup.writes)
+        backups
+            .find(|backup| backup.info.id == *id && backup.volume == *name && !backup.preliminary)
+            .map(|backup| backup.writes)
     }
 
     // Promise: S42
@@ -251,7 +258,7 @@ impl VolumeChecker {
         // Skip the check while the expected data is unknown. An in-place restore replaces the data before it reports
         // success. If the node is removed in between, the result is never reported.
         let is_removed = self.host_of.iter().any(|(id, host)| *host == current && state.node(id).is_none());
-        if is_removed || self.operations.values().any(|operation| is_replacing_in_place(operation)) {
+        if is_removed || self.is_torn || self.operations.values().any(|operation| is_replacing_in_place(operation)) {
             return;
         }
         let host = &self.hosts[current];
@@ -376,7 +383,8 @@ fn is_restore(operation: &VolumeOperation) -> bool {
 }
 
 fn is_replacing_in_place(operation: &VolumeOperation) -> bool {
-    operation.phase == OperationPhase::Activating && operation.source == operation.target
+    operation.phase == OperationPhase::Activating
+        && (operation.source == operation.target || operation.restored_stack().is_some())
 }
 
 fn describe(writes: Option<&[String]>) -> String {

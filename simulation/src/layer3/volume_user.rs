@@ -162,12 +162,19 @@ impl VolumeUser {
         }
         while self.phase() == Phase::Recovery {
             self.activate_nodes().await;
-            if self.get(VOLUME_PATH).await.is_some_and(|volume| is_on_lost_node(&volume)) {
+            // A restore of the stack that has failed halfway leaves it stopped.
+            if self.get(&format!("/v1.44/services/{}", SERVICES[0])).await.is_some_and(|own| own["Stopped"] == true) {
+                self.restore_stack().await;
+            } else if self.get(VOLUME_PATH).await.is_some_and(|volume| is_on_lost_node(&volume)) {
                 self.post("restores", &format!("{VOLUME_PATH}/restore"), &json!({})).await;
             }
             sleep(Duration::from_millis(500)).await;
         }
         Ok(())
+    }
+
+    async fn restore_stack(&self) {
+        self.post("restores the stack", &format!("/swarmlite/stacks/{STACK}/restore"), &json!({})).await;
     }
 
     fn vary_environment(&self) {
@@ -195,8 +202,10 @@ impl VolumeUser {
         let host = self.rand.pick(&self.hosts).filter(|_| self.rand.chance(600));
         let target = host.map_or(json!({}), |host| json!({ "Node": host.name }));
         match if is_on_lost_node(volume) { 0 } else { self.rand.below(14) } {
+            0..=1 if host.is_none() => self.restore_stack().await,
             0..=1 => self.post("restores", &format!("{VOLUME_PATH}/restore"), &target).await,
-            2..=3 => self.post("backs up", &format!("{VOLUME_PATH}/backup"), &json!({})).await,
+            2 => self.post("backs up", &format!("{VOLUME_PATH}/backup"), &json!({})).await,
+            3 => self.post("backs up the stack", &format!("/swarmlite/backup/run?stack={STACK}"), &json!({})).await,
             4..=5 => {
                 self.activate_nodes().await;
                 let path = format!("/v1.44/nodes/{}", text(&volume["Copies"][0]["Node"]["ID"]));

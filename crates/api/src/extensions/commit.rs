@@ -70,14 +70,8 @@ async fn commit_all(
         let (store, state) = api.read_for_write().await?;
         if let Some(deployment) = &changes.deployment {
             change_set::require_stack(api, &state, &deployment.stack)?;
-            if control::volume_location::holding_restore(&state, &deployment.stack).is_some() {
-                let stack = &deployment.stack;
-                return Err(Failure::new(
-                    409,
-                    format_args!(
-                        "stack {stack} is being restored; try again when that has finished (see `swarmlite volume operations`)"
-                    ),
-                ));
+            if let Some(restore) = control::volume_location::holding_restore(&state, &deployment.stack) {
+                return Err(Failure::new(409, control::change::stop::restore_refusal(restore)));
             }
             if revision(&state, &deployment.stack) != deployment.revision {
                 return Ok(CommitResponse { is_outdated: true, ..CommitResponse::default() });

@@ -30,12 +30,8 @@ pub(crate) async fn stop(api: &Api, mut request: Request, target: StopTarget<'_>
     api.change(|state, now| {
         let services = services(state, target)?;
         let mut stacks = services.iter().filter_map(|service| service.spec.labels.get(model::STACK_LABEL));
-        if let Some(stack) = stacks.find(|stack| control::volume_location::holding_restore(state, stack).is_some()) {
-            return Err(Failure::new(
-                409,
-                format_args!("stack {stack} is being restored; wait until that has finished"),
-            )
-            .into());
+        if let Some(restore) = stacks.find_map(|stack| control::volume_location::holding_restore(state, stack)) {
+            return Err(Failure::new(409, stop::restore_refusal(restore)).into());
         }
         Ok(stop::stop(&services, page.as_deref(), now)?)
     })

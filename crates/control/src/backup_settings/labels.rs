@@ -333,7 +333,11 @@ impl SwarmBackup {
     /// Fails with a message for the user if a label is invalid, or requires another one that is missing.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<Option<SwarmBackup>, String> {
         let Some(location) = get(labels, REPOSITORY_LABEL) else {
-            return match SWARM_LABELS.into_iter().find(|label| labels.contains_key(*label)) {
+            // The choice for host paths causes nothing by itself, so it can outlast the repository.
+            return match SWARM_LABELS
+                .into_iter()
+                .find(|label| *label != HOST_PATHS_LABEL && labels.contains_key(*label))
+            {
                 None => Ok(None),
                 Some(label) => Err(format!(
                     "the swarm label {label} requires a repository: add `--policy backup-repository=LOCATION`, or \

@@ -59,8 +59,8 @@ pub fn start(services: &[&Service], order: StartOrder, now: Timestamp) -> Transa
 /// Returns the reason why a user may not start the service now.
 pub fn start_obstacle(state: &Snapshot, service: &Service) -> Option<String> {
     let stack = service.spec.labels.get(STACK_LABEL)?;
-    if crate::volume_location::holding_restore(state, stack).is_some() {
-        return Some(format!("stack {stack} is being restored; wait until that has finished"));
+    if let Some(restore) = crate::volume_location::holding_restore(state, stack) {
+        return Some(restore_refusal(restore));
     }
     let is_torn = service.is_stopped()
         && matches!(
@@ -73,6 +73,16 @@ pub fn start_obstacle(state: &Snapshot, service: &Service) -> Option<String> {
              undo {stack}`; to use the data as it is, stop the stack and then start it"
         )
     })
+}
+
+/// Explains why a stack cannot change while a restore keeps it stopped.
+pub fn restore_refusal(restore: &model::VolumeOperation) -> String {
+    format!(
+        "stack {} is being restored; wait until that has finished, or, if it keeps failing or its node is down, run \
+         `swarmlite volume cancel {}`",
+        restore.restored_stack().unwrap_or_default(),
+        restore.id
+    )
 }
 
 /// Returns true if the stack has services, and all of them are stopped.

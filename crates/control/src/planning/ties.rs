@@ -10,6 +10,7 @@ use crate::planning::slot_history::{
     failed_to_start, has_node, holders, is_disposable, is_same_container, node_before_migration, started,
 };
 use crate::scheduler::{RequiredPath, UnplacedReason};
+use crate::volume_location::has_current_files;
 use crate::volume_location::{
     BoundPath, PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, excludes_all_nodes, follows_project,
     host, local_paths, node_name, only_node, pinned_volumes, required_paths,
@@ -166,7 +167,9 @@ impl Ties {
             // Replicas usually share their storage, which may have failed on one node.
             let strength = if is_single || !failed_to_start(slot) { Strength::Stays } else { Strength::Prefers };
             let mut writers = followed.into_iter().chain(started(slot).next());
-            let node = match writers.find(|old| old.spec.data_binds().any(|own| own == path)) {
+            let node = match writers
+                .find(|old| old.spec.data_binds().any(|own| own == path) && has_current_files(service, old, path))
+            {
                 Some(old) => old.node_id.as_ref(),
                 None => only_node(service, path).filter(|_| is_single),
             };

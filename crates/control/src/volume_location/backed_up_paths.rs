@@ -46,6 +46,7 @@ pub fn with_paths_on<'a>(
     snapshot: &Snapshot,
     names: impl Iterator<Item = &'a VolumeName>,
     target: Option<&NodeId>,
+    now: model::Timestamp,
 ) -> Vec<Service> {
     let roots = Vec::from_iter(names.filter_map(VolumeName::stack_and_path));
     let presence = target.map(|target| {
@@ -60,6 +61,7 @@ pub fn with_paths_on<'a>(
                 location.with_data = target.cloned().into_iter().collect_set();
                 location.lacking.retain(|node| Some(node) != target);
                 location.presence.clone_from(&presence);
+                location.relocated_at = now;
             }
         }
         (changed != **service).then_some(changed)

@@ -33,6 +33,11 @@ pub(crate) fn only_node<'a>(service: &'a Service, path: &str) -> Option<&'a Node
     nodes.first().filter(|_| nodes.len() == 1)
 }
 
+/// Returns false if a restore has brought the path to another node since the task was created.
+pub(crate) fn has_current_files(service: &Service, task: &model::Task, path: &str) -> bool {
+    service.progress.data.paths.get(path).is_none_or(|found| found.relocated_at <= task.meta.created_at)
+}
+
 /// Returns the nodes that are known to have the path, unless none of them is in the swarm and meets the constraints.
 pub fn known_presence<'a>(
     snapshot: &'a Snapshot,

@@ -17,7 +17,7 @@ mod observe;
 pub use backed_up_paths::{names_of_path, path_nodes, path_writers, with_paths_on};
 pub use hold::{describe_operation, hold_on, holding_restore, node_name, operation_in_progress};
 pub(crate) use hold::{hold_reason, missing_data};
-pub(crate) use host_paths::{BoundPath, local_paths, only_node};
+pub(crate) use host_paths::{BoundPath, has_current_files, local_paths, only_node};
 pub use host_paths::{bound_paths, known_presence, required_paths};
 pub(crate) use locator::excludes_all_nodes;
 pub(crate) use locator::groups::{follows_project, needs_neighbors};

@@ -252,8 +252,13 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
         return Vec::new();
     }
     let tasks = tasks_with_data(snapshot, operation).into_iter();
+    let is_restored = |source: &DataSource| {
+        let mut roots = operation.volumes.keys().filter_map(|name| name.host_path());
+        matches!(source, DataSource::Bind(path) if roots.any(|root| std::path::Path::new(path).starts_with(root)))
+    };
     let lines = tasks.filter_map(|task| {
-        let places = places(&unmanaged_data(snapshot.service(&task.service_id)?, task))?;
+        let places =
+            places(unmanaged_data(snapshot.service(&task.service_id)?, task).iter().filter(|own| !is_restored(own)))?;
         Some(
             left_behind(task, &places, node_name(snapshot, task.node_id.as_ref()?))
                 + &refusal(task).unwrap_or_default(),
@@ -278,7 +283,7 @@ pub fn explain(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     };
     if !bound_paths(snapshot, service).is_empty() {
         lines.push(format!(
-            "the data in {places} is neither backed up nor moved, so the task waits if its node cannot run it; use \
+            "the data in {places} is not moved, so the task waits if its node cannot run it; use \
          named volumes or relative paths to prevent this"
         ));
     } else if !service.spec.mode.is_global() {

@@ -6,6 +6,7 @@
 use crate::planning::plan::Planner;
 use crate::planning::slot::{Slot, Slots};
 use crate::planning::slot_history::is_same_container;
+use crate::volume_location::has_current_files;
 use crate::volume_location::local_paths;
 use compact::Collect;
 use model::{AnonymousVolumes, LocalMount, NodeId, STACK_LABEL, Service, Task, TaskData, TaskState};
@@ -83,7 +84,7 @@ pub(crate) fn record_compose_data(planner: &mut Planner<'_>, service: &Service, 
     };
     let Some(node) = &last.node_id else { return false };
     let mut data = service.progress.data.clone();
-    for path in local_paths(service, &last.spec) {
+    for path in local_paths(service, &last.spec).filter(|path| has_current_files(service, &last, path)) {
         let location = data.paths.entry(path.to_owned()).or_default();
         location.with_data = compact::set([node.clone()]);
         location.lacking.remove(node);

@@ -57,9 +57,7 @@ fn bind(source: &Source, host_path: &String, facts: &Facts) -> Option<String> {
             source.is_written() && (source.local.git.is_some() || source.guess() != Ok(Meaning::Configuration));
         if !is_new && is_local_directory && is_data && !source.needs_separate_copies && !source.has_bind_options(false)
         {
-            return Some(format!(
-                "stays {host_path} of {names}, which is neither backed up nor moved; to change that, {convert}"
-            ));
+            return Some(format!("stays {host_path} of {names}, which is not moved; to change that, {convert}"));
         }
         let is_hidden = *host_path != source.absolute && source.is_local_file.is_some();
         let remedy = if source.is_written() || !is_hidden { "" } else { "; to send yours instead, remove it there" };

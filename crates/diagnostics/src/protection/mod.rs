@@ -141,7 +141,9 @@ pub fn operation_warnings(snapshot: &Snapshot, operation: &VolumeOperation) -> V
                 let time = chosen.or(last.into_iter().chain(at).min())?;
                 stale_copies::newer_than_backup(snapshot, operation, &volume.id, time)
             };
-            return volumes.iter().filter_map(newer).chain(changed_secrets(snapshot, operation)).collect();
+            // Continuing from the copy of one volume would give a stack data of two times.
+            let single = volumes.iter().filter(|_| operation.restored_stack().is_none());
+            return single.filter_map(newer).chain(changed_secrets(snapshot, operation)).collect();
         }
         _ => return Vec::new(),
     };

@@ -171,8 +171,7 @@ fn each_risk_has_one_line_and_blocks_the_recovery_if_it_must() {
         (|site| site.volume.backup = BackupStatus::default(), "", data(DataSource::Volume("rows".parse().unwrap()))),
         (|site| site.mount(mount("/srv/db")), "o: bind", data(DataSource::Bind("/srv/db".into()))),
         (Site::use_own_disk, "own disk", Some(Err(Obstacle::OwnDisk))),
-        (|site| site.cluster.state_backup = backed_up(Timestamp(1)), "backup upload", Some(Err(Obstacle::State))),
-        (|site| site.cluster.state_backup.repository = "/old".into(), "backup upload", Some(Err(Obstacle::State))),
+        (|site| site.cluster.state_backup.repository = "/old".into(), "", Some(Err(Obstacle::State))),
         (
             |site| {
                 site.cluster.state_backup = BackupStatus::default();

@@ -106,6 +106,8 @@ pub struct DockerEngine {
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
     /// Each backup holds a read lock while it has paused containers.
     freezes: Arc<tokio::sync::RwLock<()>>,
+    /// The last point of each set of volumes, by the repository's location and the swarm too.
+    parents: Arc<Mutex<std::collections::BTreeMap<(String, model::ClusterId, Vec<model::VolumeName>), restic::Parent>>>,
     /// The services that Compose may not start.
     guarded: Arc<Mutex<Vec<model::ServiceName>>>,
 }
@@ -181,6 +183,7 @@ impl DockerEngine {
             logging_probe: Arc::default(),
             data_dirs: Arc::default(),
             freezes: Arc::default(),
+            parents: Arc::default(),
             guarded: Arc::default(),
         })
     }

@@ -169,6 +169,16 @@ impl Target {
     }
 }
 
+impl DockerEngine {
+    /// Returns the host directories that volumes bind.
+    async fn bound_dirs(&self) -> Result<Vec<String>, VolumeFailure> {
+        let client = self.client().await?;
+        let call = client.list_volumes(None::<query::ListVolumesOptions>);
+        let listed = self.call_with_timeout("list volumes", READ_TIMEOUT, call).await?.volumes.unwrap_or_default();
+        Ok(listed.iter().filter_map(bound_dir).collect())
+    }
+}
+
 /// Returns the host directory that a user has bound as this volume.
 fn bound_dir(volume: &Volume) -> Option<String> {
     let options = volume.options.clone().into_iter().collect_map();

@@ -111,8 +111,8 @@ pub struct PhaseResult {
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
 ///
-/// A restore that is replacing the current copies can be canceled only after repeated failures, or if its node is down.
-/// It then counts as failed, because some of its volumes may already have the restored data. An operation that only
+/// A restore that is replacing the current copies can be canceled only after repeated failures, or, if it keeps a
+/// whole stack stopped, while its node is down. It then counts as failed, because some of its volumes may already have the restored data. An operation that only
 /// waits for its tasks on the target stops waiting, and the volumes stay there.
 ///
 /// # Errors
@@ -128,7 +128,9 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
         "it has already ended"
     } else if is_replacing_in_place(operation) {
         let repeated = operation.last_failure.as_ref().filter(|_| operation.failures >= ATTEMPTS_MAX);
-        let lost = operation.target.iter().any(|node| is_down(snapshot.node(node))).then_some("the node is down");
+        let is_down =
+            operation.restored_stack().is_some() && operation.target.iter().any(|node| is_down(snapshot.node(node)));
+        let lost = is_down.then_some("the node is down");
         if let Some(error) = repeated.map(|(_, error)| error.trim_end_matches(CANCEL_HINT)).or(lost) {
             let remedy = match operation.restored_stack() {
                 Some(stack) => format!(
@@ -144,7 +146,7 @@ pub fn cancel(snapshot: &Snapshot, id: &VolumeOperationId, now: Timestamp) -> Re
             return Ok(abort(snapshot, operation, OperationOutcome::Failed(reason), now));
         }
         "the restore is already replacing the volume's data; wait until it has finished (it can be canceled only \
-         after it has failed repeatedly, or while its node is down)"
+         after it has failed repeatedly)"
     } else if operation.phase == Removing {
         "the removal is already deleting the selected copies of the volume; wait until it has finished"
     } else {

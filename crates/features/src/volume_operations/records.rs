@@ -159,7 +159,7 @@ pub(super) fn record_arrival(
         write(snapshot, transaction, volume);
     }
     if operation.source != operation.target {
-        let services = control::volume_location::with_paths_on(snapshot, operation.volumes.keys(), Some(target));
+        let services = control::volume_location::with_paths_on(snapshot, operation.volumes.keys(), Some(target), now);
         services.into_iter().for_each(|service| _ = transaction.update(service));
     }
 }

@@ -106,8 +106,10 @@ impl StackData {
         }
         require_idle(snapshot, &volumes)?;
         credentials(snapshot).map_err(Invalid)?;
-        require_reachable(snapshot, node, node_name(snapshot, node))
-            .map_err(|reason| Conflict(format!("cannot back up stack {stack}: {reason}")))?;
+        require_reachable(snapshot, node, node_name(snapshot, node)).map_err(|reason| {
+            let data = Vec::from_iter(volumes.iter().map(VolumeName::described)).join(", ");
+            Conflict(format!("cannot back up {data:.500} of stack {stack}: {reason}"))
+        })?;
         // The kind determines the phases, and only the method `stop` needs others.
         let main =
             [BackupMethod::Stop, BackupMethod::Freeze].into_iter().find(|main| methods.values().any(|own| own == main));
@@ -135,7 +137,10 @@ pub(super) fn is_excluded(group: &Group<'_>, name: &VolumeName) -> bool {
 pub fn backed_up_services<'a>(snapshot: &'a Snapshot, stack: &'a str) -> Result<Vec<&'a Service>, OperationError> {
     let services = Vec::from_iter(services_of(snapshot, stack));
     match services.first() {
-        None => Err(Conflict(format!("stack {stack:.128} is not deployed: see `swarmlite stack ls`"))),
+        None => Err(Conflict(format!(
+            "stack {stack:.128} is not deployed: see `swarmlite stack ls`; to list or restore the backups of a \
+             removed stack, deploy it first"
+        ))),
         Some(service) if snapshot.is_of_stack_copy(service) => {
             Err(Conflict(format!("stack {stack} is a copy, which has no backups: name the original")))
         }

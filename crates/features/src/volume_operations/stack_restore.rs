@@ -313,7 +313,9 @@ impl StackRestore<'_> {
     fn relocate(&self, operation: &mut VolumeOperation, beside: Option<&NodeId>) -> Result<(), OperationError> {
         // The restore brings the host paths along.
         let (mut draft, mut step) = (Draft::new(self.snapshot.clone()), Transaction::new(self.now));
-        with_paths_on(self.snapshot, operation.volumes.keys(), None).into_iter().for_each(|own| _ = step.update(own));
+        with_paths_on(self.snapshot, operation.volumes.keys(), None, self.now)
+            .into_iter()
+            .for_each(|own| _ = step.update(own));
         draft.apply(step).map_err(|conflict| Conflict(conflict.to_string()))?;
         let (state, source) = (&draft.snapshot(), operation.source.clone());
 

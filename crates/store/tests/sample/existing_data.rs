@@ -10,8 +10,12 @@ pub(crate) fn objects() -> Vec<Object> {
     let (name, directory): (VolumeName, _) = ("a".repeat(64).parse().expect("a name"), "/srv/shop/data".to_owned());
     let kept_volumes: AnonymousVolumes = [("/kept".to_owned(), name.clone())].into();
 
-    let location =
-        PathLocation { with_data: [id('n')].into(), lacking: [id('m')].into(), is_shared: true, presence: None };
+    let location = PathLocation {
+        with_data: [id('n')].into(),
+        lacking: [id('m')].into(),
+        is_shared: true,
+        ..PathLocation::default()
+    };
     service.progress.data = ServiceData {
         is_compose: true,
         kept_volumes: kept_volumes.clone(),

@@ -20,7 +20,12 @@ fn with_new_fields(mut object: Object) -> Object {
             };
         }
         Object::Service(service) => {
-            Arc::make_mut(service).progress.stop.iter_mut().for_each(|stop| stop.cause = StopCause::PartialRestore);
+            let progress = &mut Arc::make_mut(service).progress;
+            progress.stop.iter_mut().for_each(|stop| stop.cause = StopCause::PartialRestore);
+            progress
+                .data
+                .paths
+                .insert("/srv/db".into(), PathLocation { relocated_at: Timestamp(97), ..PathLocation::default() });
         }
         Object::VolumeOperation(operation) => {
             let VolumeOperation { id, details, volumes, .. } = Arc::make_mut(operation);

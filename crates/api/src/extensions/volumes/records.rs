@@ -88,7 +88,7 @@ async fn describe(
 pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<Reply, Failure> {
     let state = api.read_for(request, Purpose::Diagnosis).await?;
     let volume = lookup::volume_name(&state, name)?;
-    let points = super::stack_backup::points(api, &state, [volume.clone()].into()).await?;
+    let points = super::stack_backup::points(api, &state, None, [volume.clone()].into()).await?;
     let mut backups = model::BackupPoint::backups_in(&points, &volume);
     features::volume_operations::make_times_distinct(&mut backups);
     let show = |backup| docker_api::VolumeBackup {

@@ -77,7 +77,7 @@ pub(crate) async fn report(api: &Api, state: &Snapshot, operation: &VolumeOperat
     Ok(DryRunReport { changes: true, objects, ends, warnings, ..Default::default() })
 }
 
-/// Chooses among the backups as the restore would.
+/// Asks the target for the backups, and chooses among them as the restore would.
 async fn choose(
     api: &Api,
     state: &Snapshot,
@@ -85,7 +85,13 @@ async fn choose(
 ) -> Result<BTreeMap<VolumeName, BackupInfo>, Failure> {
     let repository = credentials(state).map_err(Failure::bad_request)?.repository;
     let stored = || operation.volumes.keys().filter_map(|name| Some((name, backup_name(operation, name)?)));
-    let points = super::stack_backup::points(api, state, stored().map(|(_, stored)| stored.clone()).collect()).await?;
+    let points = super::stack_backup::points(
+        api,
+        state,
+        operation.target.as_ref(),
+        stored().map(|(_, stored)| stored.clone()).collect(),
+    )
+    .await?;
     let listed =
         stored().map(|(name, stored)| (name.clone(), model::BackupPoint::backups_in(&points, stored))).collect();
     choose_backups(state, operation, &repository.location, listed, api.now()).map_err(|e| Failure::new(404, e.message))

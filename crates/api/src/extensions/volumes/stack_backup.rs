@@ -74,19 +74,22 @@ pub(crate) fn describe(
 /// `GET /swarmlite/stacks/{id}/backups`
 pub(crate) async fn list(api: &Api, request: &Request, stack: &str) -> Result<Reply, Failure> {
     let state = api.read_for(request, Purpose::Diagnosis).await?;
-    let points = points(api, &state, restorable_names(&state, stack).map_err(failure)?).await?;
+    let points = points(api, &state, None, restorable_names(&state, stack).map_err(failure)?).await?;
     Ok(json(&Vec::from_iter(points.iter().map(|point| convert::backup_point(&state, point)))))
 }
 
-/// Asks a node for the points that have one of the volumes.
+/// Asks `node`, or else a suitable one, for the points that have one of the volumes.
 pub(super) async fn points(
     api: &Api,
     state: &Snapshot,
+    node: Option<&NodeId>,
     volumes: BTreeSet<VolumeName>,
 ) -> Result<Vec<BackupPoint>, Failure> {
     let repository = credentials(state).map_err(Failure::bad_request)?.repository;
     let Some(first) = volumes.first() else { return Ok(Vec::new()) };
-    let node = listing_node(api, state, first)
+    let node = node
+        .cloned()
+        .or_else(|| listing_node(api, state, first))
         .ok_or_else(|| Failure::new(409, "cannot list the backups: no node is ready"))?;
     let reason =
         match node_queries::call(api, state, &node, VolumeRequest::ListPoints { repository, volumes }, LIST_TIMEOUT)

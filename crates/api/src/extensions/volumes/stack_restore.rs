@@ -37,10 +37,11 @@ pub(crate) async fn restore(api: &Api, mut request: Request, stack: &str) -> Res
         if names.is_empty() && sent.is_lost_only {
             return Ok(json(&shown));
         }
-        let points = points(api, &state, names.clone()).await?;
+        let points = points(api, &state, None, names.clone()).await?;
         let (point, chosen) =
             choose_point(&state, stack, &names, &points, optional_time(sent.at)?, api.now()).map_err(failure)?;
-        (shown.time, shown.warnings) = (convert::time(point.info.time), warnings(&state, stack, point, &chosen));
+        (shown.time, shown.warnings) =
+            (convert::time(point.info.time), warnings(&state, stack, point, &chosen, &points));
         backups = Some(chosen);
     }
     let build = |snapshot: &Snapshot, now: Timestamp| {
@@ -63,19 +64,35 @@ pub(crate) async fn restore(api: &Api, mut request: Request, stack: &str) -> Res
     Ok(json(&shown))
 }
 
-fn warnings(state: &Snapshot, stack: &str, point: &BackupPoint, backups: &Backups) -> Vec<String> {
+fn warnings(
+    state: &Snapshot,
+    stack: &str,
+    point: &BackupPoint,
+    backups: &Backups,
+    points: &[BackupPoint],
+) -> Vec<String> {
     let mut all = Vec::new();
     if state.cluster().is_some_and(|cluster| !cluster.has_in_history(&point.info)) {
         all.push(format!("another swarm ({:.12}) took these backups", point.info.swarm));
     } else if ![0, running_version(state, stack)].contains(&point.label.version) {
         all.push(format!(
-            "version {} wrote this data, and the stack keeps its present code; the jobs that its services wait for run again",
+            "version {} wrote this data, and the stack keeps its present code; a job that its services wait for runs again \
+             if it has run since then",
             point.label.version
         ));
     }
     all.extend(point.label.missing.iter().map(|data| format!("the backup is incomplete: it lacks {data}")));
     if backups.values().map(|backup| backup.time).collect_set().len() > 1 {
-        all.push("the data is not from one moment, because no single backup has all of it".to_owned());
+        let has_all = |other: &&BackupPoint| {
+            other.info.time < point.info.time && backups.keys().all(|name| other.volumes.contains_key(name))
+        };
+        all.push(match points.iter().rfind(has_all).filter(|other| other.info.swarm == point.info.swarm) {
+            Some(whole) => format!(
+                "the data is not from one moment; `--at {}` selects the last backup that has all of it",
+                whole.info.time.to_utc_text()
+            ),
+            None => "the data is not from one moment, because no single backup has all of it".to_owned(),
+        });
     }
     all
 }
@@ -103,7 +120,8 @@ fn changes(state: &Snapshot, stack: &str, operations: &[VolumeOperation]) -> Vec
         .into_iter()
         .filter(|own| !own.backup_names().iter().any(is_replaced));
     lines.extend(others.map(|mount| format!("{}: stays as it is", mount.source)));
-    lines.push(format!("stack {stack}: stop after the download, and start again"));
+    let downloads = operations.iter().any(|operation| operation.details.restore_from == model::RestoreFrom::Backup);
+    lines.push(format!("stack {stack}: stop{}, and start again", if downloads { " after the download" } else { "" }));
     lines
 }
 
@@ -125,7 +143,7 @@ pub(crate) async fn with_rollback(
         return restore.undo().map_err(failure);
     }
     let mut backups = backups_of_version(state, after, stack, version).map_err(failure)?;
-    let points = points(api, state, backups.keys().cloned().collect_set()).await?;
+    let points = points(api, state, None, backups.keys().cloned().collect_set()).await?;
     for (name, backup) in &mut backups {
         // The ID changes if the cleanup has to complete the point.
         let mut listed = BackupPoint::backups_in(&points, name).into_iter();

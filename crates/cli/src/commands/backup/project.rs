@@ -50,7 +50,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "time", value_parser = NonEmptyStringValueParser::new())]
     at: Option<String>,
     /// Do not prompt before replacing data
-    #[arg(short, long)]
+    #[arg(short, long, alias = "yes", short_alias = 'y')]
     force: bool,
     /// Stack name (default: the Compose project in this directory)
     #[arg(value_parser = stack_name)]
@@ -61,7 +61,7 @@ pub(crate) struct RestoreArgs {
 #[derive(Args, Debug)]
 pub(crate) struct UndoArgs {
     /// Do not prompt before replacing data
-    #[arg(short, long)]
+    #[arg(short, long, alias = "yes", short_alias = 'y')]
     force: bool,
     /// Stack name (default: the Compose project in this directory)
     #[arg(value_parser = stack_name)]

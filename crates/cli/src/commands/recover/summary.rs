@@ -78,7 +78,8 @@ mod tests {
     use super::*;
 
     fn report(is_rehearsal: bool) -> String {
-        let data = Data { restored: vec![("rows".into(), GoTime::from_unix_ns(3_600_000_000_000))], ..Data::default() };
+        let data =
+            Data { restored: vec![("volume rows".into(), GoTime::from_unix_ns(3_600_000_000_000))], ..Data::default() };
         let sites = Sites {
             urls: ["https://shop.org".to_owned()].into(),
             addresses: ["192.0.2.1".parse().unwrap()].into(),

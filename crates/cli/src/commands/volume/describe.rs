@@ -5,6 +5,7 @@ use crate::format::duration::{ago, lowercase_first, whole_seconds};
 pub(super) use crate::format::stale_copy::node_with_state;
 use crate::format::{capitalized, size};
 use docker_api::{GoDuration, PassedDrill, SwarmVolume, VolumeCopy, VolumeNode, VolumeOperation};
+use model::RESTORE_DIR_PREFIX;
 use std::time::Duration;
 
 /// Names an operation, such as `move of volume db`.
@@ -75,7 +76,7 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     let mut lines = match operation.kind.as_str() {
         "move" => vec![format!("Moved {subject} from node {source} to node {target}.")],
         "restore" if operation.method == "stale-copy" && !operation.stack.is_empty() => {
-            vec![format!("Returned {subject} to its earlier data on node {target}.")]
+            vec![format!("Returned stack {} to its earlier data on node {target}.", operation.stack)]
         }
         "restore" if operation.method == "stale-copy" && volumes.iter().flat_map(all_copies).any(|c| c.foreign) => {
             vec![
@@ -114,7 +115,8 @@ pub(super) fn success(operation: &VolumeOperation, volumes: &[SwarmVolume], now:
     lines.extend(directories.map(|volume| {
         let (path, id) = (&volume.directory, &operation.id);
         format!(
-            "Any previous content of {path} stays beside or inside it, in a directory whose name ends with {id:.8}."
+            "Any previous content of {path} stays in {path}{RESTORE_DIR_PREFIX}{id:.8} (for a mount point, in \
+             {path}/{RESTORE_DIR_PREFIX}{id:.8}) until you delete it."
         )
     }));
     // Only a move or a restore has a target, and only these leave stale copies.

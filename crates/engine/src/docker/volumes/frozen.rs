@@ -86,7 +86,9 @@ pub(super) async fn save(
     let (requested_at, location) = (Instant::now(), &access.repository.location);
     let area = engine.volumes_dir().await?.with_file_name(claim::AREA);
     clean_up(engine).await?;
-    let upload = restic(access).begin_upload(access.repository, request).await?;
+    let key = (location.clone(), request.swarm.clone(), Vec::from_iter(request.volumes.keys().cloned()));
+    let parent = engine.parents.lock().remove(&key);
+    let upload = restic(access).begin_upload(access.repository, request, parent).await?;
     let mut backup = Backup {
         engine,
         work,
@@ -102,6 +104,9 @@ pub(super) async fn save(
         long_freeze: None,
     };
     let result = backup.run(location).await;
+    if let Some(saved) = result.as_ref().ok().filter(|_| !request.is_preliminary) {
+        engine.parents.lock().extend(backup.upload.next_parent(&saved.point).map(|parent| (key, parent)));
+    }
     if let Err(error) = backup.remove_copies().await {
         tracing::warn!("failed to delete the temporary copy of a backup (retrying): {error}");
     }

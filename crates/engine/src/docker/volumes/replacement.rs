@@ -32,6 +32,8 @@ pub(super) const FILE_ENTRY: &str = ".swarmlite-file";
 struct Replacement {
     path: PathBuf,
     work: PathBuf,
+    /// The real paths that volumes bind. The engine keeps such a directory mounted, so it must stay where it is.
+    bound: Vec<PathBuf>,
 }
 
 /// Returns the real path of a host path that must exist.
@@ -99,8 +101,10 @@ pub(super) async fn run(
         check(&path, &MountTable::read().await)?;
     }
     let mark = if let DirectoryStep::Activate { mark, .. } = step { Some(mark) } else { None };
+    let bound = engine.bound_dirs().await?;
     let response = blocking(work, move |_| {
-        let own = Replacement::new(path, &name);
+        let bound = bound.iter().filter_map(|dir| Path::new(dir).canonicalize().ok()).collect();
+        let own = Replacement { bound, ..Replacement::new(path, &name) };
         let staged = || {
             Ok(VolumeResponse::Staged(StagingVolume {
                 name: name.clone(),
@@ -127,6 +131,10 @@ fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
+fn is_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|own| own.is_dir())
+}
+
 fn is_mount_point(path: &Path) -> bool {
     let found = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
     let device = |path: &Path| path.metadata().map(|own| own.dev()).ok();
@@ -145,13 +153,18 @@ fn flush(dir: &Path) -> Result<(), VolumeFailure> {
     File::open(dir).and_then(|file| file.sync_all()).map_err(failed("flush", dir))
 }
 
-/// Moves all entries except work directories, and gives `to` the owner and the mode of `from`.
-fn move_entries(from: &Path, to: &Path) -> Result<(), VolumeFailure> {
+/// Moves all entries except work directories, and gives `to` the owner and the mode of `from`. A directory that leads to
+/// one of `fixed`, or that `to` has already, stays, and only its entries move.
+fn move_entries(from: &Path, to: &Path, fixed: &[PathBuf]) -> Result<(), VolumeFailure> {
     for entry in fs::read_dir(from).map_err(failed("list", from))? {
         let name = entry.map_err(failed("list", from))?.file_name();
-        if !name.to_string_lossy().starts_with(RESTORE_DIR_PREFIX) {
-            let moved = rustix::fs::renameat_with(CWD, from.join(&name), CWD, to.join(&name), RenameFlags::NOREPLACE);
-            moved.map_err(failed("move", &from.join(&name)))?;
+        let (source, target) = (from.join(&name), to.join(&name));
+        if is_directory(&source) && (is_directory(&target) || fixed.iter().any(|own| own.starts_with(&source))) {
+            create_private(&target)?;
+            move_entries(&source, &target, fixed)?;
+        } else if !name.to_string_lossy().starts_with(RESTORE_DIR_PREFIX) {
+            rustix::fs::renameat_with(CWD, &source, CWD, &target, RenameFlags::NOREPLACE)
+                .map_err(failed("move", &source))?;
         }
     }
     let root = from.metadata().map_err(failed("access", from))?;
@@ -164,7 +177,11 @@ impl Replacement {
     fn new(path: PathBuf, staging: &VolumeName) -> Replacement {
         let name = format!("{RESTORE_DIR_PREFIX}{}", staging.as_str().rsplit('.').next().unwrap_or_default());
         let beside = path.with_file_name(format!("{}{name}", path.file_name().unwrap_or_default().display()));
-        Replacement { work: if path.is_dir() && is_mount_point(&path) { path.join(name) } else { beside }, path }
+        Replacement {
+            work: if path.is_dir() && is_mount_point(&path) { path.join(name) } else { beside },
+            path,
+            bound: Vec::new(),
+        }
     }
 
     fn entry(&self, name: &str) -> PathBuf {
@@ -207,7 +224,7 @@ impl Replacement {
         if self.is_staged(id) {
             create_private(&previous)?;
             match self.path.symlink_metadata() {
-                Ok(found) if found.is_dir() => move_entries(&self.path, &previous)?,
+                Ok(found) if found.is_dir() => move_entries(&self.path, &previous, &self.bound)?,
                 Ok(_) => rename(&self.path, &previous.join(FILE_ENTRY))?,
                 Err(_) => {}
             }
@@ -220,7 +237,7 @@ impl Replacement {
             }
             rename(&incoming.join(FILE_ENTRY), &self.path)?;
         } else if exists(&incoming) && self.path.is_dir() {
-            move_entries(&incoming, &self.path)?;
+            move_entries(&incoming, &self.path, &[])?;
         } else if exists(&incoming) && !exists(&self.path) {
             rename(&incoming, &self.path)?;
         }
@@ -273,9 +290,9 @@ mod tests {
             let [data, incoming, previous] = ["data", "incoming", "previous"].map(|name| own.entry(name));
             let steps: [&dyn Fn(); 5] = [
                 &|| fs::create_dir(&previous).unwrap(),
-                &|| move_entries(&own.path, &previous).unwrap(),
+                &|| move_entries(&own.path, &previous, &[]).unwrap(),
                 &|| rename(&data, &incoming).unwrap(),
-                &|| move_entries(&incoming, &own.path).unwrap(),
+                &|| move_entries(&incoming, &own.path, &[]).unwrap(),
                 &|| remove_tree(&incoming).unwrap(),
             ];
             steps[..done].iter().for_each(|step| step());
@@ -307,5 +324,27 @@ mod tests {
         own.exchange(&own.id().unwrap()).unwrap();
         let read = |path: &Path| fs::read_to_string(path).unwrap();
         assert_eq!([read(&own.path), read(&own.entry("data").join(FILE_ENTRY))], ["new", "old"]);
+    }
+
+    #[test]
+    fn directory_that_a_volume_binds_stays_in_place_and_gets_the_new_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, inner) = (dir.path().join("app"), dir.path().join("app/a/media"));
+        let own = Replacement { bound: vec![inner.clone()], ..Replacement::new(path.clone(), &"x.1".parse().unwrap()) };
+        own.stage(VolumeSize::default()).unwrap();
+        for (root, text) in [(&path, "old"), (&own.entry("data"), "new")] {
+            fs::create_dir_all(root.join("a/media")).unwrap();
+            fs::write(root.join("a/media").join(text), "").unwrap();
+        }
+        let names = |root: &Path| {
+            Vec::from_iter(fs::read_dir(root.join("a/media")).unwrap().map(|entry| entry.unwrap().file_name()))
+        };
+        let (id, inode) = (own.id().unwrap(), inner.metadata().unwrap().ino());
+        // The second exchange repeats the request, and the third is an undo.
+        for (id, current, kept) in [(Some(&id), "new", "old"), (Some(&id), "new", "old"), (None, "old", "new")] {
+            own.exchange(id.unwrap_or(&own.id().unwrap())).unwrap();
+            assert_eq!([names(&path), names(&own.entry("data"))], [[current], [kept]]);
+            assert_eq!(inner.metadata().unwrap().ino(), inode);
+        }
     }
 }

@@ -86,7 +86,10 @@ impl<'a> Decision<'a> {
             with_data.clear();
         }
         let has_data = !(chooses && is_new && with_data.is_empty());
-        service.progress.data.paths.insert(path.to_owned(), PathLocation { with_data, lacking, is_shared, presence });
+        service.progress.data.paths.insert(
+            path.to_owned(),
+            PathLocation { with_data, lacking, is_shared, presence, ..PathLocation::default() },
+        );
         has_data
     }
 

@@ -6,6 +6,7 @@ use crate::plan::Rounds;
 use crate::settle::settle;
 use crate::table::{Measurement, Product, ResultTable};
 use crate::volumes::FileSet;
+use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -102,25 +103,24 @@ fn longest_freeze(log: &str) -> Option<f64> {
 // === impl BackupBench ===
 
 impl BackupBench<'_> {
-    /// Deploys one service with `count` volumes, and fills each. With `writes`, the host's shell runs in the container.
+    /// Deploys `count` volumes, ten for each service, and fills them. With `writes`, the host's shell runs in the container.
     async fn deploy(&self, set: &FileSet, count: usize, writes: Option<&str>) -> Outcome<Stack> {
         let (name, names) =
             (format!("{}{count}", set.name), Vec::from_iter((0..count).map(|number| format!("data{number}"))));
-        let mut mounts = Vec::from_iter(names.iter().map(|volume| format!("{volume}:/{volume}")));
-        let mut service = serde_json::json!({ "image": "localhost/swarmlite-web:1", "init": true });
-        if let Some(writes) = writes {
-            mounts.extend(
-                ["/usr", "/lib", "/lib64"]
-                    .into_iter()
-                    .filter(|path| Path::new(path).exists())
-                    .map(|path| format!("{path}:{path}:ro")),
-            );
-            let script = format!("while sleep 0.1; do if [ -e /data0/write ]; then {writes}; fi; done");
-            service["entrypoint"] = serde_json::json!(["/usr/bin/bash", "-c", script]);
-        }
-        service["volumes"] = mounts.into();
-        let declared = serde_json::Map::from_iter(names.iter().map(|volume| (volume.clone(), serde_json::json!({}))));
-        let file = serde_json::json!({ "services": { "app": service }, "volumes": declared });
+        let service = |volumes: &[String]| {
+            let mut mounts = Vec::from_iter(volumes.iter().map(|volume| format!("{volume}:/{volume}")));
+            let mut service = json!({ "image": "localhost/swarmlite-web:1", "init": true });
+            if let Some(writes) = writes {
+                let programs = ["/usr", "/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());
+                mounts.extend(programs.map(|path| format!("{path}:{path}:ro")));
+                let script = format!("while sleep 0.1; do if [ -e /data0/write ]; then {writes}; fi; done");
+                service["entrypoint"] = json!(["/usr/bin/bash", "-c", script]);
+            }
+            service["volumes"] = mounts.into();
+            (volumes[0].clone(), service)
+        };
+        let declared = Map::from_iter(names.iter().map(|volume| (volume.clone(), json!({}))));
+        let file = json!({ "services": Map::from_iter(names.chunks(10).map(service)), "volumes": declared });
         self.swarmlite(&format!("stack deploy --wait -c - {name}"), &file.to_string()).await?;
         let mut dirs = Vec::new();
         for volume in names {

@@ -25,15 +25,15 @@ wait "$timer"
 ids=$2
 shift 2
 for round in 1 2 3; do
-        for file; do
-            case $file in *.state) echo THAWED ;; *) echo 0 ;; esac >"$file"
-        done
-        for id in $ids; do
-            printf 'POST /containers/%s/unpause HTTP/1.1\r\nHost: docker\r\nContent-Length: 0\r\n\r\n' "$id"
-        done
-        [ "$round" = 3 ] || sleep 0.2
+    for file; do
+        case $file in *.state) echo THAWED ;; *) echo 0 ;; esac >"$file"
     done
-    kill -s KILL 0
+    for id in $ids; do
+        printf 'POST /containers/%s/unpause HTTP/1.1\r\nHost: docker\r\nContent-Length: 0\r\n\r\n' "$id"
+    done
+    [ "$round" = 3 ] || sleep 0.2
+done
+kill -s KILL 0
 "#;
 
 /// A running watchdog. Dropping it thaws the containers.
@@ -157,6 +157,6 @@ mod tests {
             None
         };
         let outcomes = tokio::join!(outcome(1, Some), outcome(600, |_| None), outcome(600, dismiss));
-        assert_eq!(outcomes, ((2, true), (2, true), (0, false)));
+        assert_eq!(outcomes, ((3, true), (3, true), (0, false)));
     }
 }
