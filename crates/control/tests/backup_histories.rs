@@ -104,7 +104,7 @@ async fn one_backup_of_the_state_accompanies_each_manual_backup() {
 #[tokio::test(start_paused = true)]
 async fn backup_keeps_its_data_and_reports_a_state_that_was_not_saved() {
     let swarm = database(&[]).await;
-    swarm.state().failing.insert("back-up-state", VolumeFailure::permanent("timeout"));
+    swarm.state().failing.insert("create-and-back-up-state", VolumeFailure::permanent("timeout"));
     assert_eq!(swarm.finish(&back_up(&swarm).await).await, Succeeded);
     assert_eq!(swarm.operations()[0].details.state_failure.as_deref(), Some("timeout"));
     assert!(swarm.snapshot().cluster().unwrap().state_backup.last_failure.is_some());

@@ -105,8 +105,9 @@ async fn volume_without_room_for_a_copy_is_backed_up_only_between_writes() -> Ou
         ensure(slowest < REQUEST_LIMIT, format!("a request took {slowest:?}"))?;
         drop(writer);
         start(cluster, SQLITE_VOLUME, "backup").await?.expect_outcome("succeeded").await?;
-        let writer = databases.start_writer("sqlite").await?;
-        restore_and_check(cluster, &databases, ("sqlite", SQLITE_VOLUME), writer, acknowledged).await
+        start(cluster, SQLITE_VOLUME, "restore").await?.expect_outcome("succeeded").await?;
+        let count = databases.count_rows("sqlite").await?;
+        ensure(count >= acknowledged, format!("sqlite has {count} of {acknowledged} rows"))
     })
     .await
 }

@@ -1,11 +1,14 @@
-//! Kills the CLI and the leader in each phase of a stack's backup, restore, rollback with data and move.
+//! Kills the CLI and the leader in each phase of a stack's backup, restore, rollback with data and move, and restores host
+//! paths.
 
+use crate::support::process_dir;
 use crate::support::{ensure, hosts, items, run, text, use_directory_repository, volume_file};
 use serde_json::Value;
 use std::fs;
 use std::time::{Duration, Instant};
 use swarmlite_tests::cluster::{READY_TIMEOUT, log_step};
 use swarmlite_tests::{Cli, Cluster, Outcome, volumes, wait};
+use swarmlite_tests::{Engine, programs};
 
 const VOLUMES: [&str; 2] = ["shop_rows", "shop_uploads"];
 const PHASES: [&str; 7] = ["preparing", "copying", "stopping", "finalizing", "activating", "cleaning-up", "finished"];
@@ -50,6 +53,83 @@ async fn stack_ends_wholly_old_or_wholly_new() -> Outcome<()> {
             Ok(())
         })
         .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires root, Docker and restic"]
+async fn host_paths_are_restored_in_place_and_after_the_loss_of_their_node() -> Outcome<()> {
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let (root, cluster) = (dir.path().display(), Cluster::start(hosts(1, 1)).await?);
+    let file = format!(
+        "services:
+  db: {{image: 'localhost/swarmlite-web:1', init: true, volumes: ['{root}/srv/db:/data']}}
+  web: {{image: 'localhost/swarmlite-web:1', init: true, volumes: ['{root}/srv/app:/app', 'media:/data']}}
+volumes:
+  media: {{driver_opts: {{type: none, o: bind, device: '{root}/srv/app/media'}}}}
+"
+    );
+    let shell = |cluster: &Cluster, node: usize, script: &str| {
+        programs::run(
+            cluster.private_engines[node].command("sh".as_ref())?.args(["-ec", &format!("cd {root}; {script}")]),
+        )
+    };
+    let fill = |cluster: &Cluster, text: &str| {
+        shell(
+            cluster,
+            1,
+            &format!("mkdir -p srv/db srv/app/media; printf {text} | tee srv/db/file >srv/app/media/file"),
+        )
+    };
+    cluster
+        .run_scenario(async |cluster| {
+            // Each host gets its own `srv`.
+            (0..2).try_for_each(|node| {
+                shell(cluster, node, &format!("mkdir -p srv own{node}; mount --bind own{node} srv"))
+            })?;
+            fill(cluster, "old")?;
+            let deployed = Cli::swarmlite()
+                .run_with(&cluster.nodes[0], &["deploy", "--resolve-image=never", "-c", "-", "shop"], &file)
+                .await?;
+            ensure(deployed.code == 0, deployed.report("expected success"))?;
+            run(&cluster.nodes[0], &format!("backup setup --recovery-file {root}/recovery.env {root}/repository"))
+                .await?;
+            fill(cluster, "new")?;
+            for (command, content) in [("restore", "old"), ("undo", "new")] {
+                volumes::current_node(cluster, &cluster.nodes[0].api(), "shop_media").await?;
+                run(&cluster.nodes[0], &format!("backup {command} --force shop")).await?;
+                expect_in_containers(cluster, 1, content).await?;
+            }
+
+            log_step("restoring after the loss of the node");
+            volumes::current_node(cluster, &cluster.nodes[0].api(), "shop_media").await?;
+            cluster.cut_power(1);
+            let (manager, path) = (&cluster.nodes[0], format!("/nodes/{}", cluster.nodes[1].id));
+            wait::until("the node is down", 2 * READY_TIMEOUT, || async {
+                ensure(manager.api().get(&path).await?["Status"]["State"] == "down", "it is not")
+            })
+            .await?;
+            run(manager, "backup restore --force shop").await?;
+            expect_in_containers(cluster, 0, "old").await?;
+            let status = Cli::swarmlite().run(manager, &["status"]).await?;
+            ensure(!status.stdout.contains("left its data behind"), status.report("expected no lost data"))?;
+            run(manager, "backup run shop").await.map(drop)
+        })
+        .await
+}
+
+/// Checks that both services run on the node, and see this content in their directory `/data`.
+async fn expect_in_containers(cluster: &Cluster, node: usize, content: &str) -> Outcome<()> {
+    let engine = Engine::at(&cluster.private_engines[node].address()).await?;
+    for service in ["shop_db", "shop_web"] {
+        let container = wait::until(&format!("{service} runs"), READY_TIMEOUT, || async {
+            let all = engine.containers(&format!("com.docker.swarm.service.name={service}")).await?;
+            all.into_iter().find(|own| own.state == "running").ok_or_else(|| "no container runs".to_owned())
+        });
+        let file = process_dir(cluster, node, &container.await?.id).await?.join("root/data/file");
+        let found = fs::read_to_string(file).map_err(|error| format!("{service}: {error}"))?;
+        ensure(found == content, format!("{service} sees {found} instead of {content}"))?;
+    }
+    Ok(())
 }
 
 async fn deploy(cluster: &Cluster, release: &str, flag: &str) -> Outcome<()> {

@@ -106,8 +106,10 @@ pub struct DockerEngine {
     data_dirs: Arc<Mutex<Option<Vec<PathBuf>>>>,
     /// Each backup holds a read lock while it has paused containers.
     freezes: Arc<tokio::sync::RwLock<()>>,
+    /// For the containers that a backup has frozen, the latest Unix time at which that has ended.
+    frozen_until: Arc<Mutex<BTreeMap<String, Duration>>>,
     /// The last point of each set of volumes, by the repository's location and the swarm too.
-    parents: Arc<Mutex<std::collections::BTreeMap<(String, model::ClusterId, Vec<model::VolumeName>), restic::Parent>>>,
+    parents: Arc<Mutex<BTreeMap<(String, model::ClusterId, Vec<model::VolumeName>), restic::Parent>>>,
     /// The services that Compose may not start.
     guarded: Arc<Mutex<Vec<model::ServiceName>>>,
 }
@@ -183,6 +185,7 @@ impl DockerEngine {
             logging_probe: Arc::default(),
             data_dirs: Arc::default(),
             freezes: Arc::default(),
+            frozen_until: Arc::default(),
             parents: Arc::default(),
             guarded: Arc::default(),
         })
@@ -475,7 +478,8 @@ impl Engine for DockerEngine {
         match self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await {
             Ok(response) => {
                 let non_local_volumes = self.non_local_volumes(&client, observe::named_volumes(&response)).await?;
-                Ok(Some(ContainerState { non_local_volumes, ..observe::state(response) }))
+                let frozen_until = response.id.as_ref().and_then(|id| self.frozen_until.lock().get(id).copied());
+                Ok(Some(ContainerState { non_local_volumes, ..observe::state_after_freeze(response, frozen_until) }))
             }
             Err(EngineError::NotFound(_)) => Ok(None),
             Err(e) => Err(e),

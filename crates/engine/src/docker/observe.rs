@@ -108,6 +108,21 @@ fn failed_check(probes: &Probes) -> Option<(i64, model::LastLines)> {
     Some((probe.exit_code?, model::LastLines::new(probe.output.as_deref().unwrap_or_default())))
 }
 
+/// Like [`state`], for a container that a backup may have frozen until this Unix time. The engine does not know of the
+/// freeze, so its checks fail meanwhile. Only a later check makes the container unhealthy.
+pub(super) fn state_after_freeze(
+    response: bollard::models::ContainerInspectResponse,
+    frozen_until: Option<Duration>,
+) -> ContainerState {
+    let last_check = || since_epoch(response.state.as_ref()?.health.as_ref()?.log.as_ref()?.last()?.start.as_ref()?);
+    let is_excused = frozen_until.zip(last_check()).is_some_and(|(until, check)| check < until);
+    let mut state = state(response);
+    if is_excused && state.health == Health::Unhealthy && state.phase == ContainerPhase::Running {
+        state.health = Health::Starting;
+    }
+    state
+}
+
 /// Returns the health check result.
 ///
 /// The engine stops checking a container that is paused or has exited, and reports it as `unhealthy`. After `docker
@@ -329,6 +344,16 @@ mod tests {
         assert_eq!(health("paused", "unhealthy", 3, 3), Health::Starting);
         assert_eq!(health("running", "unhealthy", 2, 3), Health::Starting, "after a pause, before the next check");
         assert_eq!(health("running", "healthy", 2, 3), Health::Healthy);
+    }
+
+    #[test]
+    fn checks_that_failed_during_a_freeze_do_not_count() {
+        let json = r#"{"State":{"Status":"running","Health":{"Status":"unhealthy","FailingStreak":4,
+        "Log":[{"Start":"1970-01-01T00:00:10Z","ExitCode":-1}]}}}"#;
+        let health = |until: Option<u64>| {
+            state_after_freeze(serde_json::from_str(json).unwrap(), until.map(Duration::from_secs)).health
+        };
+        assert_eq!([Some(11), Some(9), None].map(health), [Health::Starting, Health::Unhealthy, Health::Unhealthy]);
     }
 
     #[test]

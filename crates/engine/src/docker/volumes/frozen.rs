@@ -288,8 +288,8 @@ impl Backup<'_> {
                 drop(redis::save(engine, &writer).await);
             }
         }
-        let duration = if limit > plan::SHORT_FREEZE { limit } else { expected };
-        let (writers, mut companions) = (freeze::ready_writers(engine, &targets, duration).await?, Vec::new());
+
+        let (writers, mut companions) = (freeze::ready_writers(engine, &targets, expected).await?, Vec::new());
         if parts.iter().any(|part| part.facts.is_single_file) {
             for writer in &writers {
                 companions.extend(engine.find_companions(&writer.id).await?);

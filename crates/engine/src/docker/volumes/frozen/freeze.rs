@@ -29,15 +29,18 @@ const THAW_TIME: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a freeze waits for the containers that the engine must pause to leave the start period of their health check.
 const START_TIMEOUT: Duration = Duration::from_mins(15);
-/// How long a freeze waits for a moment without health checks. One that meets the freeze fails once.
+/// How long a freeze waits for a moment without health checks. One that meets the freeze fails.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that a freeze needs besides its last pass.
 const OVERHEAD: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FREEZER_INTERVAL: Duration = Duration::from_millis(1);
-/// The engine's defaults for health checks.
+/// The engine's default interval of health checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-const CHECK_RETRIES: i64 = 3;
+/// The time after a freeze's limit within which the watchdog has thawed the containers.
+const THAW_SLACK: Duration = Duration::from_secs(1);
+/// How long the end of a container's freeze is remembered. It is longer than the usual intervals of health checks.
+const MEMORY: Duration = Duration::from_hours(24);
 
 /// A running or paused container that can write to some of the data.
 #[derive(Debug, Clone)]
@@ -54,8 +57,6 @@ pub(super) struct Writer {
     is_in_start_period: bool,
     /// The interval of its health check, and the time until the next one, which is zero while one runs.
     next_check: Option<(Duration, Duration)>,
-    /// The number of checks that may fail in a row before it is unhealthy.
-    spare_checks: u32,
 }
 
 /// The reason why work did not happen entirely within a freeze.
@@ -88,19 +89,11 @@ pub(super) async fn ready_writers(
 ) -> Result<Vec<Writer>, VolumeFailure> {
     let since = Instant::now();
     loop {
-        let mut found = writers(engine, targets).await?;
+        let found = writers(engine, targets).await?;
         let is_due = |(interval, left): (Duration, Duration)| left < (duration + OVERHEAD).min(interval / 2);
         let is_quiet =
             since.elapsed() >= QUIET_TIMEOUT || !found.iter().filter_map(|writer| writer.next_check).any(is_due);
-        // The engine keeps checking a container that it has not paused itself, and an unhealthy one would be replaced.
-        for writer in &mut found {
-            let is_fatal = |(interval, left): (Duration, Duration)| {
-                left + interval.saturating_mul(writer.spare_checks) < duration + OVERHEAD
-            };
-            if writer.next_check.is_some_and(is_fatal) {
-                writer.freezer = None;
-            }
-        }
+
         // A pause ends the start period (moby daemon/health.go), so a database that is still recovering would become
         // unhealthy and be replaced.
         let starting = found.iter().find(|writer| writer.freezer.is_none() && writer.is_in_start_period);
@@ -145,9 +138,13 @@ async fn listed_writers(
     Ok(found)
 }
 
+#[allow(clippy::disallowed_methods)] // compared with times of the engine, which has the real clock
+fn unix_now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
 async fn inspect(engine: &DockerEngine, id: &str) -> Result<Option<Writer>, EngineError> {
-    #[allow(clippy::disallowed_methods)] // compared with times of the engine, which has the real clock
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = unix_now();
     match engine.inspect_fully(id, false).await {
         Err(EngineError::NotFound(_)) => Ok(None),
         found => Ok(Some(Writer::of(found?, now))),
@@ -202,8 +199,7 @@ impl Writer {
         let command = container.path.iter().chain(container.args.iter().flatten());
         let settings =
             command.chain(config.into_iter().flat_map(|config| config.env.iter().flatten())).cloned().collect();
-        let retries = config.and_then(|config| config.healthcheck.as_ref()?.retries).filter(|retries| *retries > 0);
-        let spare_checks = u32::try_from(retries.unwrap_or(CHECK_RETRIES) - 1).unwrap_or(u32::MAX);
+
         let (seen, health) = (observe::state(container), state.health.unwrap_or_default());
         let is_starting = health.status == Some(HealthStatusEnum::STARTING);
         let age = now.saturating_sub(state.started_at.as_deref().and_then(observe::since_epoch).unwrap_or_default());
@@ -218,7 +214,6 @@ impl Writer {
             // A runtime with its own kernel does not pause a container through the host's freezer.
             freezer: Freezer::of(&seen.id, seen.pid).filter(|_| !seen.is_sandboxed),
             is_in_start_period: is_starting && seen.health_check.is_some_and(|check| age < check.start_period),
-            spare_checks,
             next_check: interval
                 .zip(last_check)
                 .filter(|_| !is_paused)
@@ -271,6 +266,11 @@ impl<'a> Freeze<'a> {
         limit: Duration,
     ) -> Result<Freeze<'a>, VolumeFailure> {
         let turn = Arc::clone(&engine.freezes).read_owned().await;
+        {
+            let (now, ends) = (unix_now(), &mut *engine.frozen_until.lock());
+            ends.retain(|_, end| now.saturating_sub(*end) < MEMORY);
+            ends.extend(members.iter().map(|member| (member.id.clone(), now + limit + THAW_SLACK)));
+        }
         let (Endpoint::Unix(socket) | Endpoint::Tcp(socket)) = &engine.endpoint;
         let own = || members.iter().filter(|member| !member.is_paused);
         let ids = Vec::from_iter(own().filter(|member| member.freezer.is_none()).map(|member| member.id.as_str()));
