@@ -121,7 +121,7 @@ volumes:
 async fn expect_in_containers(cluster: &Cluster, node: usize, content: &str) -> Outcome<()> {
     let engine = Engine::at(&cluster.private_engines[node].address()).await?;
     for service in ["shop_db", "shop_web"] {
-        let container = wait::until(&format!("{service} runs"), READY_TIMEOUT, || async {
+        let container = wait::until(service, READY_TIMEOUT, || async {
             let all = engine.containers(&format!("com.docker.swarm.service.name={service}")).await?;
             all.into_iter().find(|own| own.state == "running").ok_or_else(|| "no container runs".to_owned())
         });
