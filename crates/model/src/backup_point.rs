@@ -176,6 +176,8 @@ impl BackupPoint {
 impl BackupRetention {
     /// Returns the times that the policy keeps. Periods are those of the calendar in UTC, and weeks begin on Monday.
     pub fn kept(self, times: &BTreeSet<Timestamp>) -> BTreeSet<Timestamp> {
+        /// Returns the number of the period that contains a time.
+        type Period = fn(Timestamp) -> u64;
         const HOUR_NANOS: u64 = 3600 * 1_000_000_000;
         /// The first of January 1970 was a Thursday.
         const DAYS_AFTER_MONDAY: u64 = 3;
@@ -190,7 +192,7 @@ impl BackupRetention {
         if self == BackupRetention::default() {
             return times.clone();
         }
-        let periods: [(u32, fn(Timestamp) -> u64); 6] = [
+        let periods: [(u32, Period); 6] = [
             (self.last, |time| time.0),
             (self.hourly, |time| time.0 / HOUR_NANOS),
             (self.daily, day),

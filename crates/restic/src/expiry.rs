@@ -3,7 +3,7 @@
 use crate::error::{Cause, Error};
 use crate::process::{Session, Settings};
 use crate::snapshot::{BYTES, IMAGES, PRELIMINARY, STATE, Snapshot};
-use crate::{IDS_MAX, Restic, clean_cache, on_directory, point, reserve, run_with_lock, snapshots};
+use crate::{IDS_MAX, Restic, clean_cache, on_directory, reserve, run_with_lock, snapshots};
 use compact::Collect;
 use model::{BackupRepository, BackupRetention, ClusterId, Expiry, Timestamp, VolumeFailure};
 use std::collections::BTreeSet;
@@ -81,7 +81,7 @@ fn expired_states(all: &[Snapshot], retention: BackupRetention, now: Timestamp) 
     // The state with the secrets for a point is saved at its start. Releases up to 0.6.0 saved it afterward.
     for backup in all.iter().filter(|snapshot| snapshot.has_volumes()) {
         let time = backup.time();
-        kept.extend(if backup.has(point::POINT) {
+        kept.extend(if backup.has(crate::snapshot::POINT) {
             times.range(..=time).next_back()
         } else {
             times.range(time..).next()

@@ -3,11 +3,11 @@
 //! A volume is in the directory `/volumes/NAME` of the snapshot, and a host path below `/paths`. The tags repeat the
 //! names with their sizes, so that a list needs no other file.
 
+use crate::directory::Scan;
 use crate::error::{Cause, Error};
 use crate::process::{Session, Settings};
 use crate::sandbox::Place;
-use crate::snapshot::{APPARENT_BYTES, BYTES, EMPTY, Snapshot, VOLUME, escape, unescape_text};
-use crate::upload::Survey;
+use crate::snapshot::{APPARENT_BYTES, BYTES, EMPTY, POINT, Snapshot, VOLUME, escape, unescape_text};
 use crate::{Restic, clean_cache, directory, on_directory, probe, snapshots, version};
 use compact::Collect;
 use model::{BackupInfo, BackupPoint, BackupRepository, PointLabel, VolumeFailure, VolumeName};
@@ -15,8 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
-/// The tag of every point.
-pub(crate) const POINT: &str = "point";
 /// The prefix of a tag with a volume's `NAME:BYTES:APPARENT_BYTES:FILES`.
 const DATA: &str = "data=";
 /// The prefixes of the tags with the fields of a [`PointLabel`].
@@ -33,12 +31,12 @@ pub(crate) fn place_of(name: &VolumeName) -> PathBuf {
 }
 
 /// Returns the tags of a point. Those with the prefix [`VOLUME`] only help users of restic to find a volume's backups.
-pub(crate) fn tags(label: &PointLabel, volumes: &[(&VolumeName, &Survey)], is_hidden_from_older: bool) -> Vec<String> {
+pub(crate) fn tags(label: &PointLabel, volumes: &[(&VolumeName, &Scan)], is_hidden_from_older: bool) -> Vec<String> {
     let mut tags = vec![POINT.to_owned()];
     tags.extend(label.stack.iter().map(|stack| format!("{STACK}{}", escape(stack.as_bytes()))));
     tags.extend((label.version > 0).then(|| format!("{VERSION}{}", label.version)));
     tags.extend(label.missing.iter().map(|data| format!("{MISSING}{}", escape(data.as_bytes()))));
-    for (name, Survey { scan, .. }) in volumes {
+    for (name, scan) in volumes {
         let escaped = escape(name.as_str().as_bytes());
         tags.push(format!("{DATA}{escaped}:{}:{}:{}", scan.bytes, scan.apparent_bytes, scan.files));
         tags.extend((!is_hidden_from_older && name.host_path().is_none()).then(|| format!("{VOLUME}{escaped}")));

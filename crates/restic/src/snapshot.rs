@@ -9,6 +9,8 @@ use model::{BackupInfo, Timestamp};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+/// The tag of every point.
+pub(crate) const POINT: &str = "point";
 /// The tag of a backup of the swarm's state.
 pub(crate) const STATE: &str = "swarm-state";
 /// The tag of a backup of pushed images.
@@ -83,7 +85,7 @@ impl Snapshot {
     }
 
     pub(crate) fn has_volumes(&self) -> bool {
-        self.has(crate::point::POINT) || self.values(VOLUME).next().is_some()
+        self.has(POINT) || self.values(VOLUME).next().is_some()
     }
 
     /// Returns the number in the tag that starts with `prefix`.

@@ -39,7 +39,7 @@ pub struct Parent {
 /// A directory as it was right after its file system had been flushed.
 pub struct Survey {
     dir: PathBuf,
-    pub(crate) scan: Scan,
+    scan: Scan,
     /// See [`SYNCED`].
     synced: i64,
 }
@@ -70,7 +70,7 @@ impl Restic {
             crate::reserve_space(&session).await;
             return Ok(Upload { repository: repository.clone(), session, options, parent, is_verified: false });
         }
-        let shared = |snapshot: &Snapshot| match snapshot.has(point::POINT) {
+        let shared = |snapshot: &Snapshot| match snapshot.has(crate::snapshot::POINT) {
             true => snapshot.point(true).volumes.keys().filter(|name| new.volumes.contains_key(*name)).count(),
             false => 0,
         };
@@ -137,7 +137,8 @@ impl Upload {
     ) -> Result<String, SaveError> {
         self.options.time = new.time;
         let synced = volumes.iter().map(|(_, survey)| survey.synced).min().unwrap_or(0);
-        let mut tags = point::tags(&new.label, volumes, new.is_hidden_from_older);
+        let scans = Vec::from_iter(volumes.iter().map(|(name, survey)| (*name, &survey.scan)));
+        let mut tags = point::tags(&new.label, &scans, new.is_hidden_from_older);
         // restic saves a snapshot even if it cannot read some files. Every snapshot therefore starts with the
         // `PRELIMINARY` tag, which prevents a restore until the snapshot is known to be complete.
         tags.extend([format!("{SYNCED}{synced}"), PRELIMINARY.to_owned()]);

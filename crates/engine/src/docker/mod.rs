@@ -108,11 +108,14 @@ pub struct DockerEngine {
     freezes: Arc<tokio::sync::RwLock<()>>,
     /// For the containers that a backup has frozen, the latest Unix time at which that has ended.
     frozen_until: Arc<Mutex<BTreeMap<String, Duration>>>,
-    /// The last point of each set of volumes, by the repository's location and the swarm too.
-    parents: Arc<Mutex<BTreeMap<(String, model::ClusterId, Vec<model::VolumeName>), restic::Parent>>>,
+    /// The last point of each series.
+    parents: Arc<Mutex<BTreeMap<PointSeries, restic::Parent>>>,
     /// The services that Compose may not start.
     guarded: Arc<Mutex<Vec<model::ServiceName>>>,
 }
+
+/// The location of a repository, a swarm, and the volumes that it backs up together.
+type PointSeries = (String, model::ClusterId, Vec<model::VolumeName>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Endpoint {

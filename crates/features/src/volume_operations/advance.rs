@@ -6,6 +6,7 @@
 //! real volume. While an operation *holds* its volumes, the tasks that use them may not run.
 
 use super::arrival::{self, Arrival};
+use super::limits::{ATTEMPTS_MAX, HOUR, may_repeat, timeout};
 use super::staging::staging_name;
 use super::{backup_result, damage, foreign, records, remove, repository_check, stack_switch};
 use compact::Collect;
@@ -19,40 +20,27 @@ use model::OperationPhase::{
     Activating, CleaningUp, Copying, Finalizing, Finished, Preparing, Queued, Removing, Stopping,
 };
 use model::{
-    Availability, BackupInfo, BackupMethod, CopyOrigin, NodeId, NodeState, OperationKind, OperationOutcome,
-    OperationPhase, OperationTrigger, OperationVolume, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName,
-    VolumeOperation, VolumeOperationId,
+    Availability, BackupMethod, CopyOrigin, NodeId, NodeState, OperationKind, OperationOutcome, OperationPhase,
+    OperationTrigger, RestoreFrom, Task, Timestamp, VolumeFailure, VolumeName, VolumeOperation, VolumeOperationId,
 };
 use model::{PreviousData, StopCause};
 use seams::Backoff;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Draft;
 use store::{Snapshot, Transaction};
 
-const HOUR: Duration = Duration::from_secs(3600);
-/// The maximum number of attempts at one phase.
-const ATTEMPTS_MAX: u32 = 8;
+pub use super::limits::is_replacing_in_place;
+pub use super::phase_result::PhaseResult;
+
 /// The delay between attempts while tasks run.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// The delay between attempts while tasks are stopped. All attempts together take about 20 seconds, which is enough
 /// for the nodes to connect to a new leader.
 const HELD_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(500), max: Duration::from_secs(4) };
-/// Limits retries while tasks are stopped. Once the phase has lasted this long, a failed attempt is not retried.
-const HELD_RETRY_PERIOD: Duration = Duration::from_secs(30);
-/// The time window for detecting an unreachable backup repository, measured from the start of the phase. If a retry
-/// fails within the window, the repository is considered unreachable and no further attempt is made. Failures before or
-/// after the window are retried, up to [`ATTEMPTS_MAX`] attempts. A failure after the window is assumed to mean that a
-/// long transfer was interrupted.
-const UNREACHABLE_PERIOD: Range<Duration> = Duration::from_secs(30)..Duration::from_secs(120);
 /// How long a backup waits for a lock on the repository while its tasks run. That covers the 30 minutes after which
 /// restic discards the lock of a process that has died.
 const LOCK_TIMEOUT: Duration = HOUR;
-/// The minimum time limit of the final copy pass, which runs while tasks are stopped.
-const FINAL_PASS_TIMEOUT_MIN: Duration = Duration::from_secs(120);
-/// The assumed speed of the final pass. The time to copy the volumes at this speed is added to the pass's time limit.
-const FINAL_PASS_BYTES_PER_SECOND: u64 = 20 << 20;
 /// The maximum number of live passes, which copy the data while tasks are still running.
 const LIVE_PASSES_MAX: u32 = 4;
 /// If a live pass transfers at most this many bytes, another pass would not shorten the downtime.
@@ -76,37 +64,6 @@ pub enum Step {
     Return(String),
     /// Pass the result of this [`model::PendingRollback::request`] to [`switch`].
     RollBack(String),
-}
-
-/// The result of the requests of one phase.
-#[derive(Debug, Clone, Default)]
-pub struct PhaseResult {
-    /// The new value of [`VolumeOperation::volumes`].
-    pub volumes: BTreeMap<VolumeName, OperationVolume>,
-    /// The volumes whose staged data has been activated on the target.
-    pub activated: BTreeSet<VolumeName>,
-    /// The volumes whose staging volume remains on the target.
-    pub replaced: BTreeSet<VolumeName>,
-    /// The location of the repository that received a backup.
-    pub repository: String,
-    /// The backup of the swarm's state, if one was attempted.
-    pub state_backup: Option<Result<BackupInfo, String>>,
-    /// The duration of a backup's freeze, if a short one was not enough.
-    pub long_freeze: Option<Duration>,
-    /// Whether the cleanup has pruned the repository.
-    pub has_pruned: bool,
-    /// The checksum of the pushed images that were backed up with the swarm's state.
-    pub images: u64,
-    /// The version of the backup secret that a backup used.
-    pub secret: Option<model::PayloadId>,
-    /// The number of the repository's damage after which the cleanup has verified the backup, or the check began.
-    pub verified_after: Option<u64>,
-    /// The reason why the cleanup has kept old backups.
-    pub warning: Option<String>,
-    /// The origins to store before the phase starts again.
-    pub corrections: foreign::Corrections,
-    /// Whether the attempt has raised the marks of the source's copies.
-    pub has_marked: bool,
 }
 
 /// Cancels an operation. The current copies stay as they are, and stopped tasks start again.
@@ -296,30 +253,6 @@ fn running_job<'a>(snapshot: &'a Snapshot, operation: &'a VolumeOperation) -> Op
     let is_running_job =
         |task: &&Task| task.job_iteration.is_some() && !is_stopped(task) && !is_on_lost_node(snapshot, task);
     tasks_to_stop(snapshot, operation).map(AsRef::as_ref).find(is_running_job)
-}
-
-/// Returns the time limit of the current phase.
-fn timeout(operation: &VolumeOperation) -> Duration {
-    match operation.phase {
-        Queued | Copying | Finished => 24 * HOUR,
-        Preparing | Removing | CleaningUp => 2 * HOUR,
-        Finalizing => {
-            let bytes = operation.volumes.values().filter_map(|volume| volume.bytes).fold(0, u64::saturating_add);
-            // An estimate from the size alone is too short for slow disks or many small files. These also slow down the
-            // earlier phases, so add the duration of those phases.
-            let earlier_phases = operation.stopped_at.unwrap_or_default().since(operation.meta.created_at);
-            let for_size = Duration::from_secs(bytes / FINAL_PASS_BYTES_PER_SECOND);
-            (FINAL_PASS_TIMEOUT_MIN + for_size + earlier_phases).min(2 * HOUR)
-        }
-        Stopping => HOUR / 4,
-        Activating => HOUR / 12,
-    }
-}
-
-/// Returns true while a restore is swapping its data into the current copies. Aborting at that point could leave some
-/// volumes restored and others not. The same holds on any node for the restore of a stack.
-pub fn is_replacing_in_place(operation: &VolumeOperation) -> bool {
-    operation.phase == Activating && (operation.source == operation.target || operation.restored_stack().is_some())
 }
 
 fn reason_to_abort(snapshot: &Snapshot, operation: &VolumeOperation, timed_out: bool) -> Option<OperationOutcome> {
@@ -612,20 +545,6 @@ pub fn fail(snapshot: &Snapshot, operation: &VolumeOperation, failure: &VolumeFa
     } else {
         abort(snapshot, operation, OperationOutcome::Failed(message), now)
     }
-}
-
-/// Returns true if the current phase gets another attempt after this number of failed ones.
-fn may_repeat(operation: &VolumeOperation, failures: u32, now: Timestamp) -> bool {
-    let elapsed = now.since(operation.phase_since);
-    let uses_repository = match operation.kind {
-        OperationKind::Backup(_) | OperationKind::StateBackup => operation.phase != Preparing,
-        OperationKind::Restore { .. } => operation.phase < Stopping,
-        OperationKind::RepositoryCheck { .. } => true,
-        OperationKind::Move | OperationKind::Remove { .. } => false,
-    };
-    let is_unreachable = uses_repository && failures >= 2 && UNREACHABLE_PERIOD.contains(&elapsed);
-    let is_held_too_long = matches!(operation.phase, Finalizing | Activating) && elapsed >= HELD_RETRY_PERIOD;
-    is_replacing_in_place(operation) || failures < ATTEMPTS_MAX && !is_unreachable && !is_held_too_long
 }
 
 /// Ends the operation without changing the current copies, and releases its tasks.

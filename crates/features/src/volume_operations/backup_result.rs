@@ -1,6 +1,6 @@
 //! Records the results of a backup that has saved something.
 
-use super::advance::PhaseResult;
+use super::phase_result::PhaseResult;
 use super::{records, settings};
 use model::{BackupInfo, BackupStatus, OperationKind, OperationTrigger, VolumeOperation};
 use store::{Snapshot, Transaction};

@@ -22,6 +22,8 @@ pub mod damage;
 pub mod expiry;
 pub mod foreign;
 pub mod hidden_data;
+mod limits;
+mod phase_result;
 pub mod queue;
 pub(crate) mod records;
 pub(crate) mod remove;

@@ -1,10 +1,10 @@
 //! Plans the backup of a stack: one operation for each node, which saves all the stack's data there as one point.
 
-use super::start::{create, new_operation, plan_backup, plan_state_backup, require_idle};
+use super::start::{create, is_excluded, new_operation, plan_backup, plan_state_backup, require_idle};
 use super::{Batch, settings};
 use crate::backup_scope::{Omission, data_mounts, included_paths};
 use compact::Collect;
-use control::backup_settings::{ServiceBackup, credentials};
+use control::backup_settings::credentials;
 use control::change::stop::services_of;
 use control::volume_location::{node_name, path_writers};
 use control::volume_moves::OperationError::{self, Conflict, Invalid};
@@ -121,13 +121,6 @@ impl StackData {
         (operation.details.stack, operation.details.left_out) = (Some(stack.to_owned()), self.left_out.clone());
         Ok(operation)
     }
-}
-
-/// Returns true if all services of the group that mount the volume exclude it from backups.
-pub(super) fn is_excluded(group: &Group<'_>, name: &VolumeName) -> bool {
-    let data = DataSource::Volume(name.clone());
-    let mut users = group.services.iter().filter(|service| service.local_mounts(1).any(|m| m.name == *name)).peekable();
-    users.peek().is_some() && users.all(|service| ServiceBackup::excludes(service, &data))
 }
 
 /// Returns the services of a stack that backups concern.

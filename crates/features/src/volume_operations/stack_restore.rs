@@ -59,7 +59,7 @@ pub fn restorable_names(snapshot: &Snapshot, stack: &str) -> Result<BTreeSet<Vol
         let DataSource::Volume(name) = mount.source else { continue };
         if matches!(mount.omission, None | Some(Omission::NoSchedule)) && !names.contains(&name) {
             let group = Group::of(snapshot, &name, location(snapshot, &name)?.as_ref())?;
-            names.extend(group.volumes.iter().filter(|own| !super::stack_backup::is_excluded(&group, own)).cloned());
+            names.extend(group.volumes.iter().filter(|own| !super::start::is_excluded(&group, own)).cloned());
         }
     }
     Ok(names)

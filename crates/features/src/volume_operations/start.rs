@@ -3,15 +3,16 @@
 //! A volume can have a copy on several nodes. A copy is current if it holds a service's latest data, and stale
 //! otherwise. Volumes that the same task mounts are linked: one operation handles them together.
 
-use super::stack_backup::is_excluded;
 use super::{foreign, records, settings};
 use compact::Collect;
+use control::backup_settings::ServiceBackup;
 use control::backup_settings::{credentials, require_writable};
 use control::volume_location::{host, node_name};
 use control::volume_moves::OperationError::{self, Conflict, Invalid, NotFound};
 use control::volume_moves::choose_target;
 use control::volume_moves::group::{Group, current_copies, hosts, locate, unfinished_tasks, used_copies, users};
 use control::volume_moves::{Targets, require_no_bound_paths, require_reachable};
+use model::DataSource;
 use model::{
     BackupMethod, Meta, NodeId, OperationKind, OperationOutcome, OperationPhase, OperationTrigger, OperationVolume,
     ServiceName, Timestamp, Volume, VolumeCopy, VolumeName, VolumeOperation, VolumeOperationId, VolumeUsage,
@@ -515,4 +516,11 @@ pub(super) fn create(
     }
     transaction.create(operation.clone());
     Ok(Started { operation, transaction })
+}
+
+/// Returns true if all services of the group that mount the volume exclude it from backups.
+pub(super) fn is_excluded(group: &Group<'_>, name: &VolumeName) -> bool {
+    let data = DataSource::Volume(name.clone());
+    let mut users = group.services.iter().filter(|service| service.local_mounts(1).any(|m| m.name == *name)).peekable();
+    users.peek().is_some() && users.all(|service| ServiceBackup::excludes(service, &data))
 }

@@ -8,7 +8,7 @@ use convert::lookup;
 use docker_api::{Failure, SwarmVolume};
 use features::access::Purpose;
 use futures::future::join;
-use model::{NodeId, Volume, VolumeName};
+use model::Volume;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,13 +96,4 @@ pub(crate) async fn backups(api: &Api, request: &Request, name: &str) -> Result<
         ..convert::volume_backup(backup)
     };
     Ok(json(&backups.iter().map(show).collect::<Vec<_>>()))
-}
-
-/// Selects the node that reads the repository. The first choice is a node with a current copy of the volume, because
-/// such a node needs restic and repository access anyway. The next choices are this node, and then any available node.
-pub(super) fn listing_node(api: &Api, state: &Snapshot, volume: &VolumeName) -> Option<NodeId> {
-    let copies = state.volume(volume).into_iter().flat_map(|volume| &volume.copies);
-    let current = copies.filter(|copy| !copy.services.is_empty()).map(|copy| copy.node.clone());
-    let preferred = current.chain(api.deps().swarm.local().node_id).filter_map(|id| state.node(&id));
-    preferred.chain(state.nodes()).find(|node| node_queries::is_available(node)).map(|node| node.id.clone())
 }

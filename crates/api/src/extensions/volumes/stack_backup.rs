@@ -2,7 +2,6 @@
 
 use super::node_queries::{self, hostname};
 use super::operations::{failure, new_id};
-use super::records::listing_node;
 use crate::Api;
 use crate::transport::reply::{Reply, json};
 use crate::transport::request::Request;
@@ -100,6 +99,15 @@ pub(super) async fn points(
             Err(reason) => reason,
         };
     Err(Failure::new(502, format_args!("cannot list the backups: node {}: {reason}", hostname(state, &node))))
+}
+
+/// Selects the node that reads the repository. The first choice is a node with a current copy of the volume, because
+/// such a node needs restic and repository access anyway. The next choices are this node, and then any available node.
+fn listing_node(api: &Api, state: &Snapshot, volume: &VolumeName) -> Option<NodeId> {
+    let copies = state.volume(volume).into_iter().flat_map(|volume| &volume.copies);
+    let current = copies.filter(|copy| !copy.services.is_empty()).map(|copy| copy.node.clone());
+    let preferred = current.chain(api.deps().swarm.local().node_id).filter_map(|id| state.node(&id));
+    preferred.chain(state.nodes()).find(|node| node_queries::is_available(node)).map(|node| node.id.clone())
 }
 
 /// Measures the host paths that backups can include.

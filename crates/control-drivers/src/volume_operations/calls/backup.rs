@@ -12,6 +12,7 @@ use model::{
     OperationOutcome, OperationPhase, OperationTrigger, SavedPoint, ServiceName, TaskState, Timestamp, VolumeFailure,
     VolumeName, VolumeRequest, VolumeResponse,
 };
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
@@ -34,8 +35,8 @@ impl Attempt<'_> {
         let mut commands: BTreeMap<(&ServiceName, &str), Outcome> = BTreeMap::new();
         for (name, volume) in &mut result.volumes {
             let Some(BackupMethod::Command { service, command }) = operation.method_of(name) else { continue };
-            if !commands.contains_key(&(service, command)) {
-                commands.insert((service, command), self.run_command(service, command).await);
+            if let Entry::Vacant(entry) = commands.entry((service, command)) {
+                entry.insert(self.run_command(service, command).await);
             }
             match commands[&(service, command.as_str())].clone() {
                 Err(error) if is_of_stack && (!error.retryable || operation.failures >= COMMAND_FAILURES_MAX) => {

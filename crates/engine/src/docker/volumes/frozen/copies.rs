@@ -82,8 +82,7 @@ impl Copies {
         for pass in 0..LIVE_PASSES_MAX {
             // A pass begins with a flush, which the final one omits. Doing that first keeps it out of the measurement.
             let own = source.to_owned();
-            blocking(&self.work, move |_| Ok(File::open(own).is_ok_and(|file| rustix::fs::syncfs(file).is_ok())))
-                .await?;
+            blocking(&self.work, move |_| Ok(sync_file_system(&own))).await?;
             let since = Instant::now();
             let bytes = self.update(position, source, Pass::Live).await?;
             time = since.elapsed();
@@ -142,4 +141,9 @@ impl Copies {
         let claim = self.claim;
         blocking(&self.work, move |_| claim.lock().remove()).await
     }
+}
+
+#[allow(clippy::disallowed_methods)] // the directory is the engine's, which the simulation never has
+fn sync_file_system(dir: &Path) -> bool {
+    File::open(dir).is_ok_and(|file| rustix::fs::syncfs(file).is_ok())
 }

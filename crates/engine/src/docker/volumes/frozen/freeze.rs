@@ -349,7 +349,9 @@ impl<'a> Freeze<'a> {
         for (id, targets, _) in found.into_iter().filter(|(id, ..)| self.members.iter().all(|member| member.id != *id))
         {
             let started = inspect(self.engine, &id).await.map_err(Breach::Engine)?;
-            started.map_or(Ok(()), |writer| Err(Breach::Container(Writer { targets, ..writer })))?;
+            if let Some(writer) = started {
+                return Err(Breach::Container(Writer { targets, ..writer }));
+            }
         }
         Ok(())
     }
