@@ -16,6 +16,16 @@ const DELETE_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// Returns the snapshots to delete, given the complete ones of a swarm.
 type Selection<'a> = &'a (dyn Fn(&[Snapshot]) -> Vec<String> + Sync);
 
+/// What a cleanup does besides deleting snapshots.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    Forget,
+    /// It also looks for missing files, because a new point relies on the data of earlier ones without reading it.
+    Examine,
+    /// It also frees the space of unused data, which finds missing files too.
+    Prune,
+}
+
 impl Restic {
     /// Deletes the expired points. Fails without that if a file that any backup needs is missing from the repository or
     /// has the wrong size.
@@ -24,7 +34,13 @@ impl Restic {
             self.verify(&expiry.repository, id).await?;
         }
         let select = |all: &[Snapshot]| ids(all.iter().filter(|own| expiry.expired.iter().any(|id| own.has_id(id))));
-        self.clean_up(&expiry.repository, &expiry.swarm, &select, expiry.prune).await
+        self.clean_up(
+            &expiry.repository,
+            &expiry.swarm,
+            &select,
+            if expiry.prune { Depth::Prune } else { Depth::Examine },
+        )
+        .await
     }
 
     /// Like [`Restic::expire`], for the backups of the state that neither `retention` nor a point needs. The backups of
@@ -37,7 +53,13 @@ impl Restic {
         prune: bool,
         now: Timestamp,
     ) -> Result<(), VolumeFailure> {
-        self.clean_up(repository, swarm, &|all| expired_states(all, retention, now), prune).await
+        self.clean_up(
+            repository,
+            swarm,
+            &|all| expired_states(all, retention, now),
+            if prune { Depth::Prune } else { Depth::Forget },
+        )
+        .await
     }
 
     async fn clean_up(
@@ -45,14 +67,14 @@ impl Restic {
         repository: &BackupRepository,
         swarm: &ClusterId,
         select: Selection<'_>,
-        prune: bool,
+        depth: Depth,
     ) -> Result<(), VolumeFailure> {
         let result = async {
             let session = self.session(repository)?;
-            match (clean_up(&session, swarm, select, prune).await, session.repository_dir()) {
+            match (clean_up(&session, swarm, select, depth).await, session.repository_dir()) {
                 (Err(error), Some(dir)) if error.cause == Cause::RepositoryFull => {
                     on_directory("free the reserved space in", dir, reserve::release).await?;
-                    clean_up(&session, swarm, select, true).await
+                    clean_up(&session, swarm, select, Depth::Prune).await
                 }
                 (result, _) => result,
             }
@@ -142,16 +164,16 @@ async fn run_for_each(
     Ok(())
 }
 
-async fn clean_up(session: &Session, swarm: &ClusterId, select: Selection<'_>, prune: bool) -> Result<(), Error> {
+async fn clean_up(session: &Session, swarm: &ClusterId, select: Selection<'_>, depth: Depth) -> Result<(), Error> {
     let settings = Settings { idle_timeout: Some(DELETE_IDLE_TIMEOUT), ..Settings::default() };
     clean_cache(session).await;
     let expired = select(&resolve_preliminary(session, swarm, settings).await?);
-    if !expired.is_empty() {
-        // If the latest backup has lost data, an earlier one may be the only one that can be restored.
+    // If the latest backup has lost data, an earlier one may be the only one that can be restored.
+    if !expired.is_empty() || depth == Depth::Examine {
         run_with_lock(session, &["prune", "--dry-run"], settings).await?;
-        run_for_each(session, &["forget", "--"], &expired, settings).await?;
     }
-    if !prune {
+    run_for_each(session, &["forget", "--"], &expired, settings).await?;
+    if depth != Depth::Prune {
         return Ok(());
     }
     match run_with_lock(session, &["prune", "--cleanup-cache"], settings).await {

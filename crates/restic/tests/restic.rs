@@ -558,6 +558,9 @@ async fn damage_is_reported_and_stops_the_deletion_of_backups() {
 
     f.sh(&format!("rm -r restored {pack}"));
     assert!(f.restore(&backup).await.unwrap_err().repository_damaged);
+    let nothing =
+        Expiry { repository: f.repository.clone(), swarm: swarm("a"), expired: vec![], verify: None, prune: false };
+    assert!(f.restic.expire(&nothing).await.unwrap_err().repository_damaged);
     assert!(f.expire(&[&intact]).await.unwrap_err().repository_damaged);
     assert_eq!(f.list().await.unwrap(), [intact, backup]);
 }

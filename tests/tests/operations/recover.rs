@@ -149,7 +149,7 @@ async fn rehearse(world: &World, live: &[Machine], spare: &Machine, data: &str) 
 
 async fn recover(world: &World, machines: &[Machine], data: &str) -> Outcome<()> {
     let command = format!("swarmlite recover ~/recovery.env {}", destinations(machines));
-    for step in ["joining the swarm", "Restoring volume"] {
+    for step in ["joining the swarm", "Restoring stack"] {
         log_step(&format!("recover is killed at the step {step:?}"));
         let wait = format!("until grep -q '{step}' ~/log; do kill -0 $! || {{ cat ~/log; exit 1; }}; sleep 0.1; done");
         world.ok(&format!(": >~/log; {command} >~/log 2>&1 & {wait}; kill -KILL $!")).await?;
