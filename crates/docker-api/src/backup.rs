@@ -111,7 +111,7 @@ bodies! {
         "Time" time: GoTime;
         /// For an undo, the version to which the code must return too. Only a rollback with `UndoesRestore` starts that.
         "Version" version: Option<u64>, "omit";
-        /// What happens to each volume and host path.
+        /// The planned change for each volume and host path.
         "Changes" changes: Vec<String>;
         /// The reasons to reconsider.
         "Warnings" warnings: Vec<String>, "omit";

@@ -30,7 +30,7 @@ pub struct PointLabel {
     pub missing: BTreeSet<String>,
 }
 
-/// How a node gets a consistent state of a volume.
+/// The method with which a node gets a consistent state of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
     /// The node freezes the writers briefly, unless the volume is idle.

@@ -14,7 +14,7 @@ pub struct ServiceStop {
     pub page: String,
     /// Set once a user has asked for the start.
     pub start: Option<StartOrder>,
-    /// Who has stopped the service.
+    /// The cause of the stop.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub cause: StopCause,
 }

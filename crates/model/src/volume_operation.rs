@@ -95,7 +95,7 @@ pub struct PendingRollback {
     pub replaces: u64,
 }
 
-/// What a restore has done with the data that a volume had on the target.
+/// The state, after a restore, of the data that a volume had on the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PreviousData {
     /// The data is in the staging volume or directory.

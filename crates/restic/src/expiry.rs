@@ -16,7 +16,7 @@ const DELETE_IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// Returns the snapshots to delete, given the complete ones of a swarm.
 type Selection<'a> = &'a (dyn Fn(&[Snapshot]) -> Vec<String> + Sync);
 
-/// What a cleanup does besides deleting snapshots.
+/// The work of a cleanup in addition to the deletion of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
     Forget,

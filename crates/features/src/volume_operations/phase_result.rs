@@ -1,4 +1,4 @@
-//! What the driver reports to the state machine after the requests of a phase.
+//! The result of a phase's requests, which the driver passes to the state machine.
 
 use super::foreign;
 use model::{BackupInfo, OperationVolume, VolumeName};

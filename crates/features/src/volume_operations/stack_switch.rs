@@ -51,7 +51,7 @@ pub(super) fn stop_services(
     transaction
 }
 
-/// Returns who has stopped the service.
+/// Returns the cause of the service's stop.
 pub(super) fn stop_cause(service: &Service) -> Option<StopCause> {
     service.progress.stop.as_ref().filter(|_| service.is_stopped()).map(|stop| stop.cause)
 }
